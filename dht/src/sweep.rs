@@ -5,20 +5,22 @@
 //! 2. A sweep of a snapshot has read every partition, or it fails.
 //! 3. A sweep of the current state waits for no election. Its caller reads the missing partitions one by one, with the
 //!    gateway's retries.
+//! 4. A count has each partition at most once.
 //!
 //! Source: `docs/design/reads.md`, "Listing plain keys".
 
 pub(crate) mod local;
 mod lookup;
+mod merge;
 pub(crate) mod scan;
 
 use crate::context::Context;
 use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
+use messages::compat::Capability;
 use messages::cut::ClientSnapshotReply;
 use messages::find::Found;
-use messages::keys::KeyInfo;
 use messages::link::Lane;
 use messages::message::Message;
 use messages::page_merge::PageMerge;
@@ -28,10 +30,12 @@ use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::Key;
-use store::collection::PageBudget;
+use store::collection::{KeyRange, PageBudget, RangeEnd};
 
 /// The upper limits of a page.
 const PAGE_MAX: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
+/// The keys that some partitions may return beyond their expected share of a page.
+const KEYS_MARGIN: u64 = 32;
 /// The wait before a node that had no room for a request is asked again.
 const BACKOFF: Duration = Duration::from_millis(50);
 
@@ -45,14 +49,28 @@ fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> Pag
         |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
     let bytes_max = PAGE_MAX.bytes_max.min(to_u64(ctx.config.payload_bytes_max() / 4));
     PageBudget {
-        keys_max: share(budget.keys_max.min(PAGE_MAX.keys_max), 32),
+        keys_max: share(budget.keys_max.min(PAGE_MAX.keys_max), KEYS_MARGIN),
         bytes_max: share(budget.bytes_max.min(bytes_max), 8 << 10),
     }
 }
 
-/// A listed key as an entry of a page.
-fn found_of(KeyInfo { key, version, value_bytes, ttl, is_locked, .. }: KeyInfo) -> Found {
-    Found { item: Found::plain_item(key, version, None), value_bytes, ttl, is_unresolved: is_locked }
+/// The keys that a target covers.
+fn span_of(target: &SweepTarget) -> KeyRange {
+    match target {
+        SweepTarget::Listing { prefix, after } => {
+            let successor = after.as_ref().map(Key::successor);
+            let from = successor.filter(|from| from > prefix).unwrap_or_else(|| prefix.clone());
+            KeyRange { from, ..KeyRange::prefix(prefix.as_bytes()) }
+        }
+        SweepTarget::ReverseListing { prefix, after } => {
+            let mut span = KeyRange::prefix(prefix.as_bytes());
+            after.iter().for_each(|after| span.end_before(after));
+            span
+        }
+        SweepTarget::Range { span, .. } | SweepTarget::Count(span) => span.clone(),
+        SweepTarget::Collections(from) => KeyRange { from: from.clone(), until: RangeEnd::Unbounded },
+        SweepTarget::Keys(_) => KeyRange::all(),
+    }
 }
 
 /// A page under construction.
@@ -98,7 +116,7 @@ struct PendingSweep {
     missing: PartitionSet,
     draft: PageDraft,
     asked: BTreeMap<NodeId, Asked>,
-    /// Whether all members were asked, instead of only the likely leaders of some keys.
+    /// Whether all members that can answer were asked, instead of only the likely leaders of some keys.
     has_asked_all: bool,
     /// When the last partitions arrived.
     progress_at: Time,
@@ -119,8 +137,15 @@ impl PendingSweep {
         self.asked.insert(node.id, Asked { node, part, is_in_flight: true, wake_at });
     }
 
+    fn is_count(&self) -> bool {
+        matches!(self.query.target, SweepTarget::Count(_))
+    }
+
     fn ask_all(&mut self, ctx: &mut Context) {
         self.has_asked_all = true;
+        if self.is_count() && !ctx.ring_has(Capability::CountingSweeps) {
+            return;
+        }
         // No other node has the pins of a suspected node.
         let is_useful =
             |node: &NodeRef| self.query.snapshot.is_some() || ctx.member(node.id).votes(Vote::Possibly);
@@ -229,7 +254,10 @@ impl Sweeps {
         let Some(mut sweep) = self.pending.remove(&reply.sweep) else { return };
         if sweep.asked.get(&from.id).is_some_and(|asked| asked.part == reply.part) {
             let (has_progress, part) = (!reply.partitions.is_empty(), reply.part.saturating_add(1));
-            if has_progress {
+            // Two successive leaders may both have read a partition, and a sum cannot be taken apart.
+            let is_counted =
+                sweep.is_count() && reply.partitions.iter().any(|id| !sweep.missing.contains(id));
+            if has_progress && !is_counted {
                 sweep.progress_at = ctx.now;
                 sweep.missing.subtract(&reply.partitions);
                 sweep.draft.plan.add(reply.page.plan);

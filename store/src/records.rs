@@ -295,6 +295,11 @@ impl Records {
         self.merge_locks(self.records_from(start), locked, Ordering::Greater)
     }
 
+    /// The number of records from `from` on that lie before `end`. It visits none of them.
+    pub fn count_records(&self, from: &Key, end: Option<&Key>) -> usize {
+        self.records.range(Bound::Included(from), end).len()
+    }
+
     /// Like [`Records::keys_from`], for the keys before `end` in descending order.
     pub fn keys_before<'a>(
         &'a self,

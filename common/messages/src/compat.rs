@@ -47,6 +47,8 @@ pub enum Capability {
     KeyQuotas,
     /// A transaction can read and reserve ranges of a collection.
     RangeGuards,
+    /// A sweep counts plain keys without listing them.
+    CountingSweeps,
 }
 
 /// What a capability depends on.
@@ -60,7 +62,7 @@ enum Need {
 impl Capability {
     const fn need(self) -> Need {
         match self {
-            Self::BackupExpiry | Self::LongQueues => Need::Protocol(Protocol::V9),
+            Self::BackupExpiry | Self::CountingSweeps | Self::LongQueues => Need::Protocol(Protocol::V9),
 
             Self::ClockVersions
             | Self::MachineZones

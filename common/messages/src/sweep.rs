@@ -45,6 +45,9 @@ pub enum SweepTarget {
         /// Only keys that follow this one in descending order.
         after: Option<Key>,
     },
+    /// The number of plain keys in a range, as [`SweepPlan::keys_read`]. It leaves out the keys that a transaction is creating or
+    /// deleting, which the page has as unresolved. It is valid only if the page has no `next` key, and cannot read a snapshot.
+    Count(KeyRange),
 }
 
 impl SweepTarget {
@@ -78,6 +81,7 @@ impl SweepQuery {
             }
             SweepTarget::Keys(keys) => keys.iter().map(bytes).sum(),
             SweepTarget::Collections(from) => bytes(from),
+            SweepTarget::Count(span) => span.size_bytes(),
         }
     }
 }

@@ -56,9 +56,9 @@ pub(crate) fn check_sweep(ctx: &Context, target: &SweepTarget) -> Option<Failure
         SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after } => {
             check(config, prefix, None).or_else(|| key_too_long(config, after.as_ref()?))
         }
-        SweepTarget::Range { span: KeyRange { from, .. }, .. } | SweepTarget::Collections(from) => {
-            start_too_long(config, from)
-        }
+        SweepTarget::Range { span: KeyRange { from, .. }, .. }
+        | SweepTarget::Count(KeyRange { from, .. })
+        | SweepTarget::Collections(from) => start_too_long(config, from),
         SweepTarget::Keys(keys) => keys.iter().find_map(|key| check(config, key, None)),
     }
 }

@@ -10,13 +10,14 @@ use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use core::ops::Bound;
 use core::time::Duration;
+use filter::terms::TermRange;
 use filter::{Filter, FilterSource};
-use messages::find::{FindPage, FindQuery, FindScope, Found};
+use messages::find::{FindPage, FindQuery, FindScope, Found, IndexDefinition};
 use messages::message::{AttemptResult, Rejection};
 use ring::{Time, to_u64};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use store::collection::{CollectionItem, KeyRange, VersionRef};
+use store::collection::{CollectionItem, VersionRef};
 use store::{CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
 
 /// A find replies after this time, however few matches it has, so that its gateway does not take it for lost.
@@ -35,7 +36,7 @@ const VALUE_SLICES_MAX: usize = 64;
 pub(crate) const STEP_WORK_BYTES: usize = 64;
 const LOOKUP_WORK_BYTES: usize = 512;
 /// A scan of plain keys runs at all nodes at once, so it delays every message of another operation. Its work counts this often.
-const PLAIN_SCAN_WEIGHT: usize = 4;
+pub(crate) const PLAIN_SCAN_WEIGHT: usize = 4;
 
 /// A find whose leadership check has passed.
 #[derive(Debug)]
@@ -49,7 +50,22 @@ pub(crate) struct RunningFind {
     page_bytes: u64,
     /// The candidates that are left, in order, if an index has supplied any.
     candidates: Option<(VecDeque<Key>, Option<Key>)>,
+    index: Option<Arc<IndexDefinition>>,
     began: Time,
+}
+
+/// The terms that one filter's matches can have in each index. A sweep needs the same ones in every partition.
+#[derive(Debug, Default)]
+pub(crate) struct FilterTerms(Vec<(Arc<IndexDefinition>, Option<Vec<TermRange>>)>);
+
+impl FilterTerms {
+    fn of(&mut self, filter: &Filter, index: &Arc<IndexDefinition>) -> Option<&[TermRange]> {
+        let position = self.0.iter().position(|(known, _)| known == index).unwrap_or(self.0.len());
+        if position == self.0.len() {
+            self.0.push((Arc::clone(index), filter.term_ranges(&index.field)));
+        }
+        self.0[position].1.as_deref()
+    }
 }
 
 /// A key as a find sees it.
@@ -95,6 +111,7 @@ impl RunningFind {
             page: FindPage::default(),
             page_bytes: 0,
             candidates: None,
+            index: None,
             began: ctx.now,
         }
     }
@@ -102,6 +119,16 @@ impl RunningFind {
     /// Makes the next slice start at the key that the last one has returned.
     pub(crate) fn resume_at(&mut self, next: Key) {
         self.query.span.from = next;
+    }
+
+    /// The index that has supplied its candidates.
+    pub(crate) fn index(&self) -> Option<&Arc<IndexDefinition>> {
+        self.index.as_ref()
+    }
+
+    /// Whether an index has shown that nothing in the range matches.
+    pub(crate) fn has_no_candidates(&self) -> bool {
+        self.candidates.as_ref().is_some_and(|(keys, end)| keys.is_empty() && end.is_none())
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -192,7 +219,7 @@ impl Partition {
             is_servable &= filter.is_some();
             *work_left = work_left.saturating_sub(work_bytes.unwrap_or(0));
             find.filter = filter;
-            self.choose_index(ctx, &mut find, work_left);
+            self.choose_index(ctx, &mut find, &mut FilterTerms::default(), work_left);
         }
         if !is_servable {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
@@ -220,18 +247,10 @@ impl Partition {
         !self.records.is_restoring() && cut.map_or(self.log.is_leader(), |cut| self.at_cut(cut).is_some())
     }
 
-    /// Whether a find of these plain keys would have any to read. In most partitions, a short listing has none.
-    pub(crate) fn may_have_keys(&self, span: &KeyRange, cut: Option<u64>) -> bool {
-        let first = match cut.and_then(|cut| self.at_cut(cut)) {
-            Some(view) => view.keys_from(&span.from).next().map(|(key, _)| key),
-            None => self.records.keys_from(Bound::Included(&span.from)).next().map(|(key, _)| key),
-        };
-        first.is_some_and(|key| span.reaches(key))
-    }
-
     /// The page of a find whose last slice has returned `next`.
     pub(crate) fn finish_find(&self, ctx: &Context, mut find: RunningFind, next: Option<Key>) -> FindPage {
         find.page.next = next.or(find.candidates.and_then(|(_, end)| end));
+        find.page.index = find.index.map(|index| index.field.to_string());
         if find.query.collection().is_none() {
             let view = find.cut.and_then(|cut| self.at_cut(cut));
             find.page.found.iter_mut().for_each(|found| found.ttl = self.found_ttl(ctx, view, &found.item));
@@ -253,7 +272,13 @@ impl Partition {
     }
 
     /// Takes the candidates of the index that has the fewest, unless there are too many.
-    pub(crate) fn choose_index(&self, ctx: &Context, find: &mut RunningFind, work_left: &mut usize) {
+    pub(crate) fn choose_index(
+        &self,
+        ctx: &Context,
+        find: &mut RunningFind,
+        terms: &mut FilterTerms,
+        work_left: &mut usize,
+    ) {
         let (Some(filter), span) = (&find.filter, &find.query.span) else { return };
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
         if collection.as_ref().is_some_and(|c| c.is_deleting() && find.page.revision < c.revision()) {
@@ -261,7 +286,7 @@ impl Partition {
         }
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
-            let found = index.candidates(&filter.term_ranges(&index.definition.field)?, span, visits_max);
+            let found = index.candidates(terms.of(filter, &index.definition)?, span, visits_max);
             *work_left = work_left
                 .saturating_sub(STEP_WORK_BYTES * found.as_ref().map_or(visits_max, |c| c.keys.len()));
             Some((index, found?))
@@ -292,7 +317,7 @@ impl Partition {
             keys.retain(|key| span.contains(key) && end.as_ref().is_none_or(|end| key < end));
             keys.sort_unstable();
             keys.dedup();
-            find.page.index = Some(index.definition.field.to_string());
+            find.index = Some(Arc::clone(&index.definition));
             find.candidates = Some((keys.into(), end));
         }
     }

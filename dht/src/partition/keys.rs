@@ -8,8 +8,8 @@ use super::Partition;
 use crate::context::Context;
 use core::ops::Bound;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
-use store::collection::{KeyRange, PageBudget, RangeEnd};
-use store::{Key, KeyView, RecordRef};
+use store::collection::{KeyRange, PageBudget};
+use store::{Intent, Key, KeyView, RecordRef};
 
 /// The most keys in a page.
 const PAGE_KEYS_MAX: u64 = 1000;
@@ -40,23 +40,24 @@ impl Partition {
             KeyQuery::ReversePage { prefix, after, budget, .. } => {
                 let mut span = KeyRange::prefix(prefix.as_bytes());
                 after.iter().for_each(|after| span.end_before(after));
-                self.last_keys(ctx, &span, *budget)
+                let keys = self.records.keys_before(span.end().as_ref());
+                self.key_page(ctx, keys.take_while(|(key, _)| **key >= span.from), *budget)
             }
         }
     }
 
-    /// The last keys of a range, in descending order.
-    pub(crate) fn last_keys(&self, ctx: &Context, span: &KeyRange, budget: PageBudget) -> KeyPage {
-        let end = match &span.until {
-            RangeEnd::SingleKey => Some(span.from.successor()),
-            RangeEnd::Before(end) => Some(end.clone()),
-            RangeEnd::Unbounded => None,
-        };
-        self.key_page(
-            ctx,
-            self.records.keys_before(end.as_ref()).take_while(|(key, _)| **key >= span.from),
-            budget,
-        )
+    /// The number of keys in a range that certainly exist, and the keys that a transaction is creating or deleting.
+    pub(crate) fn count_keys(&self, span: &KeyRange) -> (usize, Vec<Key>) {
+        let (mut count, mut uncertain) =
+            (self.records.count_records(&span.from, span.end().as_ref()), Vec::new());
+        for (key, lock) in self.records.locks().filter(|(key, _)| span.contains(key)) {
+            let exists = self.records.lookup(key).record.is_some();
+            if lock.intent != Intent::Keep && lock.intent.value().is_some() != exists {
+                count -= usize::from(exists);
+                uncertain.push(key.clone());
+            }
+        }
+        (count, uncertain)
     }
 
     fn key_page<'a>(

@@ -14,14 +14,14 @@ use paxos::Index;
 use ring::PartitionId;
 use store::{Intent, Lock, Records, StoreError};
 
-/// This node's answer to a stale read.
-pub(crate) fn answer(
+/// The replica that may serve a stale read, with its age, or else the answer to that read.
+pub(crate) fn admit<'a>(
     ctx: &Context,
-    replicas: &mut Replicas,
+    replicas: &'a mut Replicas,
     id: PartitionId,
     target: &StaleTarget,
     age_max: Option<Duration>,
-) -> StaleAnswer {
+) -> Result<(&'a Partition, Option<Duration>), StaleAnswer> {
     let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process) && !p.is_stopped);
     let is_closed = |p: &Partition| {
         if let StaleTarget::Page(name, ..) = target {
@@ -31,12 +31,27 @@ pub(crate) fn answer(
         }
     };
     let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !is_closed(p)) else {
-        return StaleAnswer::NoReplica;
+        return Err(StaleAnswer::NoReplica);
     };
     let age = p.age(ctx, oldest_write_lock(&p.records, target));
     if age_max.is_some_and(|max| age.is_none_or(|age| age > max)) {
-        return StaleAnswer::Behind(age);
+        return Err(StaleAnswer::Behind(age));
     }
+    Ok((&*p, age))
+}
+
+/// This node's answer to a stale read.
+pub(crate) fn answer(
+    ctx: &Context,
+    replicas: &mut Replicas,
+    id: PartitionId,
+    target: &StaleTarget,
+    age_max: Option<Duration>,
+) -> StaleAnswer {
+    let (p, age) = match admit(ctx, replicas, id, target, age_max) {
+        Ok(admitted) => admitted,
+        Err(answer) => return answer,
+    };
     let data = read(ctx, p, target);
     // The revision may be in the future of this replica only.
     if matches!(&data, StaleData::Queried(result) if matches!(**result, Err(StoreError::FutureRevision(_)))) {

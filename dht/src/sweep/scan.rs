@@ -1,27 +1,30 @@
-//! A node's side of a sweep: reads its partitions one after the other, in the time slices of finds.
+//! A node's side of a sweep: reads its partitions in the time slices of finds. With a filter it reads them one after the other, and
+//! otherwise in groups ([`merge`]).
 //!
 //! Invariants:
 //! 1. A reply names a partition only if its page has all of that partition's matches before its `next` key.
 //! 2. The current state of a partition is read only after this node's leadership has been proved.
 //! 3. The work in one partition is bounded, and the later partitions read no further than the earlier ones did.
 
-use super::{PageDraft, found_of, lookup, share_of, to_usize};
+use super::{KEYS_MARGIN, PageDraft, lookup, merge, share_of, span_of, to_usize};
 use crate::context::Context;
 use crate::partition::Partition;
-use crate::partition::find::{HELD_BYTES_MAX, RunningFind, STEP_WORK_BYTES, TIME_MAX};
+use crate::partition::find::{
+    FilterTerms, HELD_BYTES_MAX, PLAIN_SCAN_WEIGHT, RunningFind, STEP_WORK_BYTES, TIME_MAX,
+};
 use crate::replication::Replicas;
 use crate::replication::proofs::LeadershipProofs;
 use filter::{Filter, FilterSource};
-use messages::find::{FindQuery, FindScope, Found};
+use messages::find::{FindQuery, FindScope, Found, IndexDefinition};
 use messages::message::Message;
 use messages::partition_set::PartitionSet;
 use messages::sweep::{SweepPlan, SweepReply, SweepRequest, SweepTarget};
 use ring::members::for_retries;
-use ring::{NodeRef, PartitionId, Time};
+use ring::{NodeRef, PartitionId, Time, to_u64};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use store::Key;
-use store::collection::{KeyRange, PageBudget, RangeEnd};
+use store::collection::{KeyRange, PageBudget};
 
 /// The most sweeps that a node works on at once, as a gateway and as a replica.
 pub(super) const SWEEPS_MAX: usize = 256;
@@ -64,8 +67,11 @@ struct Scan {
     /// The keys of the target before the end of the page.
     span: KeyRange,
     filter: Option<Arc<Filter>>,
-    /// The limits on one partition.
-    budget: PageBudget,
+    terms: FilterTerms,
+    /// An index that the plan already names.
+    named_index: Option<Arc<IndexDefinition>>,
+    /// How many partitions it had to read at first, but at least one.
+    partitions: usize,
     unread: Unread,
     current: Option<Current>,
     read: PartitionSet,
@@ -87,47 +93,93 @@ impl Scan {
         }
     }
 
-    fn add(&mut self, id: PartitionId, found: Vec<Found>, next: Option<Key>) {
-        self.read.insert(id);
+    fn add(&mut self, found: Vec<Found>, next: Option<Key>) {
         self.draft.add(found, next);
         narrow(&mut self.span, &self.request.query.target, self.draft.merge.end());
+    }
+
+    /// The next partition that can be read now.
+    fn next_replica<'a>(&mut self, ctx: &Context, replicas: &'a Replicas) -> Option<&'a Partition> {
+        let cut = self.cut();
+        core::iter::from_fn(|| self.unread.pop(ctx, replicas))
+            .find_map(|id| replicas.get(id).filter(|p| p.can_search(cut)))
     }
 
     fn run(&mut self, ctx: &Context, replicas: &Replicas, work_left: &mut usize) {
         while *work_left > 0 {
             if let Some(current) = self.current.take() {
                 self.continue_partition(ctx, replicas, current, work_left);
-            } else if let Some(id) = self.unread.pop(ctx, replicas) {
-                *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
-                if let Some(p) = replicas.get(id).filter(|p| p.can_search(self.cut())) {
-                    self.begin_partition(ctx, p, work_left);
-                }
-            } else {
-                return;
+                continue;
+            }
+            let Some(p) = self.next_replica(ctx, replicas) else { return };
+            *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
+            match &self.request.query.target {
+                SweepTarget::Collections(_) => self.list_collections(p, work_left),
+                SweepTarget::Count(_) | SweepTarget::ReverseListing { .. } if self.cut().is_some() => {}
+                SweepTarget::Count(_) => self.count(p, work_left),
+                SweepTarget::Range { filter: Some(_), .. } => self.begin_find(ctx, p, work_left),
+                SweepTarget::Range { .. }
+                | SweepTarget::Listing { .. }
+                | SweepTarget::ReverseListing { .. }
+                | SweepTarget::Keys(_) => self.merge_group(ctx, replicas, p, work_left),
             }
         }
     }
 
-    fn begin_partition(&mut self, ctx: &Context, p: &Partition, work_left: &mut usize) {
-        let target = &self.request.query.target;
-        if matches!(target, SweepTarget::Collections(_)) {
-            return self.list_collections(p, work_left);
-        } else if target.is_reversed() {
-            return self.list_in_reverse(ctx, p, work_left);
-        } else if self.filter.is_none() && !p.may_have_keys(&self.span, self.cut()) {
-            self.draft.plan.scans += 1;
-            return self.read.insert(p.id);
-        }
+    /// Reads `first` together with as many further partitions as are expected to fit into the slice.
+    fn merge_group(&mut self, ctx: &Context, replicas: &Replicas, first: &Partition, work_left: &mut usize) {
+        let (share, key_work_bytes) = (self.draft.merge.budget(), PLAIN_SCAN_WEIGHT * STEP_WORK_BYTES);
+        let keys_max = to_usize(share.keys_max);
+        let further_max = *work_left / (STEP_WORK_BYTES + key_work_bytes * keys_max / self.partitions);
+        let mut group = vec![first];
+        group.extend(core::iter::from_fn(|| self.next_replica(ctx, replicas)).take(further_max));
+        let expected = to_u64(keys_max * group.len() / self.partitions);
+        let budget = PageBudget { keys_max: (expected + KEYS_MARGIN).min(share.keys_max), ..share };
+        let page = merge::first_keys(ctx, &group, &self.request.query, &self.span, budget);
+        let work_bytes = STEP_WORK_BYTES * (group.len() - 1) + key_work_bytes * to_usize(page.plan.keys_read);
+        *work_left = work_left.saturating_sub(work_bytes);
+        group.iter().for_each(|p| self.read.insert(p.id));
+        self.draft.plan.add(page.plan);
+        self.add(page.found, page.next);
+    }
+
+    fn count(&mut self, p: &Partition, work_left: &mut usize) {
+        let (count, uncertain) = p.count_keys(&self.span);
+        *work_left = work_left.saturating_sub(STEP_WORK_BYTES * (1 + p.records.locks().count()));
+        self.read.insert(p.id);
+        self.draft.plan.keys_read += to_u64(count);
+        let unresolved = |key| Found {
+            item: Found::plain_item(key, 0, None),
+            value_bytes: 0,
+            ttl: None,
+            is_unresolved: true,
+        };
+        self.draft.add(uncertain.into_iter().map(unresolved), None);
+    }
+
+    fn begin_find(&mut self, ctx: &Context, p: &Partition, work_left: &mut usize) {
         let query = FindQuery {
             scope: FindScope::Plain(p.id),
             span: self.span.clone(),
             filter: None,
-            include_values: matches!(target, SweepTarget::Range { include_values: true, .. }),
-            budget: self.budget,
+            include_values: matches!(
+                self.request.query.target,
+                SweepTarget::Range { include_values: true, .. }
+            ),
+            budget: PageBudget {
+                keys_max: self.draft.merge.keys_per_partition(self.partitions),
+                ..self.draft.merge.budget()
+            },
         };
         let mut find = RunningFind::new(ctx, query, self.filter.clone(), self.cut());
-        p.choose_index(ctx, &mut find, work_left);
-        self.current = Some(Current { id: p.id, find, work_bytes: 0 });
+        p.choose_index(ctx, &mut find, &mut self.terms, work_left);
+        // Most partitions have nothing for a selective find.
+        if find.has_no_candidates() && find.index() == self.named_index.as_ref() {
+            self.draft.plan.indexed_reads += 1;
+            self.read.insert(p.id);
+        } else {
+            self.current = Some(Current { id: p.id, find, work_bytes: 0 });
+        }
     }
 
     fn continue_partition(
@@ -147,22 +199,13 @@ impl Scan {
                 self.current = Some(current);
             }
             next => {
+                self.named_index = current.find.index().cloned();
                 let page = p.finish_find(ctx, current.find, next);
                 self.draft.plan.add(SweepPlan::of(&page));
-                self.add(p.id, page.found, page.next);
+                self.read.insert(p.id);
+                self.add(page.found, page.next);
             }
         }
-    }
-
-    /// A page without a filter takes so little work that it needs no time slices.
-    fn list_in_reverse(&mut self, ctx: &Context, p: &Partition, work_left: &mut usize) {
-        if self.cut().is_some() {
-            return;
-        }
-        let page = p.last_keys(ctx, &self.span, self.budget);
-        *work_left = work_left.saturating_sub(STEP_WORK_BYTES * page.keys.len() + page.size_bytes());
-        let end = page.end(true);
-        self.add(p.id, page.keys.into_iter().map(found_of).collect(), end);
     }
 
     fn list_collections(&mut self, p: &Partition, work_left: &mut usize) {
@@ -171,12 +214,15 @@ impl Scan {
             return;
         };
         let mut found = Vec::new();
-        for (name, revision) in all.by_ref().take(to_usize(self.budget.keys_max)) {
+        for (name, revision) in
+            all.by_ref().take(to_usize(self.draft.merge.keys_per_partition(self.partitions)))
+        {
             *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
             let item = revision.map(|revision| Found::plain_item(name.clone(), revision, None));
             found.extend(item.map(|item| Found { item, value_bytes: 0, ttl: None, is_unresolved: false }));
         }
-        self.add(p.id, found, all.next().map(|(name, _)| name.clone()));
+        self.read.insert(p.id);
+        self.add(found, all.next().map(|(name, _)| name.clone()));
     }
 
     fn held_bytes(&self) -> usize {
@@ -200,26 +246,6 @@ fn narrow(span: &mut KeyRange, target: &SweepTarget, end: Option<&Key>) {
         Some(end) if *end > span.from => span.from = end.clone(),
         Some(_) | None => {}
     }
-}
-
-fn span_of(request: &SweepRequest) -> KeyRange {
-    let mut span = match &request.query.target {
-        SweepTarget::Listing { prefix, after } => {
-            let successor = after.as_ref().map(Key::successor);
-            let from = successor.filter(|from| from > prefix).unwrap_or_else(|| prefix.clone());
-            KeyRange { from, ..KeyRange::prefix(prefix.as_bytes()) }
-        }
-        SweepTarget::ReverseListing { prefix, after } => {
-            let mut span = KeyRange::prefix(prefix.as_bytes());
-            after.iter().for_each(|after| span.end_before(after));
-            span
-        }
-        SweepTarget::Range { span, .. } => span.clone(),
-        SweepTarget::Collections(from) => KeyRange { from: from.clone(), until: RangeEnd::Unbounded },
-        SweepTarget::Keys(_) => KeyRange::all(),
-    };
-    narrow(&mut span, &request.query.target, request.end.as_ref());
-    span
 }
 
 /// Sends a reply or, if the link has no room for it, asks the gateway to repeat its request.
@@ -270,12 +296,16 @@ impl Scans {
         let share =
             share_of(ctx, request.query.budget, unread.count(), to_usize(ctx.partitions.count().into()));
         let draft = PageDraft::new(&request.query.target, share, request.end.clone());
+        let mut span = span_of(&request.query.target);
+        narrow(&mut span, &request.query.target, request.end.as_ref());
         self.0.push_back(Scan {
             gateway,
-            span: span_of(&request),
+            span,
             request,
             filter: None,
-            budget: PageBudget { keys_max: draft.merge.keys_per_partition(unread.count()), ..share },
+            terms: FilterTerms::default(),
+            named_index: None,
+            partitions: unread.count().max(1),
             unread,
             current: None,
             read: PartitionSet::default(),

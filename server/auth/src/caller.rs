@@ -325,7 +325,7 @@ impl Caller {
             SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
                 self.authorize_in_request(Permission::Read(prefix.as_bytes()))
             }
-            SweepTarget::Range { span, .. } => {
+            SweepTarget::Range { span, .. } | SweepTarget::Count(span) => {
                 self.authorize_in_request(Permission::Read(Scope::Range(span).common_prefix()))
             }
             SweepTarget::Keys(keys) => {

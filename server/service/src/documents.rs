@@ -3,6 +3,7 @@
 //! Source: `docs/design/documents.md`.
 
 mod change_watch;
+mod count;
 mod document_filter;
 mod find;
 mod history;

@@ -149,6 +149,15 @@ impl KeyRange {
         }
     }
 
+    /// The first key after the range, unless it is unbounded.
+    pub fn end(&self) -> Option<Key> {
+        match &self.until {
+            RangeEnd::SingleKey => Some(self.from.successor()),
+            RangeEnd::Before(end) => Some(end.clone()),
+            RangeEnd::Unbounded => None,
+        }
+    }
+
     /// Leaves out the keys from `end` on.
     pub fn end_before(&mut self, end: &Key) {
         if *end <= self.from || self.reaches(end) {

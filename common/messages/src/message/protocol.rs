@@ -13,6 +13,7 @@ use super::{AttemptResult, Message, PartitionOp};
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::collections::{Query, QueryData, QueryResult};
 use crate::compat::{Capability, LevelMin, Protocol};
+use crate::sweep::SweepTarget;
 use paxos::{Entry, EntryPayload, PaxosBody};
 use store::restore::RestoreState;
 use store::{ChangeRefusal, Command, CommandResult, StoreError};
@@ -59,6 +60,9 @@ impl Wire for Message {
             Self::AttemptReply { result, .. } => result.needs(),
             Self::Relay { messages, .. } => all(messages),
             Self::JoinAcceptedWithVersion(..) => Capability::ClockVersions.protocol(),
+            Self::Sweep(request) if matches!(request.query.target, SweepTarget::Count(_)) => {
+                Capability::CountingSweeps.protocol()
+            }
             Self::HistoryPoll(_) | Self::HistoryPollReply(_) => Capability::History.protocol(),
             _ => Protocol::OLDEST,
         }

@@ -45,7 +45,7 @@ fn swept_listing(target: &SweepTarget) -> Option<Entry<'_>> {
         SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
             Some(Entry::of_prefix("list", prefix.as_bytes()))
         }
-        SweepTarget::Range { span, .. } => range_listing(None, span),
+        SweepTarget::Range { span, .. } | SweepTarget::Count(span) => range_listing(None, span),
         SweepTarget::Keys(_) | SweepTarget::Collections(_) => None,
     }
 }

@@ -190,6 +190,13 @@ impl Api {
             return Ok(Page { count: counted.count, revision: counted.revision, ..page });
         }
         let mut find = Find { limit: usize::MAX, include_values: false, ..query.find.clone() };
+        if find.collection.is_none()
+            && find.filter.is_none()
+            && find.snapshot.is_none()
+            && let Some(count) = self.count_plain_keys(&find, &unread).await?
+        {
+            return Ok(Page { count, ..page });
+        }
         loop {
             let batch = self.read_batch(&find, &unread, query.is_reversed).await?;
             (page.revision, find.revision) = (batch.revision, batch.revision);

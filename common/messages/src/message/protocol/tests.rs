@@ -60,7 +60,7 @@ fn every_new_variant_of_a_message_is_classified() {
     check::<crate::stale::StaleAnswer>(3, &[]);
     check::<crate::stale::StaleData>(3, &[]);
     check::<crate::stale::StaleTarget>(5, &[]);
-    check::<crate::sweep::SweepTarget>(5, &[]);
+    check::<crate::sweep::SweepTarget>(5, &["Count"]);
     check::<crate::verify::VerifyMessage>(14, &[]);
     check::<paxos::EntryPayload<store::Command>>(3, &[]);
     check::<paxos::PaxosBody<store::Command>>(12, &[]);

@@ -2,11 +2,12 @@
 
 use messages::api::{TxOutcome, TxRequest};
 use messages::keys::{KeyInfo, KeyQuery};
+use messages::sweep::SweepTarget;
 use messages::tx::Step;
 use messages::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
-use store::collection::PageBudget;
+use store::collection::{KeyRange, PageBudget};
 use store::{Change, Condition, Key, Value};
 
 /// The keys of all partitions, which are asked at the same instant.
@@ -24,8 +25,8 @@ fn list(h: &mut Hosts, host: u16, prefix: &str) -> Vec<KeyInfo> {
 }
 
 #[test]
-fn the_keys_of_an_acknowledged_transaction_are_listed_while_they_are_still_locked() {
-    let (mut h, mut only_locked) = (Hosts::ring(1, 5), 0);
+fn the_keys_of_an_acknowledged_transaction_are_listed_and_counted_while_they_are_still_locked() {
+    let (mut h, mut only_locked, mut uncertain) = (Hosts::ring(1, 5), 0, 0);
     // The coordinator's messages, which release the locks, take longer than those of the listing.
     for other in 2..=5 {
         h.delay(&[1, other], core::time::Duration::from_millis(8));
@@ -38,9 +39,17 @@ fn the_keys_of_an_acknowledged_transaction_are_listed_while_they_are_still_locke
         assert!(
             matches!(h.reply(id), Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_)))
         );
+        let span = KeyRange::prefix(format!("{round}/").as_bytes());
+        let count = h.submit(2, super::sweeps::sweep(None, SweepTarget::Count(span)));
         let keys = list(&mut h, 2, &format!("{round}/"));
         assert_eq!(keys.len(), 6, "{keys:?}");
         only_locked += keys.iter().filter(|key| key.is_locked && key.version == 0).count();
+        let Some(Reply::Swept(swept)) = h.reply(count) else { panic!("the count has failed") };
+        if swept.missing.is_empty() {
+            assert_eq!(swept.page.plan.keys_read + ring::to_u64(swept.page.found.len()), 6, "{swept:?}");
+            uncertain += swept.page.found.len();
+        }
     }
     assert!(only_locked > 0, "no listing overtook the release of a lock");
+    assert!(uncertain > 0, "no count overtook the release of a lock");
 }

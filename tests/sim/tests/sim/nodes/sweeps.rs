@@ -9,7 +9,7 @@ use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
 use std::collections::BTreeSet;
 use store::Key;
-use store::collection::PageBudget;
+use store::collection::{KeyRange, PageBudget};
 
 pub(super) fn sweep(snapshot: Option<ClientSnapshotId>, target: SweepTarget) -> Request {
     let budget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
@@ -72,6 +72,38 @@ fn a_node_that_is_cut_off_sweeps_its_own_replicas_unless_they_are_too_old() {
         }
         assert_eq!((keys, missing), if age_max.is_none() { (11, 0) } else { (0, partitions) });
     }
+}
+
+#[test]
+fn a_page_reads_few_keys_that_it_does_not_return() {
+    let mut h = Hosts::with(7, Config { partitions: 128, ..Config::default() }).formed(3);
+    write_keys(&mut h, 1, 600);
+    h.advance_ms(5000);
+    list(&mut h, 2);
+    let mut names = Vec::from_iter((0..600).map(|n| Key::new(format!("k/{n}").as_bytes())));
+    names.sort();
+    let (prefix, budget) = (Key::new(b"k/"), PageBudget { keys_max: 20, bytes_max: 1 << 20 });
+    for target in [
+        SweepTarget::Range { span: KeyRange::prefix(b"k/"), filter: None, include_values: true },
+        SweepTarget::ReverseListing { prefix, after: None },
+    ] {
+        let reply = h.call(2, Request::Sweep(Box::new(SweepQuery { snapshot: None, target, budget })));
+        let Reply::Swept(swept) = reply else { panic!("a listing was answered {reply:?}") };
+        assert!(swept.page.found.iter().map(|found| &found.item.key).eq(&names[..20]), "{swept:?}");
+        assert!(swept.page.plan.keys_read <= 3 * 20, "{:?}", swept.page.plan);
+        names.reverse();
+    }
+}
+
+#[test]
+fn a_count_returns_no_keys() {
+    let mut h = Hosts::ring(8, 3);
+    write_keys(&mut h, 1, 40);
+    h.advance_ms(5000);
+    list(&mut h, 2);
+    let reply = h.call(2, sweep(None, SweepTarget::Count(KeyRange::prefix(b"k/1"))));
+    let Reply::Swept(swept) = reply else { panic!("a count was answered {reply:?}") };
+    assert_eq!((swept.page.plan.keys_read, swept.page.found.len(), swept.missing.is_empty()), (11, 0, true));
 }
 
 #[test]

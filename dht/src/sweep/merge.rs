@@ -1,0 +1,116 @@
+//! Reads the first plain keys of several replicas at once, for a sweep without a filter.
+//!
+//! It looks up the first key of each replica, and then always takes the lowest of those. So it reads no key that its page lacks.
+//!
+//! Invariant: a page has all keys of these replicas before its `next` key, which is after the start of the range.
+
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::partition::find::STEP_WORK_BYTES;
+use core::cmp::Reverse;
+use core::ops::Bound;
+use messages::find::Found;
+use messages::sweep::{SweepPage, SweepQuery, SweepTarget};
+use ring::to_u64;
+use std::collections::BinaryHeap;
+use store::collection::{KeyRange, PageBudget};
+use store::{Key, KeyView};
+
+/// A page of a snapshot ends when it has skipped so many slices' worth of keys that were created later.
+const SKIPPING_SLICES_MAX: usize = 2;
+
+/// Orders keys so that the next one of a page is the greatest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Turn<'a> {
+    Ascending(Reverse<&'a Key>),
+    Descending(&'a Key),
+}
+
+/// The first keys of `span`, in the order of the query. The budget replaces that of the query.
+pub(super) fn first_keys(
+    ctx: &Context,
+    replicas: &[&Partition],
+    query: &SweepQuery,
+    span: &KeyRange,
+    budget: PageBudget,
+) -> SweepPage {
+    replicas.iter().for_each(|p| p.records.prefetch_for_read());
+    let merge = Merge { ctx, replicas, query, span, budget };
+    if query.target.is_reversed() {
+        let end = span.end();
+        merge.run(|p| p.records.keys_before(end.as_ref()))
+    } else if let Some(snapshot) = query.snapshot {
+        merge.run(|p| {
+            let pinned = p.at_cut(snapshot.cut).into_iter().flat_map(|view| view.keys_from(&span.from));
+            pinned.map(|(key, record)| (key, KeyView { record, lock: None, removed: 0 }))
+        })
+    } else {
+        merge.run(|p| p.records.keys_from(Bound::Included(&span.from)))
+    }
+}
+
+struct Merge<'a> {
+    ctx: &'a Context,
+    replicas: &'a [&'a Partition],
+    query: &'a SweepQuery,
+    span: &'a KeyRange,
+    budget: PageBudget,
+}
+
+impl<'a> Merge<'a> {
+    fn run<I: Iterator<Item = (&'a Key, KeyView<'a>)>>(
+        &self,
+        keys_of: impl Fn(&'a Partition) -> I,
+    ) -> SweepPage {
+        let is_reversed = self.query.target.is_reversed();
+        let turn =
+            |key: &'a Key| if is_reversed { Turn::Descending(key) } else { Turn::Ascending(Reverse(key)) };
+        let advance = |keys: &mut I| keys.next().filter(|(key, _)| self.span.contains(key));
+        let (mut sources, mut turns) = (Vec::new(), Vec::new());
+        for &p in self.replicas {
+            let mut keys = keys_of(p);
+            if let Some(first) = advance(&mut keys) {
+                turns.push((turn(first.0), sources.len()));
+                sources.push((p, first, keys));
+            }
+        }
+        let skipped_max = SKIPPING_SLICES_MAX * self.ctx.config.find_slice_bytes() / STEP_WORK_BYTES;
+        let (mut turns, mut page, mut bytes) = (BinaryHeap::from(turns), SweepPage::default(), 0);
+        page.plan.scans = u32::try_from(self.replicas.len()).unwrap_or(u32::MAX);
+        while let Some((_, source)) = turns.pop() {
+            let (p, first, keys) = &mut sources[source];
+            if to_u64(page.found.len()) >= self.budget.keys_max
+                || bytes >= self.budget.bytes_max
+                || page.plan.keys_read >= self.budget.keys_max + to_u64(skipped_max)
+            {
+                page.next = Some(if is_reversed { first.0.successor() } else { first.0.clone() });
+                break;
+            }
+            page.plan.keys_read += 1;
+            if let Some(found) = self.found(p, first.0, &first.1) {
+                bytes += to_u64(found.item.size_bytes());
+                page.found.push(found);
+            }
+            if let Some(next) = advance(keys) {
+                turns.push((turn(next.0), source));
+                *first = next;
+            }
+        }
+        page
+    }
+
+    /// A key as an entry of the page, unless it did not exist at the snapshot's cut.
+    fn found(&self, p: &Partition, key: &Key, state: &KeyView<'_>) -> Option<Found> {
+        let value = state.record.and_then(|record| record.value);
+        if value.is_none() && !state.is_write_locked() {
+            return None;
+        }
+        let value_bytes = value.map_or(0, |value| to_u64(value.as_bytes().len()));
+        let wants_value = matches!(self.query.target, SweepTarget::Range { include_values: true, .. });
+        let is_unresolved = state.is_write_locked() || wants_value && value_bytes > self.budget.bytes_max;
+        let value = if wants_value && !is_unresolved { value.map(store::ValueRef::to_value) } else { None };
+        let item = Found::plain_item(key.clone(), state.record.map_or(0, |record| record.version), value);
+        let view = self.query.snapshot.and_then(|snapshot| p.at_cut(snapshot.cut));
+        Some(Found { ttl: p.found_ttl(self.ctx, view, &item), item, value_bytes, is_unresolved })
+    }
+}
