@@ -1,4 +1,4 @@
-//! Asks one name server one question, for the resolver and the recursors. The caller sets the timeout.
+//! Asks one name server one question, for the recursors. The caller sets the timeout.
 //!
 //! Invariants:
 //! 1. A response counts only if it comes from that server, and repeats the query's random id and its question (RFC 5452).
@@ -29,8 +29,6 @@ pub fn query(name: Name, record_type: RecordType) -> Message {
 pub struct Server {
     /// Where it listens.
     pub address: SocketAddr,
-    /// Otherwise TCP is used only for a response that does not fit into a datagram.
-    pub uses_only_tcp: bool,
 }
 
 impl Server {
@@ -63,11 +61,9 @@ impl Server {
         reserve: &impl Fn(usize) -> io::Result<G>,
     ) -> io::Result<(Header, Vec<u8>)> {
         let request = query.to_vec().map_err(invalid)?;
-        if !self.uses_only_tcp {
-            let (header, response) = self.over_udp(query, &request).await?;
-            if !header.truncation {
-                return Ok((header, response));
-            }
+        let (header, response) = self.over_udp(query, &request).await?;
+        if !header.truncation {
+            return Ok((header, response));
         }
         let mut stream = TcpStream::connect(self.address).await?;
         stream.write_all(&framed(&request).ok_or_else(|| invalid("the query is too long"))?).await?;
@@ -128,6 +124,6 @@ fn is_failure(header: &Header) -> bool {
     !matches!(header.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 
-pub(crate) fn invalid(cause: impl ToString) -> io::Error {
+fn invalid(cause: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, cause.to_string())
 }

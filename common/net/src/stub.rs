@@ -2,29 +2,30 @@
 //!
 //! It reads its files for each lookup and has no cache, because container engines rewrite both files and records.
 //!
+//! `hickory-resolver` reads the hosts file and asks each server. The order of names and servers is decided here: hickory would
+//! continue the search list after a silent domain, and let a faster second server deny a name that only the first one knows.
+//!
 //! Source: hosts(5) and resolv.conf(5).
 
+mod name_server;
 #[cfg(test)]
 mod tests;
 
-use crate::dns::{self, Server};
 use crate::first_success;
 use core::time::Duration;
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use hickory_proto::op::Message;
+use hickory_proto::op::Query;
 use hickory_proto::rr::{Name, RecordType};
+use hickory_resolver::Hosts;
+use hickory_resolver::net::NetError;
 use resolv_conf::Config;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
-use tokio::time::{Instant, timeout_at};
 
 const DNS_PORT: u16 = 53;
-/// The limits that glibc puts on `resolv.conf`.
+/// The limit that glibc puts on `resolv.conf`.
 const SERVERS_MAX: usize = 3;
-const ATTEMPTS_MAX: u32 = 5;
-const TIMEOUT_MAX_S: u32 = 30;
-/// After this long the next attempt starts too, so that a lost packet or a dead server does not use up the caller's deadline.
-const NEXT_ATTEMPT_DELAY_MAX: Duration = Duration::from_millis(1500);
+/// After this long the next server is asked too, so that a dead one does not use up the caller's deadline.
+const NEXT_SERVER_DELAY: Duration = Duration::from_millis(1500);
 
 /// The addresses of `host`, IPv4 first.
 pub(crate) fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
@@ -58,15 +59,17 @@ fn literal(host: &str, port: u16) -> Option<SocketAddr> {
 }
 
 fn in_hosts_file(host: &str, file: &str) -> Vec<IpAddr> {
-    let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
-    let of_line = |line: &str| {
-        let mut words = line.split('#').next()?.split_whitespace();
-        let ip = words.next()?.parse().ok()?;
-        words.any(|name| name.eq_ignore_ascii_case(&host)).then_some(ip)
+    let (mut hosts, mut ips) = (Hosts::default(), Vec::new());
+    let (Ok(name), Ok(())) = (Name::from_ascii(host), hosts.read_hosts_conf(file.as_bytes())) else {
+        return ips;
     };
-    let ips: Vec<IpAddr> = file.lines().filter_map(of_line).collect();
+    for kind in [RecordType::A, RecordType::AAAA] {
+        if let Some(lookup) = hosts.lookup_static_host(&Query::query(name.clone(), kind)) {
+            ips.extend(lookup.answers().iter().filter_map(|record| record.data.ip_addr()));
+        }
+    }
     // RFC 6761, section 6.3. Some systems leave these names to an NSS module.
-    if ips.is_empty() && host.rsplit('.').next() == Some("localhost") {
+    if ips.is_empty() && name.is_localhost() {
         return vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     }
     ips
@@ -144,51 +147,16 @@ impl Resolver {
 
     /// The first definite answer. If there is none, a server's error outranks another's silence.
     async fn ask_servers(&self, name: &Name) -> io::Result<Vec<IpAddr>> {
-        let timeout = Duration::from_secs(self.config.timeout.clamp(1, TIMEOUT_MAX_S).into());
-        let turns = (0..self.config.attempts.clamp(1, ATTEMPTS_MAX)).flat_map(|_| &self.servers);
-        // glibc gives each turn the whole timeout, one after the other.
-        let deadline = turns.clone().fold(Instant::now(), |deadline, _| deadline + timeout);
-        let attempts = turns.map(|&address| async move {
-            self.ask_server(address, name, deadline).await.map_err(|error| (address.ip(), error))
+        let attempts = self.servers.iter().map(|&address| async move {
+            name_server::ask(address, &self.config, name).await.map_err(|error| (address.ip(), error))
         });
-        first_success(timeout.min(NEXT_ATTEMPT_DELAY_MAX), attempts.collect()).await.map_err(|errors| {
-            match errors.iter().find(|(_, error)| error.kind() != io::ErrorKind::TimedOut) {
+        first_success(NEXT_SERVER_DELAY, attempts.collect()).await.map_err(|errors| {
+            match errors.iter().find(|(_, error)| !matches!(error, NetError::Timeout)) {
                 Some((server, error)) => {
                     io::Error::other(format!("the name server {server} failed: {error}"))
                 }
                 None => io::Error::new(io::ErrorKind::TimedOut, "no name server of /etc/resolv.conf answers"),
             }
         })
-    }
-
-    /// The addresses of `name`, which are none if it does not exist. Those of one family suffice if the other query fails.
-    async fn ask_server(
-        &self,
-        address: SocketAddr,
-        name: &Name,
-        mut deadline: Instant,
-    ) -> io::Result<Vec<IpAddr>> {
-        let types: &[_] =
-            if self.config.no_aaaa { &[RecordType::A] } else { &[RecordType::A, RecordType::AAAA] };
-        let server = Server { address, uses_only_tcp: self.config.use_vc };
-        let mut queries: FuturesUnordered<_> =
-            types.iter().map(|kind| server.ask(dns::query(name.clone(), *kind), |_| Ok(()))).collect();
-        let (mut ips, mut failure) = (Vec::new(), None);
-        while let Ok(Some(response)) = timeout_at(deadline, queries.next()).await {
-            match response.and_then(|bytes| Message::from_vec(&bytes).map_err(dns::invalid)) {
-                // The server has followed any aliases, so the addresses among its answers are those of the name.
-                Ok(response) => {
-                    ips.extend(response.answers.iter().filter_map(|record| record.data.ip_addr()))
-                }
-                Err(error) => failure = Some(error),
-            }
-            if !ips.is_empty() {
-                deadline = deadline.min(Instant::now() + NEXT_ATTEMPT_DELAY_MAX);
-            }
-        }
-        match failure.or_else(|| (!queries.is_empty()).then(|| io::ErrorKind::TimedOut.into())) {
-            Some(error) if ips.is_empty() => Err(error),
-            Some(_) | None => Ok(ips),
-        }
     }
 }

@@ -133,7 +133,7 @@ impl Recursors {
         let reserve = |bytes| {
             self.account.reserve(Class::Requests, bytes).map_err(|report| io::Error::other(report.message))
         };
-        let response = Server { address, uses_only_tcp: false }.ask(question.to_message(), reserve).await;
+        let response = Server { address }.ask(question.to_message(), reserve).await;
         response.map_err(|error| io::Error::other(format!("{address}: {error}")))
     }
 }

@@ -1,7 +1,8 @@
 //! The resolver against name servers that these tests run on loopback.
 
 use super::*;
-use hickory_proto::op::{Edns, ResponseCode};
+use crate::dns::{self, Server};
+use hickory_proto::op::{Edns, Message, ResponseCode};
 use hickory_proto::rr::{RData, Record};
 use std::io::{Read, Write};
 use std::net::{TcpListener, UdpSocket};
@@ -36,10 +37,15 @@ fn resolver(settings: &str, mut answer: impl FnMut(&Message) -> Vec<Message> + S
     });
     thread::spawn(move || {
         while let Ok((mut stream, _)) = tcp.accept() {
-            let length = stream.read(&mut buffer).unwrap();
-            let bytes = response(&Message::from_vec(&buffer[2..length]).unwrap(), 100).to_vec().unwrap();
-            stream.write_all(&u16::try_from(bytes.len()).unwrap().to_be_bytes()).unwrap();
-            stream.write_all(&bytes).unwrap();
+            thread::spawn(move || {
+                let mut length = [0; 2];
+                while stream.read_exact(&mut length).is_ok() {
+                    let query = &mut buffer[..usize::from(u16::from_be_bytes(length))];
+                    stream.read_exact(query).unwrap();
+                    let bytes = response(&Message::from_vec(query).unwrap(), 100).to_vec().unwrap();
+                    stream.write_all(&dns::framed(&bytes).unwrap()).unwrap();
+                }
+            });
         }
     });
     Resolver::new(&format!("nameserver 127.0.0.1\n{settings}"), "host", address.port())
@@ -85,6 +91,27 @@ fn the_search_passes_over_missing_names_and_failing_domains() {
 #[test]
 fn a_truncated_response_is_fetched_over_tcp() {
     assert_eq!(resolver("", |query| vec![response(query, 1).truncate()]).search("a").unwrap().len(), 100);
+}
+
+#[test]
+fn the_option_use_vc_sends_no_datagram() {
+    let resolver = resolver("options use-vc", |query| vec![response(query, 1)]);
+    assert_eq!(resolver.search("a").unwrap().len(), 100);
+}
+
+#[test]
+fn a_slow_first_server_outranks_a_second_that_denies_the_name() {
+    let mut first = resolver("", |query| {
+        thread::sleep(Duration::from_millis(20));
+        vec![response(query, 1)]
+    });
+    let second = resolver("", |query| {
+        let mut response = response(query, 0);
+        response.metadata.response_code = ResponseCode::NXDomain;
+        vec![response]
+    });
+    first.servers.extend(second.servers);
+    assert_eq!(first.search("a").unwrap().len(), 1);
 }
 
 #[test]
@@ -153,7 +180,7 @@ async fn a_server_that_rejects_edns_is_asked_without_it() {
     });
     let mut query = dns::query(Name::root(), RecordType::A);
     query.edns = Some(Edns::new());
-    let asked = Server { address: old.servers[0], uses_only_tcp: false }.ask(query, |_| Ok(()));
+    let asked = Server { address: old.servers[0] }.ask(query, |_| Ok(()));
     let response = tokio::time::timeout(Duration::from_secs(30), asked).await.unwrap().unwrap();
     assert_eq!(Message::from_vec(&response).unwrap().answers.len(), 1);
 }
