@@ -149,9 +149,9 @@ impl Proxy {
         }
         let request = request.body(Empty::<Bytes>::new()).map_err(|e| self.failed(e))?;
         let socket = TokioIo::new(self.connect().await?);
-        let handshake =
-            http1::Builder::new().title_case_headers(true).max_buf_size(HEAD_BYTES_MAX).handshake(socket);
-        let (mut sender, connection) = handshake.await.map_err(|e| self.failed(e))?;
+        let mut builder = http1::Builder::new();
+        builder.title_case_headers(true).max_buf_size(HEAD_BYTES_MAX);
+        let (mut sender, connection) = builder.handshake(socket).await.map_err(|e| self.failed(e))?;
         tokio::spawn(connection.with_upgrades());
         let response = sender.send_request(request).await.map_err(|e| self.failed(e))?;
         if !response.status().is_success() {
