@@ -4,7 +4,7 @@
 
 use client::Value;
 use config::{Layers, Settings};
-use errors::text::decode;
+use errors::text::{decode, json_mistake};
 use errors::{Diagnostic, size_text};
 use formats::json;
 use runtime::json_scan::tree_bytes;
@@ -34,14 +34,6 @@ fn check_size(text: &str) -> Result<(), String> {
     Err(format!("its lists and objects would take {bytes} of memory, and the limit here is {bytes_max}"))
 }
 
-/// What people and other programs write, but JSON does not allow.
-const NOT_JSON: [(&[&str], &str); 4] = [
-    (&["//", "/*", "#"], "JSON has no comments"),
-    (&["```"], "remove the Markdown fence"),
-    (&["NaN", "Infinity"], "JSON has only finite numbers"),
-    (&["'"], "strings need double quotes"),
-];
-
 /// Adds to a syntax error what is at its position, if that is a common mistake.
 fn with_reason(error: String, text: &str) -> String {
     if text.trim().is_empty() {
@@ -50,8 +42,8 @@ fn with_reason(error: String, text: &str) -> String {
     let Err(syntax) = serde_json::from_str::<IgnoredAny>(text) else { return error };
     let line = text.lines().nth(syntax.line().saturating_sub(1));
     let rest = line.and_then(|line| line.get(syntax.column().saturating_sub(1)..)).unwrap_or_default();
-    match NOT_JSON.iter().find(|(starts, _)| starts.iter().any(|start| rest.starts_with(start))) {
-        Some((_, reason)) => format!("{error}; {reason}"),
+    match json_mistake(rest) {
+        Some(mistake) => format!("{error}; {mistake}"),
         None => error,
     }
 }

@@ -200,9 +200,7 @@ mod tests {
         for (file, values) in [
             ("key;value;type\np;1,5;double\nq;-0,125;double", "1.5 -0.125"),
             ("```csv\nkey,value\na,1\n```\n", r#""1""#),
-            ("```json\n# first\n{\"key\":\"a\",\"value\":1}\n// last\n```", "1"),
-            (r#"{"key":"a","value":["\\",",]","\"NaN",2, ],}"#, r#"["\\",",]","\"NaN",2]"#),
-            (r#"{"key":"a","value":[NaN,-Infinity]}"#, r#"[{"$double":"NaN"},{"$double":"-inf"}]"#),
+            ("# first\n{\"key\":\"a\",\"value\":1}\n// last", "1"),
             (r#"[{"key":"a","flags":"0","value":"eA=="},{"key":"b","flags":0.0,"value":""}]"#, r#""x" """#),
             (r#"[{"Key":"a","Flags":0,"Value":"eA==","ModifyIndex":1}]"#, r#""x""#),
         ] {
@@ -212,6 +210,11 @@ mod tests {
         assert_eq!(read(r#"{"note":[1.5],"key":"a","value":1.0}"#), Ok(("1.0".to_owned(), vec![warning])));
         for (file, cause) in [
             ("key;value;type\np;1,500;double", "is not a number"),
+            ("```json\n{\"key\":\"a\",\"value\":1}\n```", "\"```json\" precedes the JSON on line 2"),
+            (r#"{"key":"a","value":[2, ]}"#, "trailing comma"),
+            (r#"{"key":"a","value":2,}"#, "trailing comma"),
+            (r#"{"key":"a","value":NaN}"#, r#"finite numbers, so write {"$double":"NaN"}"#),
+            (r#"{"key":"a","value":[-Infinity]}"#, "finite numbers"),
             (r#"{"key":"a","value":[,]}"#, "expected value"),
             (r#"{"key":"a","value":1,"Collection":"c"}"#, "did you mean `collection`"),
             (r#"{"key":"a","value":1,"ttl_seconds":5}"#, "did you mean `ttl_ms`"),

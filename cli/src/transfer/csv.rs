@@ -5,12 +5,13 @@ mod header;
 mod row;
 
 use super::bounds::{Bounds, Place, RING_FIELD};
-use super::record::{FENCE, ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
+use errors::text::is_misdecoded;
 use guard::{Guards, Marks};
 use header::{COLUMNS, Header};
 use row::{Cell, Row};
@@ -20,6 +21,8 @@ use store::value::View;
 
 /// A string that is longer is written as JSON, so that doubling its quotes cannot exceed the limit of a row.
 const STRING_BYTES_MAX: usize = 24 << 20;
+/// The last line of a table that was copied from Markdown. Its first line counts as a title.
+const FENCE: &str = "```";
 
 /// Whether text can be in a cell as it is. Editors change carriage returns, and terminals obey control characters.
 fn is_plain(text: &str) -> bool {
@@ -114,8 +117,7 @@ fn check_encoding(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<()
     let [key, _, is_type_quoted, _, _, key_base64] =
         cells.map(|cell| cell.is_some_and(|cell| cell.is_quoted));
     let is_as_exported = (key || key_base64) && !is_type_quoted;
-    let Some(cell) = cells.into_iter().flatten().find(|c| !is_as_exported && guard::is_misdecoded(&c.text))
-    else {
+    let Some(cell) = cells.into_iter().flatten().find(|c| !is_as_exported && is_misdecoded(&c.text)) else {
         return Ok(());
     };
     let cause =

@@ -3,7 +3,7 @@
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
 use super::bounds::{Bounds, Place};
-use super::record::{FENCE, FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
 use super::text::Text;
 use super::value::{self, DEPTH_MAX, JsonError};
 use base64::Engine;
@@ -19,7 +19,7 @@ const FIX: &str = r#"correct the record; the shortest one is {"key": "greeting",
 pub(super) const BEFORE_JSON_FIX: &str = "remove everything but the records";
 
 /// The starts of the lines between records that are skipped.
-const COMMENTS: [&str; 3] = ["#", "//", FENCE];
+const COMMENTS: [&str; 2] = ["#", "//"];
 /// The most members that warnings name.
 const IGNORED_MAX: usize = 10;
 
@@ -54,26 +54,6 @@ pub(super) fn without_comments(mut text: &str) -> &str {
         text = text.trim_start().split_once(['\n', '\r']).map_or("", |(_, rest)| rest);
     }
     text
-}
-
-/// Rewrites what other programs add to JSON: a comma before a closing bracket, and the names of doubles that are not finite.
-fn to_strict_json(text: &str) -> String {
-    const DOUBLES: [(&str, &str); 3] = [("NaN", "NaN"), ("Infinity", "inf"), ("-Infinity", "-inf")];
-    let (mut out, mut rest, mut is_in_string, mut is_escaped) = (String::new(), text, false, false);
-    while let Some(c) = rest.chars().next() {
-        let double = DOUBLES.iter().find(|(name, _)| !is_in_string && rest.starts_with(name));
-        rest = &rest[double.map_or(c.len_utf8(), |(name, _)| name.len())..];
-        let is_trailing =
-            || rest.trim_start().starts_with(['}', ']']) && !out.trim_end().ends_with(['{', '[', ',']);
-        match double {
-            Some((_, name)) => out.push_str(&format!(r#"{{"$double":"{name}"}}"#)),
-            None if c == ',' && !is_in_string && is_trailing() => {}
-            None => out.push(c),
-        }
-        is_in_string ^= c == '"' && !is_escaped;
-        is_escaped = c == '\\' && !is_escaped;
-    }
-    out
 }
 
 /// Whether text starts like the output of `etcdctl get -w json`.
@@ -329,9 +309,7 @@ fn take_object(text: &mut Text<impl Read>) -> Result<String, ReadError> {
 
 impl Fields {
     fn parse(object: &str) -> Result<Fields, JsonError> {
-        let fields =
-            value::parse_json(object).or_else(|e| value::parse_json(&to_strict_json(object)).map_err(|_| e));
-        fields.and_then(Fields::without_misspellings).or_else(|e| {
+        value::parse_json(object).and_then(Fields::without_misspellings).or_else(|e| {
             let ConsulPair { key, flags, value, namespace, partition, .. } =
                 value::parse_json(object).map_err(|_| e)?;
             let (key, value, flags) = (Some(key), Some(value), Some(flags));

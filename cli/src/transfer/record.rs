@@ -8,9 +8,6 @@ use std::time::Duration;
 /// The longest record in a file. The largest value that a node can accept has 40 MiB in base64.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
 
-/// The start of the lines that enclose a file which was copied from Markdown.
-pub(super) const FENCE: &str = "```";
-
 /// A key and its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {

@@ -3,34 +3,27 @@
 //! Invariant: decoding is never lossy. The text before an invalid byte is delivered, and then an error with that byte's line.
 
 use super::record::{RECORD_BYTES_MAX, ReadError};
-use errors::text::{EncodingError, detect_utf_16};
+use errors::text::{Decoder, Undecodable};
 use std::io::Read;
 
 const CHUNK_BYTES: u64 = 32 << 10;
 /// The start of files that people mistake for text.
-const SIGNATURES: [(&[u8], &str, &str); 7] = [
+const SIGNATURES: [(&[u8], &str, &str); 5] = [
     (b"\x89KVBACK", "it is a backup", "omit --format, or load all of it with 'kvnode restore FILE'"),
-    (b"\xff\xfe\0\0", "it is UTF-32", "save it as UTF-8"),
-    (b"\0\0\xfe\xff", "it is UTF-32", "save it as UTF-8"),
     (b"PK\x03\x04", "it is a ZIP archive or a workbook", "unpack it, or save the sheet as CSV UTF-8"),
     (b"\xd0\xcf\x11\xe0", "it is a workbook", "save the sheet as CSV UTF-8"),
     (b"age-encryption.org/", "it is encrypted", "name the file instead of piping it, and pass --secret-file"),
     (b"\x1f\x8b", "it is compressed with gzip", "unpack it: gzip -dc FILE | kvnode import -"),
 ];
 
-#[derive(Clone, Copy)]
-enum Encoding {
-    Utf8,
-    /// With the function that reads a code unit in its byte order.
-    Utf16(fn([u8; 2]) -> u16),
-}
-
 /// Decoded text, without a byte order mark.
 pub(super) struct Text<R> {
     input: R,
-    encoding: Encoding,
-    /// Bytes that were read but not decoded.
+    decoder: Decoder,
+    /// The last chunk that was read.
     raw: Vec<u8>,
+    /// What follows `decoded`, if that is not text.
+    flaw: Option<Undecodable>,
     is_at_end: bool,
     decoded: String,
     /// How much of `decoded` has been consumed.
@@ -43,8 +36,9 @@ impl<R: Read> Text<R> {
     pub(super) fn new(input: R) -> Result<Text<R>, ReadError> {
         let mut text = Text {
             input,
-            encoding: Encoding::Utf8,
+            decoder: Decoder::default(),
             raw: Vec::new(),
+            flaw: None,
             is_at_end: false,
             decoded: String::new(),
             position: 0,
@@ -55,12 +49,7 @@ impl<R: Read> Text<R> {
         if let Some((_, cause, fix)) = SIGNATURES.iter().find(|(start, ..)| text.raw.starts_with(start)) {
             return Err(ReadError::new(1, *cause, fix));
         }
-        text.encoding = match (text.raw.as_slice(), detect_utf_16(&text.raw)) {
-            ([0xff, 0xfe, ..], _) => Encoding::Utf16(u16::from_le_bytes),
-            ([0xfe, 0xff, ..], _) | (_, Some("UTF-16BE")) => Encoding::Utf16(u16::from_be_bytes),
-            (_, Some(_)) => Encoding::Utf16(u16::from_le_bytes),
-            (_, None) => Encoding::Utf8,
-        };
+        // A program that adds a byte order mark may have kept the one that was there.
         while text.peek()?.starts_with('\u{feff}') {
             text.consume('\u{feff}'.len_utf8());
         }
@@ -74,9 +63,14 @@ impl<R: Read> Text<R> {
 
     /// Some of the text that follows. It is empty only at the end.
     pub(super) fn peek(&mut self) -> Result<&str, ReadError> {
-        while self.position == self.decoded.len() && !(self.is_at_end && self.raw.is_empty()) {
+        while self.position == self.decoded.len() {
+            if let Some(flaw) = self.flaw {
+                return Err(ReadError::new(self.line, flaw.to_string(), flaw.fix()));
+            }
+            if self.is_at_end {
+                break;
+            }
             self.read_chunk()?;
-            self.decode()?;
         }
         Ok(&self.decoded[self.position..])
     }
@@ -119,43 +113,12 @@ impl<R: Read> Text<R> {
     }
 
     fn read_chunk(&mut self) -> Result<(), ReadError> {
-        if !self.is_at_end {
-            let read = self.input.by_ref().take(CHUNK_BYTES).read_to_end(&mut self.raw);
-            let bytes = read.map_err(|e| ReadError::new(self.line, e.to_string(), "pass a readable file"))?;
-            self.is_at_end = u64::try_from(bytes).is_ok_and(|bytes| bytes < CHUNK_BYTES);
-        }
-        Ok(())
-    }
-
-    /// Decodes the valid start of `raw`. Unless the input has ended, `raw` is longer than any character.
-    fn decode(&mut self) -> Result<(), ReadError> {
-        self.decoded.clear();
+        self.raw.clear();
+        let read = self.input.by_ref().take(CHUNK_BYTES).read_to_end(&mut self.raw);
+        let bytes = read.map_err(|e| ReadError::new(self.line, e.to_string(), "pass a readable file"))?;
+        self.is_at_end = u64::try_from(bytes).is_ok_and(|bytes| bytes < CHUNK_BYTES);
+        self.flaw = self.decoder.decode(&self.raw, self.is_at_end, &mut self.decoded).err();
         self.position = 0;
-        let used = match self.encoding {
-            Encoding::Utf8 => {
-                self.decoded.push_str(self.raw.utf8_chunks().next().map_or("", |chunk| chunk.valid()));
-                self.decoded.truncate(self.decoded.find('\0').unwrap_or(self.decoded.len()));
-                self.decoded.len()
-            }
-            Encoding::Utf16(unit) => {
-                let units = self.raw.as_chunks::<2>().0.iter().map(|pair| unit(*pair));
-                self.decoded.extend(char::decode_utf16(units).map_while(|c| c.ok().filter(|c| *c != '\0')));
-                2 * self.decoded.encode_utf16().count()
-            }
-        };
-        self.raw.drain(..used);
-        let Some(&byte) = self.raw.first().filter(|_| used == 0) else { return Ok(()) };
-        Err(match self.encoding {
-            Encoding::Utf8 if byte == 0 => {
-                ReadError::new(self.line, "there is a NUL character", "save it as UTF-8 text")
-            }
-            Encoding::Utf8 => {
-                let cause = format!("the byte 0x{byte:02X} is not UTF-8");
-                ReadError::new(self.line, cause, EncodingError::Byte { line: 0, byte }.fix())
-            }
-            Encoding::Utf16(_) => {
-                ReadError::new(self.line, "the UTF-16 text is truncated or invalid", "save it as UTF-8 text")
-            }
-        })
+        Ok(())
     }
 }

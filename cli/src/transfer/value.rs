@@ -7,7 +7,7 @@ use super::record::from_base64;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Data, Value};
-use errors::text::look_alike_hint;
+use errors::text::{json_mistake, look_alike_hint};
 use formats::json::{number, to_json};
 use runtime::json_scan::{SCANNED_BYTES_MIN, tree_bytes};
 use serde::de::DeserializeOwned;
@@ -83,6 +83,10 @@ pub(super) fn parse_json<T: DeserializeOwned>(text: &str) -> Result<T, JsonError
         let at = line_start + e.column().saturating_sub(1);
         if let Some(rest) = text.get(at..).and_then(|rest| rest.lines().next()).filter(|_| e.is_syntax()) {
             cause.push_str(&format!(", at: {}", errors::abbreviate(rest)));
+            cause.extend(json_mistake(rest).map(|mistake| format!("; {mistake}")));
+            if rest.starts_with("NaN") || rest.starts_with("Infinity") {
+                cause.push_str(r#", so write {"$double":"NaN"}, or the same with "inf" or "-inf""#);
+            }
         }
         cause.push_str(&look_alike_hint(text, at));
         JsonError { lines_before: u64::try_from(lines_before).unwrap_or(0), cause }

@@ -131,7 +131,7 @@ async fn files_are_read_as_people_save_them() {
     let utf_16 =
         |text: &str, unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
     let consul = "[\n\t{\n\t\t\"key\": \"a\",\n\t\t\"flags\": 0,\n\t\t\"value\": \"S8O2bG4=\"\n\t},\n\t{\"key\":\"b\",\"flags\":0,\"value\":\"eCx5\"}\n]\n";
-    let files: [Vec<u8>; 19] = [
+    let files: [Vec<u8>; 18] = [
         "key,value\na,Köln\nb,\"x,y\"".into(),
         "\u{feff}Key;VALUE\r\na;Köln\r\n;\r\n\r\nb;x,y\r\n".into(),
         "sep=;\nSettings, \"March\n\nvalue;key;\nKöln;a;\nx,y;b;\n".into(),
@@ -139,7 +139,6 @@ async fn files_are_read_as_people_save_them() {
         "key, value, Type\na , Köln, String\nkey, value, Type\nb, \"x,y\"\n".into(),
         utf_16("\u{feff}key\tvalue\r\na\tKöln\r\nb\tx,y\r\n", u16::to_le_bytes),
         utf_16("\u{feff}key,value\na,Köln\nb,\"x,y\"\n", u16::to_be_bytes),
-        utf_16("key,value\na,Köln\nb,\"x,y\"\n", u16::to_le_bytes),
         "\u{feff}{\"key\":\"a\",\"value\":\"Köln\"}\r\n\r\n{\n \"key\": \"b\",\n \"value\": \"x,y\"\n}".into(),
         r#"[{"key":"a","type":"string","value":"Köln","version":3},{"key":"b","type":"string","value":"x,y"}]"#.into(),
         "key,value\na,Köln\nkey,value\nb,\"x,y\"\n".into(),
@@ -284,6 +283,9 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
         (csv("b,1.23E+20,integer"), 4, "not a whole number"),
         (csv(&format!("b,{},list", "[".repeat(1 << 20))), 4, "nested deeper"),
         (b"key,value\na,1\nb,K\xf6ln\n".to_vec(), 3, "0xF6"),
+        ("key,value\na,1\n".encode_utf16().flat_map(u16::to_le_bytes).collect(), 1, "without a byte order mark"),
+        (json(r#"{"key":"b","value":1,}"#), 2, "trailing comma"),
+        (json(r#"{"key":"b","value":NaN}"#), 2, "only finite numbers"),
         (b"\na,1\nb,2\n".to_vec(), 2, "no header"),
         (b"PK\x03\x04".to_vec(), 1, "workbook"),
     ];

@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use core::fmt::Write;
 use errors::Diagnostic;
-use errors::text::{decode_toml, look_alike_hint};
+use errors::text::{decode, toml_cause};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -167,16 +167,9 @@ impl UsersFile {
 
     /// Parses and validates a file's contents. The second argument is its path, for messages.
     pub fn parse(bytes: &[u8], display_path: &str) -> Result<UsersFile, Diagnostic> {
-        let text = decode_toml(bytes).map_err(|e| unusable_file(display_path, e.to_string(), e.fix()))?;
+        let text = decode(bytes).map_err(|e| unusable_file(display_path, e.to_string(), e.fix()))?;
         let file: UsersFile = toml::from_str(&text).map_err(|e: toml::de::Error| {
-            let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
-            let line = 1 + before.matches('\n').count();
-            let odd = e.span().map(|s| look_alike_hint(&text, s.start)).unwrap_or_default();
-            unusable_file(
-                display_path,
-                format!("line {line}: {}{odd}", without_tokens(e.message())),
-                FORMAT_FIX,
-            )
+            unusable_file(display_path, toml_cause(&text, e.span(), &without_tokens(e.message())), FORMAT_FIX)
         })?;
         file.check().map_err(|cause| unusable_file(display_path, cause, FORMAT_FIX))?;
         Ok(file)
@@ -246,6 +239,8 @@ mod tests {
         let hash = hash_of("x");
         for (text, cause) in [
             ("[users.a]\nraed = [\"x\"]\n".to_owned(), "line 2: unknown field"),
+            ("```toml\n[users.a]\n```\n".to_owned(), "Markdown fence"),
+            ("[users.a]\nread\u{a0}= []\n".to_owned(), "no-break space"),
             ("[users.a]\ntokens = [\"secret\"]\n".to_owned(), "not a token hash"),
             (
                 "[users.a.collections.c]\nranges = [{key = 'k', until = 'a', write = true}]".to_owned(),

@@ -2,7 +2,7 @@
 
 use super::{FileValues, Origin, SETTINGS, Setting, suggestion};
 use crate::parse::unreadable;
-use errors::text::{decode, decode_toml, look_alike_hint, trimmed};
+use errors::text::{decode, toml_cause, trimmed};
 use errors::{Diagnostic, FILE_KEY_UNKNOWN};
 use std::path::Path;
 
@@ -24,12 +24,9 @@ pub(super) fn read(path: &Path) -> Result<(FileValues, Option<String>), Diagnost
 
 /// Parses a file's contents. The second argument is its path, for messages and origins.
 pub fn parse(bytes: &[u8], display_path: &str) -> Result<FileValues, Diagnostic> {
-    let text = decode_toml(bytes).map_err(|e| unreadable(display_path, e.to_string(), e.fix()))?;
+    let text = decode(bytes).map_err(|e| unreadable(display_path, e.to_string(), e.fix()))?;
     let table: toml::Table = text.parse().map_err(|e: toml::de::Error| {
-        let before = e.span().and_then(|s| text.get(..s.start)).unwrap_or_default();
-        let line = 1 + before.matches('\n').count();
-        let odd = e.span().map(|s| look_alike_hint(&text, s.start)).unwrap_or_default();
-        let cause = format!("line {line}: {}{odd}", e.message());
+        let cause = toml_cause(&text, e.span(), e.message());
         unreadable(display_path, cause, "use TOML syntax: listen = \"10.2.1.3\"")
     })?;
     let mut values = FileValues::new();
@@ -143,8 +140,6 @@ mod tests {
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
             [b"\xff\xfe", utf_16.as_slice()].concat(),
             text.into(),
-            format!("```toml\n{}```\n", text.replace(' ', "\u{a0}")).into(),
-            b"# f\xfcr K\xf6ln\njoin = \"10.2.1.3\"\n".into(),
         ] {
             std::fs::write(&path, bytes).unwrap();
             assert_eq!(read(&path).expect("valid").0["join"].0, "10.2.1.3");
@@ -158,5 +153,22 @@ mod tests {
         let bad = read(&path).expect_err("refused");
         assert!(bad.cause.contains("line 2") && bad.fix.contains("UTF-8"), "{bad}");
         std::fs::remove_file(&path).unwrap();
+    }
+
+    #[test]
+    fn what_toml_forbids_is_refused_with_its_line_and_cause() {
+        let files: [(&[u8], &str, &str); 7] = [
+            (b"```toml\nlog = 'info'\n```\n", "line 1: ", "Markdown fence"),
+            (b"log = 'info'\n```", "line 2: ", "Markdown fence"),
+            ("\nlog\u{a0}= 'info'\n".as_bytes(), "line 2: ", "no-break space"),
+            ("\nlog =\u{202f}'info'\n".as_bytes(), "line 2: ", "no-break space"),
+            ("\nlog = 'info'\u{a0}\r\n".as_bytes(), "line 2: ", "no-break space"),
+            ("log = 'info'\n\u{a0}\n".as_bytes(), "line 2: ", "no-break space"),
+            (b"log = 'info'\n# K\xf6ln\n", "line 2: ", "Latin-1"),
+        ];
+        for (file, line, cause) in files {
+            let bad = parse(file, "f").expect_err(cause);
+            assert!(bad.cause.starts_with(line) && bad.cause.contains(cause), "{bad}");
+        }
     }
 }

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe. Reading removes it only
 //!    from a file with all columns of an export, or where a mark says so, because in anyone else's file it is data.
-//! 2. With `--spreadsheet`, a cell that would be reformatted as a number, date or boolean also gets one. The row then has a mark
-//!    for each apostrophe after its type, as in `string+guarded_value`.
+//! 2. With `--spreadsheet`, every cell with text gets one, because what a spreadsheet reformats depends on its language. The
+//!    row then has a mark for each apostrophe after its type, as in `string+guarded_value`.
 //! 3. Where a mark shows that a cell was reformatted or cut off, the row is refused.
 
 use std::borrow::Cow;
@@ -17,16 +17,6 @@ const LF: &str = "lf";
 const CELL_BYTES_MAX: usize = 32_000;
 /// Excel shows longer numbers with an exponent, and saves what it shows.
 const NUMBER_CHARS_MAX: usize = 11;
-/// In English, German, French, Spanish, Italian, Portuguese and Dutch.
-const BOOLEANS: &str = "true false wahr falsch vrai faux verdadero falso vero verdadeiro waar onwaar";
-/// The words with which, or with whose abbreviations, a date starts in those languages.
-const DATE_WORDS: &str = "january february march april may june july august september october november december \
-    monday tuesday wednesday thursday friday saturday sunday januar februar mrz mai juni juli oktober dezember \
-    janvier mars avril juin juillet octobre novembre septembre enero febrero marzo abril mayo junio julio agosto septiembre \
-    octubre noviembre diciembre gennaio febbraio aprile maggio giugno luglio settembre ottobre dicembre janeiro fevereiro maio \
-    junho julho setembro outubro novembro dezembro januari februari maart mrt mei augustus";
-/// The characters of the bytes 0x80 to 0x9F in Windows-1252.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
 /// Whether a spreadsheet may evaluate a cell. Apostrophes are skipped, so that adding one does not change the answer.
 fn is_like_formula(text: &str) -> bool {
@@ -34,20 +24,9 @@ fn is_like_formula(text: &str) -> bool {
     first.is_some_and(|c| "=+-@\t\r\n＝＋－＠".contains(c))
 }
 
-/// Whether a spreadsheet may take text for a number, an amount, a date, a time, a boolean or an error value.
-fn is_like_value(text: &str) -> bool {
-    let text = text.trim();
-    if text.starts_with('#') || BOOLEANS.split(' ').any(|word| word.eq_ignore_ascii_case(text)) {
-        return true;
-    }
-    if text.starts_with(['{', '[', '"', '/', '_']) || !text.contains(char::is_numeric) {
-        return false;
-    }
-    let word = text.split(|c: char| !c.is_alphabetic()).next().unwrap_or_default();
-    let starts = |name: &str| name.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word));
-    let is_currency =
-        matches!(word, "R" | "kr" | "Fr") || word.len() == 3 && !word.contains(char::is_lowercase);
-    word.is_empty() || !word.is_ascii() || is_currency || word.len() >= 3 && DATE_WORDS.split(' ').any(starts)
+/// Whether a cell can be a spreadsheet's own output. A number or a date has a digit, and a boolean or an error is in capitals.
+fn may_be_reformatted(cell: &str) -> bool {
+    !cell.is_empty() && (cell.contains(char::is_numeric) || !cell.contains(char::is_lowercase))
 }
 
 /// Whether text is a whole number that a spreadsheet saves as it is.
@@ -60,16 +39,6 @@ fn is_stable_number(text: &str) -> bool {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_short = text.len() <= NUMBER_CHARS_MAX && fraction.len() <= 2;
     is_short && is_short_integer(whole) && fraction.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Whether text is UTF-8 that a program has decoded as Windows-1252 or Latin-1, such as `KÃ¶ln`.
-pub(super) fn is_misdecoded(text: &str) -> bool {
-    let byte = |c: char| {
-        let in_windows_1252 = || (0x80..).zip(WINDOWS_1252.chars()).find(|(_, known)| *known == c);
-        u8::try_from(c).ok().or_else(|| in_windows_1252().map(|(byte, _)| byte))
-    };
-    let bytes = || text.chars().map(byte).collect::<Option<Vec<u8>>>();
-    !text.is_ascii() && bytes().is_some_and(|bytes| str::from_utf8(&bytes).is_ok())
 }
 
 /// Collects the marks of a row while its cells are written.
@@ -86,9 +55,13 @@ impl Guards {
 
     /// A cell with this text. It is always quoted, because a spreadsheet may also split at semicolons, tabs or spaces.
     pub(super) fn cell(&mut self, column: &str, text: &str) -> String {
-        let is_formula = is_like_formula(text);
-        let is_fragile = self.is_for_spreadsheet && self.add_marks(column, text, is_formula);
-        format!("\"{}{}\"", if is_formula || is_fragile { "'" } else { "" }, text.replace('"', "\"\""))
+        // A spreadsheet drops the quotes that tell the empty key from a missing one.
+        let is_marked = self.is_for_spreadsheet && (!text.is_empty() || column == "key");
+        if is_marked {
+            self.add_marks(column, text);
+        }
+        let apostrophe = if is_marked || is_like_formula(text) { "'" } else { "" };
+        format!("\"{apostrophe}{}\"", text.replace('"', "\"\""))
     }
 
     /// The cell of a value that is a number, a list or an object.
@@ -97,20 +70,14 @@ impl Guards {
         if is_text { self.cell("value", &json) } else { json }
     }
 
-    /// Returns whether a spreadsheet would reformat the text.
-    fn add_marks(&mut self, column: &str, text: &str, is_formula: bool) -> bool {
-        // A spreadsheet drops the quotes that tell the empty key from a missing one.
-        let is_fragile = is_like_value(text) && !is_short_integer(text) || text.is_empty() && column == "key";
-        if is_fragile || is_formula {
-            self.marks.push(format!("guarded_{column}"));
-        }
+    fn add_marks(&mut self, column: &str, text: &str) {
+        self.marks.push(format!("guarded_{column}"));
         if text.len() > CELL_BYTES_MAX {
             self.marks.push(format!("{column}_bytes={}", text.len()));
         }
         if text.contains('\n') && !self.marks.iter().any(|mark| mark == LF) {
             self.marks.push(LF.to_owned());
         }
-        is_fragile
     }
 
     pub(super) fn type_cell(self, type_name: &str) -> String {
@@ -144,7 +111,7 @@ impl<'a> Marks<'a> {
         let is_guarded = self.iter().any(|mark| is_guard(mark, column));
         let text = match cell.strip_prefix('\'') {
             Some(rest) if is_guarded || is_export && is_like_formula(rest) => rest,
-            None if is_guarded && is_like_value(cell) => {
+            None if is_guarded && may_be_reformatted(cell) => {
                 return Err(format!(
                     "the {column} \"{}\" has lost the apostrophe of guarded_{column}, so a spreadsheet may have reformatted it",
                     errors::abbreviate(cell)

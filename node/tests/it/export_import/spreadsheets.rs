@@ -5,11 +5,12 @@ use crate::common::launch;
 use client::{Data, Value};
 
 /// Text, and what LibreOffice or Excel saves for a cell that has just this text.
-const REFORMATTED: [(&str, &str); 16] = [
+const REFORMATTED: [(&str, &str); 17] = [
     ("007", "7"),
     ("1.10", "1.1"),
     ("true", "TRUE"),
     ("wahr", "WAHR"),
+    ("sant", "SANT"),
     ("1/2", "01/02/26"),
     ("Jan 5", "01/05/26"),
     ("MARCH1", "01-Mar"),
@@ -78,6 +79,7 @@ async fn an_export_that_a_spreadsheet_saved_is_the_same_or_is_refused() {
         assert!(ran.code == 2 && ran.err.contains("\"line ") && ran.err.contains(cause), "{cause}: {ran:?}");
     };
     refused(&saved.replace("\n'007,'007,", "\n'007,7,"), "has lost the apostrophe");
+    refused(&saved.replace("\n'sant,'sant,", "\n'sant,SANT,"), "has lost the apostrophe");
     refused(&saved.replace("Köln", "KÃ¶ln"), "Windows-1252");
     refused(&saved.replace("guarded_key", "guarded_kye"), "unknown mark");
     let edited = saved.replace("\n'007,'007,", "\n'007,Bond,");
@@ -104,6 +106,17 @@ fn only_formulas_are_guarded_unless_the_export_is_for_a_spreadsheet() {
     let header = "key,value,type,ttl_ms,collection,key_base64\n";
     let [plain, guarded] =
         [0, 1].map(|form| rows.iter().fold(header.to_owned(), |file, row| file + row[form] + ",,\"c\",\n"));
+    let marks = "+guarded_key+guarded_value";
+    let all_guarded = [
+        format!(r#""'007","'true",string{marks}"#),
+        format!(r#""'a","'=1+1",string{marks}"#),
+        format!(r#""'b","'1700000000000",integer{marks}"#),
+        format!(r#""'c","'-1.234",double{marks}"#),
+        format!("\"'d\",\"'two\nlines\",string{marks}+lf"),
+        format!(r#""'e","'{long}",string{marks}+value_bytes=32767"#),
+    ];
+    let all_guarded =
+        all_guarded.iter().fold(header.to_owned(), |file, row| file + row + "+guarded_collection,,\"'c\",\n");
     assert_eq!(import(&node, &[], &plain).counts(), (0, [6, 0, 0, 0]));
     assert_eq!(import(&node, &[], &guarded).counts(), (0, [0, 0, 6, 0]));
     let with_marks = |file: &str, last_type: &str| {
@@ -113,7 +126,7 @@ fn only_formulas_are_guarded_unless_the_export_is_for_a_spreadsheet() {
     assert_eq!(run(&node, &["export", "--format", "csv"], b"").out, with_marks(&plain, "string"));
     assert_eq!(
         run(&node, &["export", "--spreadsheet"], b"").out,
-        with_marks(&guarded, "string+value_bytes=32767")
+        with_marks(&all_guarded, &format!("string{marks}+value_bytes=32767+guarded_collection"))
     );
     assert_eq!(run(&node, &["export", "--spreadsheet", "--format", "jsonl"], b"").code, 2);
 }

@@ -1,11 +1,11 @@
 //! Carries the comments and the layout of a users file over to its next version.
 
-use errors::text::decode_toml;
+use errors::text::decode;
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, Value};
 
 /// The former file, with only the changes that give it the content of `new`. `None` if there was none.
 pub(super) fn keep(former: &[u8], new: &str) -> Option<String> {
-    let mut document: DocumentMut = decode_toml(former).ok().filter(|text| !text.is_empty())?.parse().ok()?;
+    let mut document: DocumentMut = decode(former).ok().filter(|text| !text.is_empty())?.parse().ok()?;
     update_table(document.as_table_mut(), new.parse::<DocumentMut>().ok()?.as_table());
     Some(document.to_string())
 }
