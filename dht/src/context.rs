@@ -94,6 +94,8 @@ pub(crate) struct Context {
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
     /// The partition of each find that waits for a time slice, in the order of their turns.
     pub(crate) find_turns: VecDeque<PartitionId>,
+    /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
+    pub(crate) lock_waits: Vec<PartitionId>,
     /// What former replicas and terms have left to free.
     pub(crate) garbage: Garbage,
     /// The trace context of the current input.
@@ -148,6 +150,7 @@ impl Context {
             local_results: VecDeque::new(),
             garbage: Garbage::default(),
             find_turns: VecDeque::new(),
+            lock_waits: Vec::new(),
             trace: None,
             waited: Duration::ZERO,
             rounds: Rounds::default(),

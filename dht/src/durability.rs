@@ -16,15 +16,10 @@ pub(crate) mod replay;
 use crate::context::Context;
 use crate::context::journal::WalPosition;
 use crate::replication::Replicas;
-use core::time::Duration;
 use messages::api::Phase;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Effect, Event, Message, Reply};
 use paxos::EntryPayload;
-use ring::Time;
-
-/// How long entries for which no client waits may wait for the sync of others.
-const SYNC_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// Issues the batches of a durable node.
 #[derive(Debug, Default)]
@@ -42,8 +37,6 @@ pub(crate) struct WalWriter {
     last_vote: u64,
     /// The batches before this one are in or before a damaged file, and have to become obsolete.
     intact_from: u64,
-    /// When the next batch is due at the latest, if it is being delayed.
-    delayed_until: Option<Time>,
 }
 
 impl WalWriter {
@@ -73,12 +66,6 @@ impl WalWriter {
         incoming: Option<WalPosition>,
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
-        let is_due = node.is_some() || journal.is_lazy_due || !journal.records.is_empty();
-        if !is_due && replicas.can_delay_updates(journal) {
-            self.delayed_until.get_or_insert(ctx.now + SYNC_DELAY_MAX);
-            return None;
-        }
-        self.delayed_until = None;
         let number = journal.head.batch;
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
         let saves_space = ctx.disk.is_exhausted() && !journal.next.has_barrier;
@@ -124,17 +111,6 @@ impl WalWriter {
             self.node_inputs = (ctx.placement.version(), ctx.members.has_data());
         }
         self.issue(ctx)
-    }
-
-    pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.delayed_until
-    }
-
-    /// Ends the delay of the next batch when that is due.
-    pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        if let Some(journal) = &mut ctx.journal {
-            journal.is_lazy_due |= self.delayed_until.take_if(|at| *at <= ctx.now).is_some();
-        }
     }
 
     /// The last batch of a node that has stopped for good, unless that was issued already. Its replicas are no

@@ -232,8 +232,12 @@ impl Gateway {
         (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
         let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
         let promise_count = ctx.process.promise_count(target.id);
-        let waits_for_locks =
-            !matches!(o.operation, GatewayOp::Read(_) | GatewayOp::TxRead { waits_for_locks: false, .. });
+        let waits_for_locks = !matches!(
+            o.operation,
+            GatewayOp::Read(_)
+                | GatewayOp::TxRead { waits_for_locks: false, .. }
+                | GatewayOp::FinishTx { is_deferrable: true, .. }
+        );
         // The queue must stay in order. Behind the distant timeout of a long poll, every ordinary one would
         // have to go into `wakeups`, and would wake the node even after its operation has ended.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
@@ -275,7 +279,7 @@ impl Gateway {
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
             GatewayOp::History(op) => PartitionOp::History(op.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
-            GatewayOp::FinishTx(tx, commits) => PartitionOp::FinishTx(*tx, *commits),
+            GatewayOp::FinishTx { tx, commits, .. } => PartitionOp::FinishTx(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
                 let opening = *opening;

@@ -12,6 +12,7 @@ mod backup;
 mod blocked;
 mod expiry;
 pub(crate) mod find;
+pub(crate) mod finishes;
 mod freshness;
 mod hashing;
 mod health_room;
@@ -41,6 +42,7 @@ use backup::Holds;
 use blocked::{BlockedRead, KeyRead};
 use expiry::Expiry;
 use find::RunningFind;
+use finishes::DeferredFinish;
 use freshness::Freshness;
 use hashing::Hashing;
 use health_room::HealthLimits;
@@ -76,7 +78,8 @@ pub(crate) struct AttemptCaller {
     pub(crate) node: NodeRef,
     pub(crate) operation: u64,
     pub(crate) attempt: u32,
-    /// Whether it waits for transaction locks. If not, a write is rejected and a read may get the old value.
+    /// Whether it waits for transaction locks. If not, a write is rejected, a read may get the old value, and the end of a
+    /// transaction may be deferred.
     pub(crate) waits_for_locks: bool,
     /// The caller's promise count for this node when it sent the attempt.
     pub(crate) promise_count: u64,
@@ -169,6 +172,7 @@ struct PendingRequests {
     /// The size and the work of the transactions among those reads.
     read_cost_bytes: usize,
     proposals: Proposals,
+    finishes: Vec<DeferredFinish>,
     blocked: Vec<BlockedRead>,
     locks: LockQueue,
     reservations: Reservations,
@@ -349,6 +353,7 @@ impl Partition {
     pub(crate) fn waiting(&self) -> usize {
         self.pending.reads.len()
             + self.pending.proposals.len()
+            + self.pending.finishes.len()
             + self.pending.blocked.len()
             + self.pending.locks.len()
             + self.pending.holds.waiting.len()
@@ -440,6 +445,7 @@ impl Partition {
     }
 
     fn propose(&mut self, ctx: &mut Context, caller: AttemptCaller, command: Command) -> AttemptEffect {
+        self.propose_finishes(ctx);
         if self.pending.holds.is_active() {
             self.pending.holds.waiting.push((Some(caller), command));
             return AttemptEffect::Nothing;
@@ -593,6 +599,7 @@ impl Partition {
         let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
         let refused = refused.chain(pending.large_watches.into_iter().map(|watch| watch.caller));
         let refused = refused.chain(pending.finds.into_iter().map(|(caller, _)| caller));
+        let refused = refused.chain(pending.finishes.into_iter().map(|finish| finish.caller));
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }

@@ -17,6 +17,7 @@ mod backlog;
 mod compares;
 mod election;
 mod expiry;
+mod finishes;
 mod flush;
 mod former;
 mod handover;
@@ -31,9 +32,11 @@ mod smaller_members;
 
 use crate::context::Context;
 use crate::context::journal::Stream;
+use crate::partition::finishes::sees_locks;
 use crate::partition::{AttemptCaller, AttemptEffect, Partition, ReplicaUsage};
 use backlog::Backlog;
 use core::time::Duration;
+use finishes::FinishTimers;
 use flush::FlushQueue;
 use former::FormerReplicas;
 use handover::Handovers;
@@ -101,6 +104,7 @@ pub(crate) struct Replicas {
     /// When the pins of each backup are dropped.
     pin_deadlines: BTreeMap<u64, Time>,
     former: FormerReplicas,
+    finishes: FinishTimers,
     flush_queue: FlushQueue,
     usage: ReplicaUsage,
     smaller_members: SmallerMembers,
@@ -336,6 +340,11 @@ impl Replicas {
         if self.awaits_handover(ctx, id, &op) {
             return self.hold_for_handover(id, caller, op);
         }
+        if matches!(op, PartitionOp::FinishTx(tx, true) if self.defer_finish(ctx, id, caller, tx)) {
+            return;
+        } else if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
+            self.change(id, |p| p.propose_finishes(ctx));
+        }
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(p) = self.all.get_mut(id) else {
@@ -374,7 +383,13 @@ impl Replicas {
                     self.flush_queue.proposed.push(id);
                 }
             }
-            AttemptEffect::Nothing => self.usage.note_unsettled(p),
+            AttemptEffect::Nothing => {
+                self.usage.note_unsettled(p);
+                if p.has_unsent {
+                    // A proposal that has joined an earlier one has released the deferred finishes.
+                    self.flush_queue.proposed.push(id);
+                }
+            }
         }
         self.schedule_expiry(ctx, id);
     }
@@ -646,6 +661,7 @@ impl Replicas {
             }
         }
         self.retry_thrifty_check(ctx);
+        self.propose_due_finishes(ctx);
         self.expire_due(ctx);
         self.expire_pins(ctx);
         self.former.expire_collections(now);
@@ -680,6 +696,7 @@ impl Replicas {
             .chain(self.next_tick)
             .chain(self.handovers.next_timeout)
             .chain(self.flush_queue.thrifty.map(|check| check.due))
+            .chain(self.finishes.next_timeout())
             .chain(next_end)
             .chain(self.next_settling(ctx))
             .chain(self.backlog.next_timeout(ctx.now))

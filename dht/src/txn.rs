@@ -274,8 +274,13 @@ impl Transactions {
         gateway: &mut Gateway,
         (id, op_index): (u64, usize),
         partition: PartitionId,
-        operation: GatewayOp,
+        mut operation: GatewayOp,
     ) {
+        if let GatewayOp::FinishTx { is_deferrable, .. } = &mut operation {
+            // The job keeps its share of the quota until then, which must not make another call wait.
+            *is_deferrable &=
+                self.quota.is_half_free(ctx) && 2 * self.jobs.len() <= ctx.config.transactions_max;
+        }
         let Some(job) = self.jobs.get_mut(&id) else { return };
         // Invariant 3. This is not reported as overload, which the retry policy of stubs leaves out.
         if self.stalled_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {

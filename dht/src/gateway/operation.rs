@@ -72,7 +72,13 @@ pub(crate) enum GatewayOp {
     History(Box<HistoryOp>),
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
-    FinishTx(TxId, bool),
+    /// Release a transaction's locks, and apply its write intents if it `commits`.
+    FinishTx {
+        tx: TxId,
+        commits: bool,
+        /// Whether the leader may keep it back for its next entry.
+        is_deferrable: bool,
+    },
     OpenSession(Opening),
     /// Apply an action at most once.
     Execute(Action),
@@ -97,7 +103,7 @@ impl GatewayOp {
             | GatewayOp::Find(_)
             | GatewayOp::History(_)
             | GatewayOp::FollowerRead(..)
-            | GatewayOp::FinishTx(..)
+            | GatewayOp::FinishTx { .. }
             | GatewayOp::Backup(..)
             | GatewayOp::OpenSession(_) => None,
         }

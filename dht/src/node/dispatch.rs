@@ -26,6 +26,7 @@ use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejectio
 use messages::sweep::SweepReply;
 use ring::members::{GONE_AFTER, Member, MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
+use store::history::Scope;
 use store::{CommandResult, EditResult};
 
 /// The most queued items handled in one call. A single node runs whole transactions through these queues,
@@ -157,10 +158,14 @@ impl DhtNode {
             }
             Message::ChangePoll(poll) => {
                 if ctx.ring.is_some() {
+                    self.replicas.on_keys_watched(ctx);
                     self.publisher.on_poll(ctx, &mut self.replicas, from, *poll);
                 }
             }
             Message::HistoryPoll(poll) => {
+                if poll.scope == Scope::Keys {
+                    self.replicas.on_keys_watched(ctx);
+                }
                 if ctx.ring.is_some() {
                     self.publisher.on_history_poll(ctx, &mut self.replicas, from, *poll);
                 }
@@ -172,7 +177,10 @@ impl DhtNode {
             {
                 scan::send(ctx, from, &request, SweepReply::default());
             }
-            Message::Sweep(request) => self.finds.scans.begin(ctx, &mut self.replicas, from, *request),
+            Message::Sweep(request) => {
+                self.replicas.on_keys_swept(ctx);
+                self.finds.scans.begin(ctx, &mut self.replicas, from, *request);
+            }
             Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::Cut(message) => {
                 if let Some(link) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
@@ -328,6 +336,8 @@ impl DhtNode {
             self.on_operation_done(waiter, result);
         } else if let Some(notice) = self.replicas.notices.pop() {
             self.on_partition_notice(notice);
+        } else if let Some(partition) = self.ctx.lock_waits.pop() {
+            self.tx_recovery.on_lock_wait(&self.ctx, partition);
         } else if let Some(output) = self.ctx.members.poll_output() {
             self.drain_member_outputs(output);
         } else {

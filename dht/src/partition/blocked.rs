@@ -40,6 +40,7 @@ impl Partition {
         let status = match state.lock.filter(|_| state.is_write_locked()).map(|lock| lock.tx) {
             Some(tx) if self.is_committing(tx) => TxStatus::Committed,
             Some(tx) if tx.partition != self.id => {
+                ctx.lock_waits.push(self.id);
                 return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
             }
             Some(tx) => self.records.tx_status(&tx),
@@ -48,10 +49,11 @@ impl Partition {
         caller.respond(ctx, self.read_result(&read, &state, status));
     }
 
-    /// Whether this leader has proposed to apply a transaction's writes, which it does only after the commit.
+    /// Whether this leader is about to apply a transaction's writes, which it does only after the commit.
     fn is_committing(&self, tx: TxId) -> bool {
         let finish = EntryPayload::Apply(Command::FinishTx { tx, commits: true });
-        self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| entry.command == finish)
+        self.has_deferred_finish(tx)
+            || self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| entry.command == finish)
     }
 
     /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.

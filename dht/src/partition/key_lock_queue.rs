@@ -169,6 +169,7 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         } else if caller.waits_for_locks {
             self.pending.locks.waiting.insert(position, request);
+            ctx.lock_waits.push(self.id);
         } else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
@@ -202,13 +203,18 @@ impl Partition {
         is_certain
     }
 
-    /// The holders that block a lock. One whose release is in the log blocks no later entry.
+    /// The holders that block a lock. One whose release is in the log, or is deferred, blocks no later entry.
     fn lasting_blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> {
         self.records.blockers(key, mode).filter(|tx| !self.is_finishing(*tx))
     }
 
     pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
-        self.pending.proposals.contains(&ProposalKey::FinishTx(tx))
+        self.pending.proposals.contains(&ProposalKey::FinishTx(tx)) || self.has_deferred_finish(tx)
+    }
+
+    /// Whether any request waits for a lock, or may wait for a reservation.
+    pub(crate) fn has_lock_waits(&self) -> bool {
+        !self.pending.locks.waiting.is_empty() || !self.pending.blocked.is_empty() || self.has_reservations()
     }
 
     fn must_wait(

@@ -1,7 +1,7 @@
 //! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
 
 use super::backlog::Input;
-use super::{PartitionNotice, Replicas, compares};
+use super::{Replicas, compares};
 use crate::context::Context;
 use crate::context::disk::space;
 use crate::partition::{AttemptCaller, Partition, further_reservation_bytes};
@@ -93,7 +93,7 @@ impl Replicas {
         self.handle_attempt(ctx, id, caller, op);
         if let Some(p) = self.all.get_mut(id).filter(|p| p.has_reservations()) {
             self.usage.recount(p);
-            self.notices.push(PartitionNotice::Transactions(id));
+            ctx.lock_waits.push(id);
         }
     }
 

@@ -12,11 +12,11 @@ use crate::partition::Partition;
 use messages::partition_set::PartitionSet;
 use messages::storage::WalRecord;
 use messages::verify::Provenance;
-use paxos::{ElectionDelay, Entry, EntryPayload, Index, LogSnapshot, Outbox, SyncPoint};
+use paxos::{ElectionDelay, Index, LogSnapshot, Outbox, SyncPoint};
 use rand_core::RngCore;
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
-use store::{Command, Records};
+use store::Records;
 
 /// Notes that a replica may have changed.
 pub(super) fn track(journal: &mut Journal, p: &mut Partition) {
@@ -139,15 +139,6 @@ impl Replicas {
     /// The number of replicas that have not caught up with a leader since the restart.
     pub(crate) fn recovering_count(&self) -> usize {
         self.recovering.len() + self.damaged.len()
-    }
-
-    /// Whether all that the replicas have to write are the ends of committed transactions, for which no client waits.
-    pub(crate) fn can_delay_updates(&self, journal: &Journal) -> bool {
-        let is_finish = |entry: &Entry<Command>| {
-            matches!(entry.command, EntryPayload::Apply(Command::FinishTx { commits: true, .. }))
-        };
-        let can_delay = |id: &PartitionId| self.get(*id).is_some_and(|p| p.log.has_only_unwritten(is_finish));
-        !journal.dirty.is_empty() && journal.dirty.iter().rev().all(can_delay)
     }
 
     /// Adds the changes of the replicas to the batch. One that has only a new decided index waits until that is due.

@@ -107,6 +107,18 @@ impl Quota {
         }
     }
 
+    /// Whether the runs in progress could double without delaying a call.
+    pub(super) fn is_half_free(&self, ctx: &Context) -> bool {
+        let Quota { small, large, .. } = self;
+        let external = ctx.memory.external;
+        let free_bytes = ctx
+            .call_bytes_max(self.core.total_bytes())
+            .saturating_sub(external.granted_bytes + external.margin_bytes);
+        2 * (small.bytes + large.bytes) <= free_bytes / 2
+            && 2 * (small.operations + large.operations)
+                <= ctx.config.operations_max / LARGE_OPERATIONS_DIVISOR
+    }
+
     pub(super) fn add(&mut self, ctx: &mut Context, charge: Charge) {
         let total = if charge.is_large() { &mut self.large } else { &mut self.small };
         (total.bytes, total.operations) = (total.bytes + charge.bytes, total.operations + charge.operations);

@@ -13,6 +13,9 @@
 //! If T had committed, its other locks may block nobody. The leader of partition 9 finishes those once the
 //! coordinator's session is closed, which makes T an orphan.
 //!
+//! Most locks block nothing. So only a partition in which a request waits is checked every few milliseconds, and a *survey*
+//! checks the others ten times a second.
+//!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
 //! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it blocks any request
@@ -29,16 +32,19 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::message::AttemptResult;
+use messages::partition_set::PartitionSet;
 use paxos::Index;
 use ring::backoff::Backoff;
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Action, Command, CommandResult, Decision, TxId, TxStatus};
 
-/// The delay before the first status check. Most transactions finish within it.
+/// How long a request waits before the first status check. Most transactions finish within it.
 const STATUS_CHECK_DELAY: Duration = Duration::from_millis(3);
 /// The longest time between two status checks of one transaction.
 const STATUS_CHECK_BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// The time between two checks of a partition in which no request waits.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// A transaction holds a lock for about this many round trips: two for its other locks, and two for its decision.
 const LOCKED_ROUND_TRIPS: u32 = 4;
 
@@ -75,9 +81,8 @@ enum Blocked {
 
 impl TrackedTx {
     fn new(now: Time) -> TrackedTx {
-        let mut backoff = Backoff::new(STATUS_CHECK_DELAY, STATUS_CHECK_BACKOFF_MAX);
-        let next = now + backoff.next_delay();
-        TrackedTx { progressed_at: now, blocking_since: None, checked_at: None, backoff, next }
+        let backoff = Backoff::new(STATUS_CHECK_DELAY * 2, STATUS_CHECK_BACKOFF_MAX);
+        TrackedTx { progressed_at: now, blocking_since: None, checked_at: None, backoff, next: now }
     }
 
     /// The abort or status check that is due, if any.
@@ -125,8 +130,13 @@ impl TrackedTx {
 /// The transactions that hold state in the partitions that this node leads.
 #[derive(Debug, Default)]
 pub(crate) struct TxRecovery {
-    /// The partitions to check, with the holders of their locks.
+    /// The holders of locks that the last check of each partition has found.
     tracked: BTreeMap<PartitionId, BTreeMap<TxId, TrackedTx>>,
+    /// The partitions in which a request waits.
+    contended: BTreeSet<PartitionId>,
+    /// The partitions of the next survey.
+    surveyed: PartitionSet,
+    next_survey: Option<Time>,
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
     forgetting: Forgetting,
     next_check: Option<Time>,
@@ -135,7 +145,21 @@ pub(crate) struct TxRecovery {
 impl TxRecovery {
     /// Queues a check of a partition that holds transaction state.
     pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
-        self.tracked.entry(id).or_default();
+        self.survey(ctx, id);
+        if self.contended.contains(&id) {
+            // Its locks may have a new holder.
+            self.schedule(ctx.now + STATUS_CHECK_DELAY);
+        }
+    }
+
+    fn survey(&mut self, ctx: &Context, id: PartitionId) {
+        self.surveyed.insert(id);
+        self.next_survey.get_or_insert(ctx.now + SURVEY_INTERVAL);
+    }
+
+    /// Queues a prompt check of a partition in which a request has begun to wait.
+    pub(crate) fn on_lock_wait(&mut self, ctx: &Context, id: PartitionId) {
+        self.contended.insert(id);
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
     }
 
@@ -145,7 +169,7 @@ impl TxRecovery {
 
     /// Whether no lock is tracked and no orphan is being finished.
     pub(crate) fn is_idle(&self) -> bool {
-        self.tracked.values().all(BTreeMap::is_empty) && self.orphans.is_empty()
+        self.tracked.is_empty() && self.orphans.is_empty()
     }
 
     pub(crate) fn on_progress(&mut self, ctx: &Context, tx: &TxId) {
@@ -160,25 +184,33 @@ impl TxRecovery {
         replicas: &mut Replicas,
         gateway: &mut Gateway,
     ) {
-        if self.next_check.is_none_or(|at| at > ctx.now) {
+        if self.next_timeout().is_none_or(|at| at > ctx.now) {
             return;
         }
         self.next_check = None;
-        let mut tracked = core::mem::take(&mut self.tracked);
-        tracked.retain(|id, holders| self.check_partition(ctx, replicas, gateway, *id, holders));
-        self.tracked = tracked;
+        let mut due = core::mem::take(&mut self.contended);
+        if self.next_survey.take_if(|at| *at <= ctx.now).is_some() {
+            due.extend(core::mem::take(&mut self.surveyed).iter());
+        }
+        for id in due {
+            let mut holders = self.tracked.remove(&id).unwrap_or_default();
+            if self.check_partition(ctx, replicas, gateway, id, &mut holders) {
+                self.contended.insert(id);
+                // A holder with a pending check needs no timer, because the answer schedules the next check.
+                let is_open = holders.values().any(|holder| holder.checked_at.is_none());
+                self.schedule(ctx.now + if is_open { STATUS_CHECK_DELAY } else { STATUS_CHECK_BACKOFF_MAX });
+            }
+            if !holders.is_empty() {
+                self.tracked.insert(id, holders);
+                self.survey(ctx, id);
+            }
+        }
         if let Some(wait) = self.forgetting.run(ctx, replicas) {
             self.schedule(ctx.now + wait.max(STATUS_CHECK_DELAY));
         }
-        // A holder with a pending check needs no timer, because the answer schedules the next check.
-        if self.tracked.values().flat_map(BTreeMap::values).any(|holder| holder.checked_at.is_none()) {
-            self.schedule(ctx.now + STATUS_CHECK_DELAY);
-        } else if !self.tracked.is_empty() {
-            self.schedule(ctx.now + STATUS_CHECK_BACKOFF_MAX);
-        }
     }
 
-    /// Checks a partition's transactions. Returns whether it needs another check.
+    /// Checks a partition's transactions. Returns whether a request waits in it.
     fn check_partition(
         &mut self,
         ctx: &mut Context,
@@ -190,7 +222,10 @@ impl TxRecovery {
         if replicas.get(id).is_some_and(Partition::has_reservations) {
             replicas.change(id, |p| p.expire_reservations(ctx));
         }
-        let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else { return false };
+        let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else {
+            holders.clear();
+            return false;
+        };
         self.forgetting.start_timer(ctx, p);
         let current = p.records.lock_holders();
         holders.retain(|tx, _| current.contains(tx));
@@ -208,7 +243,7 @@ impl TxRecovery {
             };
             let holder = holders.entry(tx).or_insert_with(|| TrackedTx::new(ctx.now));
             if p.is_finishing(tx) {
-                // The release of its locks is already proposed.
+                // The release of its locks is already under way.
                 continue;
             }
             if let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max) {
@@ -219,7 +254,7 @@ impl TxRecovery {
             replicas.mark_unsent(id);
         }
         self.adopt_orphans(ctx, replicas, gateway, id);
-        !holders.is_empty() || replicas.get(id).is_some_and(Partition::has_reservations)
+        replicas.get(id).is_some_and(Partition::has_lock_waits)
     }
 
     /// The leader of the decision partition finishes committed transactions whose coordinator is gone.
@@ -246,12 +281,7 @@ impl TxRecovery {
             }
             self.orphans.insert(tx, participants.iter().copied().collect());
             for participant in participants {
-                gateway.begin(
-                    ctx,
-                    Waiter::Orphan(tx, participant),
-                    participant,
-                    GatewayOp::FinishTx(tx, true),
-                );
+                finish_orphan(ctx, gateway, tx, participant);
             }
         }
     }
@@ -300,8 +330,7 @@ impl TxRecovery {
         // There is no deadline. Without the decision, this participant's write intents would count as
         // aborted.
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
-            gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, GatewayOp::FinishTx(tx, true));
-            return;
+            return finish_orphan(ctx, gateway, tx, participant);
         }
         participants.remove(&participant);
         if participants.is_empty() {
@@ -311,6 +340,11 @@ impl TxRecovery {
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.next_check
+        self.next_check.into_iter().chain(self.next_survey).min()
     }
+}
+
+fn finish_orphan(ctx: &mut Context, gateway: &mut Gateway, tx: TxId, participant: PartitionId) {
+    let operation = GatewayOp::FinishTx { tx, commits: true, is_deferrable: false };
+    gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, operation);
 }

@@ -75,12 +75,6 @@ impl<C: Payload> Replica<C> {
         })
     }
 
-    /// Whether there are unwritten entries, all of which pass the test, and no unwritten promise.
-    pub fn has_only_unwritten(&self, test: impl Fn(&Entry<C>) -> bool) -> bool {
-        self.written.as_ref().is_some_and(|w| w.promised == self.promised)
-            && self.log.changed_from().is_some_and(|first| self.log.iter_from(first).all(|a| test(&a.entry)))
-    }
-
     /// Whether [`Replica::take_update`] would return an update.
     pub fn has_unwritten_state(&self) -> bool {
         self.has_unwritten_vote() || self.written.as_ref().is_some_and(|w| w.chosen != self.chosen)

@@ -2,8 +2,10 @@
 //!
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 
+use super::plan::Participant;
 use super::{Coordinator, CoordinatorOutput, Operations, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
+use crate::txn::quota::{CALL_VALUE_BYTES, STEP_VALUE_BYTES};
 use messages::api::{Failure, Reply, TxOutcome};
 use messages::message::{AttemptResult, Rejection};
 use smallvec::smallvec;
@@ -151,8 +153,11 @@ impl Coordinator {
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
         let holders = self.participants.iter().enumerate().filter(|(_, p)| p.may_hold_locks);
+        let (commits, is_deferrable) = (self.is_committed, self.is_committed && self.has_small_values());
         let releases: Operations = holders
-            .filter_map(|(i, p)| Some((i, p.id, GatewayOp::FinishTx(self.tx?, self.is_committed))))
+            .filter_map(|(i, p)| {
+                Some((i, p.id, GatewayOp::FinishTx { tx: self.tx?, commits, is_deferrable }))
+            })
             .collect();
         if releases.is_empty() {
             self.stage = Stage::Done;
@@ -160,6 +165,12 @@ impl Coordinator {
         } else {
             self.submit(Stage::Unlocking, releases);
         }
+    }
+
+    /// Whether the call's charge in the quota covers its values. The server's charge for them ends with the reply.
+    fn has_small_values(&self) -> bool {
+        let size_bytes: usize = self.participants.iter().map(Participant::size_bytes).sum();
+        size_bytes + self.collection_bytes() <= CALL_VALUE_BYTES + STEP_VALUE_BYTES * self.participants.len()
     }
 
     /// Only a commit has to be delivered. Transaction recovery drops other locks when their partition has a leader again.

@@ -1,0 +1,85 @@
+//! Bounds the time for which this node's leaders defer the ends of transactions (`partition::finishes`).
+//!
+//! Invariants:
+//! 1. A finish is deferred for at most half of a leader's tick. No request waits for that timer.
+//! 2. Nothing is deferred while plain keys are watched or swept here, because those readers see a write only once it is applied.
+
+use super::Replicas;
+use crate::context::Context;
+use crate::partition::{AttemptCaller, Partition};
+use core::time::Duration;
+use ring::{PartitionId, Time};
+use std::collections::VecDeque;
+use store::TxId;
+
+/// A sweep is likely to be followed by another one within this time, for its next page.
+const SWEEP_PERIOD: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct FinishTimers {
+    /// In ascending order. Most of these finishes have left with another entry by then.
+    due: VecDeque<(Time, PartitionId)>,
+    prompt_until: Time,
+}
+
+impl FinishTimers {
+    pub(super) fn next_timeout(&self) -> Option<Time> {
+        self.due.front().map(|(at, _)| *at)
+    }
+}
+
+fn delay_max(ctx: &Context) -> Duration {
+    ctx.config.leader_tick_interval / 2
+}
+
+impl Replicas {
+    /// Lets the end of a committed transaction wait for the partition's next entry, if it may. Returns whether it does.
+    pub(super) fn defer_finish(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: AttemptCaller,
+        tx: TxId,
+    ) -> bool {
+        let due = ctx.now + delay_max(ctx);
+        let is_deferred = self.finishes.prompt_until <= ctx.now
+            && self
+                .all
+                .get_mut(id)
+                .is_some_and(|p| p.log.is_serving() && p.defer_finish(ctx, caller, tx, due));
+        if is_deferred {
+            self.finishes.due.push_back((due, id));
+        }
+        is_deferred
+    }
+
+    /// Notes a poll for the changes of plain keys. Its gateway sends the next one when this one is answered.
+    pub(crate) fn on_keys_watched(&mut self, ctx: &mut Context) {
+        self.stop_deferring(ctx, ctx.config.watch_poll_timeout * 2);
+    }
+
+    /// Notes a sweep, whose gateway has to read each locked key by itself.
+    pub(crate) fn on_keys_swept(&mut self, ctx: &mut Context) {
+        self.stop_deferring(ctx, SWEEP_PERIOD);
+    }
+
+    fn stop_deferring(&mut self, ctx: &mut Context, period: Duration) {
+        self.finishes.prompt_until = self.finishes.prompt_until.max(ctx.now + period);
+        self.propose_finishes_until(ctx, Time(u64::MAX));
+    }
+
+    pub(super) fn propose_due_finishes(&mut self, ctx: &mut Context) {
+        if self.finishes.next_timeout().is_some_and(|at| at <= ctx.now) {
+            // Those that are due soon go along, which saves wakeups and syncs.
+            self.propose_finishes_until(ctx, ctx.now + delay_max(ctx) / 4);
+        }
+    }
+
+    fn propose_finishes_until(&mut self, ctx: &mut Context, until: Time) {
+        while let Some((_, id)) = self.finishes.due.pop_front_if(|(at, _)| *at <= until) {
+            if self.all.get(id).and_then(Partition::finishes_due).is_some_and(|due| due <= until) {
+                self.change(id, |p| p.propose_finishes(ctx));
+            }
+        }
+    }
+}
