@@ -26,7 +26,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
-/// Connections use no jumbo frames, because an idle one sends a full-size packet every second.
+/// Connections use no jumbo frames, because even an idle one regularly sends a full-size packet.
 const MTU_MAX: u16 = 1500;
 /// The largest probe, which comes from a node that does use jumbo frames.
 const PACKET_BYTES_MAX: usize = 9000;

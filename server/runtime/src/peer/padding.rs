@@ -1,15 +1,15 @@
 //! Decides which writes are padded to a full-size packet, which detects a path that has started to drop those.
 //!
-//! A link to a neighbour carries several small writes a second, and one of them is padded. A node also sends single messages to
-//! ever different members, and padding each would cost more than all its other traffic with them.
+//! A link that carries clients' calls is tested every second. On an idle link, that would cost as much as all other traffic,
+//! so padding is also limited to a share of the writes.
 
 use core::time::Duration;
 use tokio::time::Instant;
 
 /// The least time between a full-size packet and a padded write.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// At most one in this many writes is padded. Pings and their acks are more frequent than that.
-const WRITES_MIN: u32 = 3;
+/// At most one in this many writes is padded. An idle link to a neighbour carries at least four writes a second.
+const WRITES_MIN: u32 = 32;
 
 /// What a connection has written since its last full-size packet.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_gets_a_full_packet_each_second_and_another_member_with_every_third_write() {
-        assert_eq!([padded(10, 40), padded(250, 40), padded(10_000, 40), padded(250, 2000)], [60, 60, 2, 0]);
+    fn a_busy_link_gets_a_full_packet_each_second_and_an_idle_one_every_eight_seconds() {
+        assert_eq!([padded(10, 40), padded(250, 40), padded(10_000, 40), padded(250, 2000)], [60, 7, 0, 0]);
     }
 }
