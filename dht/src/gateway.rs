@@ -25,6 +25,7 @@
 //! Source: Lee et al. 2015 (RIFL); `docs/design/log.md`, "Client sessions".
 
 mod acks;
+mod answers;
 mod decisions;
 mod handover;
 pub(crate) mod limits;
@@ -39,6 +40,7 @@ use crate::context::{Context, OwnEntry};
 use crate::partition::Partition;
 use crate::replication::Replicas;
 use acks::Acks;
+use answers::RecentAnswers;
 use core::time::Duration;
 use decisions::UnackedDecisions;
 use messages::collections::Query;
@@ -79,6 +81,7 @@ pub(crate) struct Gateway {
     /// The value of `Members::deaths_refuted` when the sessions were last doubted.
     deaths_refuted: u64,
     acks: Acks,
+    answers: RecentAnswers,
     decisions: UnackedDecisions,
     windows: Windows,
     /// The timeouts of ordinary attempts, in ascending order. Those of completed operations do not wake the node.
@@ -557,6 +560,7 @@ impl Gateway {
         if !ctx.config.caches_leaders {
             self.sessions.set_leader(o.partition, None);
         }
+        self.answers.on_end(ctx, o.partition, &result);
         let mut is_session_open = false;
         if let Some(t) = o.seq {
             let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
@@ -600,7 +604,7 @@ impl Gateway {
 
     /// Ends all operations and drops all sessions and cached leaders, because this node has changed rings.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
-        (self.sessions, self.acks, self.decisions) = Default::default();
+        (self.sessions, self.acks, self.answers, self.decisions) = Default::default();
         self.end_now(ctx, self.pending.iter().flatten().map(|o| o.id).collect());
     }
 

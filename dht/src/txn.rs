@@ -305,7 +305,7 @@ impl Transactions {
         let are_open = gateway.open_sessions(ctx, &coordinator.sessions());
         let tx = if are_open { gateway.allocate_tx_id(coordinator.decider()) } else { None };
         if let Some(tx) = tx {
-            coordinator.on_id_allocated(tx);
+            coordinator.on_id_allocated(tx, gateway.has_just_answered(ctx, tx.partition));
         } else if waited < ctx.config.operation_deadline {
             self.wake(
                 ctx.now + SESSION_POLL_INTERVAL.max(waited / SESSION_POLL_FRACTION),

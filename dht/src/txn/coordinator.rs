@@ -10,7 +10,7 @@
 //! | stage | partition 3, which decides | partition 9 |
 //! |---|---|---|
 //! | `AllocatingId` | its session for decisions gives the transaction an id | its session is opened |
-//! | `Locking` | a read shows that it has a quorum | `Prepare` locks `b`, with the sum as its write intent |
+//! | `Locking` | a read shows that it has a quorum, unless it has just answered | `Prepare` locks `b`, with the sum as its write intent |
 //! | `Deciding` | `Conclude` writes `a` and the decision, and the client gets its reply | |
 //! | `Unlocking` | | `FinishTx` applies the intent |
 //!

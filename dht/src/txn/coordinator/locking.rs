@@ -45,9 +45,10 @@ impl Coordinator {
         self.decider
     }
 
-    pub(in crate::txn) fn on_id_allocated(&mut self, tx: TxId) {
+    /// Takes the transaction's id, and whether the decision partition has just shown that it has a quorum.
+    pub(in crate::txn) fn on_id_allocated(&mut self, tx: TxId, has_decider_answered: bool) {
         self.tx = Some(tx);
-        self.request_locks();
+        self.request_locks(has_decider_answered);
     }
 
     /// An undecided transaction, and the partitions that may have its locks.
@@ -57,7 +58,7 @@ impl Coordinator {
         Some((tx, self.participants.iter().filter(|p| p.may_hold_locks).map(|p| p.id)))
     }
 
-    fn request_locks(&mut self) {
+    fn request_locks(&mut self, has_decider_answered: bool) {
         let unlocked = self.participants.iter().enumerate().filter(|(_, p)| self.needs_locks(p));
         // Keys that were not read cannot conflict, so they stay free for others while large values are sent.
         let is_large = |p: &Participant| p.size_bytes() >= self.large_bytes_min;
@@ -71,6 +72,7 @@ impl Coordinator {
             self.participants[*index].may_hold_locks = true;
         }
         if let Some(tx) = self.tx
+            && !has_decider_answered
             && (!self.call.locks_decider || self.participants[self.decider_index()].keys.is_empty())
         {
             // This read only tests the decision partition. A decision that is sent to a partition without a
@@ -141,7 +143,7 @@ impl Coordinator {
         let is_incomplete = |p: &Participant| p.evaluation.is_some_and(|e| e != Evaluation::Complete);
         self.call.locks_decider |= self.participants.iter().any(is_incomplete);
         if self.participants.iter().any(|p| self.needs_locks(p)) {
-            self.request_locks();
+            self.request_locks(false);
         } else if self.results.is_none() && self.call.locks_decider {
             // The coordinator executes the steps itself, and every key is now locked.
             let unread = self.participants.iter().flat_map(|p| &p.keys).filter(|k| k.wants_value);

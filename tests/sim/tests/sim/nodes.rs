@@ -59,6 +59,7 @@ mod tenants;
 mod thrifty_checks;
 mod totals;
 mod ttl_changes;
+mod txn_finishes;
 mod txn_limits;
 mod txn_locks;
 mod txn_outages;

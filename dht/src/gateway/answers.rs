@@ -1,0 +1,52 @@
+//! Which partitions have just shown this gateway that they have a quorum.
+//!
+//! That only saves a transaction a read. No result depends on it.
+
+use super::{Gateway, OperationResult};
+use crate::context::Context;
+use messages::message::AttemptResult;
+use ring::{PartitionId, Time};
+use store::CommandResult;
+
+/// An answer counts for this fraction of the interval between pings. The transactions that begin so soon after the loss of
+/// a quorum keep their locks for the whole outage, like those that were under way.
+const RECENT_DIVISOR: u32 = 5;
+
+/// Until when the last answer of each partition counts.
+#[derive(Debug, Default)]
+pub(super) struct RecentAnswers(Vec<Time>);
+
+impl RecentAnswers {
+    #[inline]
+    pub(super) fn on_end(&mut self, ctx: &Context, partition: PartitionId, result: &OperationResult) {
+        if !proves_quorum(result) {
+            return;
+        }
+        if partition.index() >= self.0.len() {
+            self.0.resize(partition.index() + 1, Time(0));
+        }
+        self.0[partition.index()] = ctx.now + ctx.config.ping_interval / RECENT_DIVISOR;
+    }
+}
+
+/// A leader reports some conflicts without asking its followers, and a long poll was confirmed when it began.
+fn proves_quorum(result: &OperationResult) -> bool {
+    let OperationResult::Answered(answer) = result else { return false };
+    if let AttemptResult::Applied(applied) = answer {
+        return !matches!(applied, CommandResult::Conflict(_));
+    }
+    matches!(
+        answer,
+        AttemptResult::Read { .. }
+            | AttemptResult::TxRead { .. }
+            | AttemptResult::Point(_)
+            | AttemptResult::TxStatus(_)
+    )
+}
+
+impl Gateway {
+    /// Whether a quorum of the partition has answered an operation a moment ago.
+    pub(crate) fn has_just_answered(&self, ctx: &Context, partition: PartitionId) -> bool {
+        self.answers.0.get(partition.index()).is_some_and(|until| ctx.now < *until)
+    }
+}
