@@ -33,8 +33,8 @@ with kvnode.Client(sys.argv[1]) as client:
     while True:
         try:
             follow(client, (int(sys.argv[2]), int(sys.argv[3])))
-        except kvnode.HistoryGoneError:
-            raise  # the index lacks changes, and must be built again
         except kvnode.Error as error:
+            if isinstance(error, kvnode.HistoryGoneError) or error.code == "KV-REQ-001":
+                raise  # the position is too old, or from other permissions: the index must be built again
             print(f"starting again after {error.code}: {error.cause}", file=sys.stderr)
             time.sleep(1)
