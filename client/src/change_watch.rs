@@ -56,6 +56,7 @@ pub struct ChangeBatch {
 pub struct WatchChanges {
     client: Client,
     request: v1::WatchChangesRequest,
+    is_resumed: bool,
 }
 
 /// A watch of every change. Dropping it ends it.
@@ -86,7 +87,7 @@ impl Client {
     /// ```
     pub fn watch_changes(&self, prefix: &str) -> WatchChanges {
         let request = v1::WatchChangesRequest { prefix: prefix.to_owned(), ..Default::default() };
-        WatchChanges { client: self.clone(), request }
+        WatchChanges { client: self.clone(), request, is_resumed: false }
     }
 }
 
@@ -122,14 +123,21 @@ impl WatchChanges {
     }
 
     /// Resumes at a [`ChangeWatch::position`]. To change the number of consumers, give each the positions of all former ones.
+    /// Without any, [`WatchChanges::start`] fails unless the watch starts with the values.
     pub fn resume(mut self, positions: impl IntoIterator<Item = impl AsRef<[u8]>>) -> WatchChanges {
         self.request.positions =
             positions.into_iter().map(|position| position.as_ref().to_vec().into()).collect();
+        self.is_resumed = true;
         self
     }
 
     /// Starts the watch. Unless it resumes, it reports every write that is made after this returns.
     pub async fn start(self) -> Result<ChangeWatch, Error> {
+        // A node would start at the present, and skip the changes since the lost position.
+        if self.is_resumed && self.request.positions.is_empty() && !self.request.with_values {
+            let fix = "pass the last position of each former consumer, or start with the current values";
+            return Err(Error::misuse("the watch cannot resume", "no position was given", fix));
+        }
         let mut watch =
             ChangeWatch { client: self.client, request: self.request, position: Vec::new(), stream: None };
         watch.connect().await?;

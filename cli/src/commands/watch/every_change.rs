@@ -71,7 +71,10 @@ impl EveryChange<'_> {
             .events_max
             .and_then(|max| u32::try_from(max).ok())
             .map_or(BATCH_EVENTS, |max| max.clamp(1, BATCH_EVENTS));
-        let mut options = self.options.resume(positions).limit(limit);
+        let mut options = self.options.limit(limit);
+        if !positions.is_empty() {
+            options = options.resume(positions);
+        }
         if self.is_initial {
             options = options.with_values();
         }
