@@ -235,6 +235,7 @@ impl DhtNode {
                 + self.replicas.index_bytes()
                 + self.replicas.cut_bytes()
                 + self.replicas.pinned_bytes(),
+            history_bytes: self.replicas.reclaimable_bytes(),
             in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
             transaction_bytes: self.ctx.memory.transaction_bytes,
         }

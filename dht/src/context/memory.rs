@@ -15,6 +15,8 @@ pub struct MemoryUsage {
     pub live_bytes: usize,
     /// History, retained log, change logs, indexes and the pins of snapshots and backups, which give way when memory is short.
     pub reclaimable_bytes: usize,
+    /// The part of that which is history, retained log and change logs.
+    pub history_bytes: usize,
     /// Pending operations and incoming snapshots.
     pub in_flight_bytes: usize,
     /// The keys and read values of transactions. Like the memory of other calls, they may use the reserve.
@@ -41,6 +43,8 @@ pub struct ExternalMemory {
     pub granted_bytes: usize,
     /// What large transactions have to leave to the program itself at the moment.
     pub margin_bytes: usize,
+    /// The most of [`MemoryUsage::history_bytes`] that may stay, while a request needs the rest.
+    pub history_bytes_max: Option<usize>,
 }
 
 /// The inputs to the memory limit that no replica counts.

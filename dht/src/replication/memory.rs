@@ -170,7 +170,8 @@ impl Replicas {
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
         let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
         let headroom = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
-        (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4))
+        let allowance = (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4));
+        allowance.min(ctx.memory.external.history_bytes_max.unwrap_or(usize::MAX))
     }
 
     /// Whether nothing more would fit even without history and retained log.

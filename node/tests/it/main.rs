@@ -44,6 +44,7 @@ mod event_loop;
 mod everyday;
 mod export_import;
 mod fix_lines;
+mod giving_way;
 mod grpc;
 mod health_check;
 mod identity;

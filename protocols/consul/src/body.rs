@@ -18,14 +18,16 @@ pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Byte
         Err(BodyError::TooLong(_)) => return Err(Error::body_too_large(bytes_max)),
         read => read.map_err(Diagnostic::from)?,
     };
-    body.account().hold_text(bytes.len(), 0)?;
+    let account = body.account();
+    account.with_room(|| account.hold_text(bytes.len(), 0)).await?;
     Ok(bytes)
 }
 
 /// Reads a body that will be parsed.
 pub(crate) async fn read_json(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Error> {
     let bytes = read(body, bytes_max).await?;
-    hold_tree(body.account(), &bytes)?;
+    let account = body.account();
+    account.with_room(|| hold_tree(account, &bytes)).await?;
     Ok(bytes)
 }
 

@@ -273,7 +273,8 @@ impl Dashboard {
             Ok(body) => body,
             Err(report) => return error_json(&report),
         };
-        if let Err(refusal) = admit(self.api.account(), verb, &body) {
+        let account = self.api.account();
+        if let Err(refusal) = account.with_room(|| admit(account, verb, &body)).await {
             return refusal;
         }
         let body: Json = match serde_json::from_slice(&body) {
@@ -314,9 +315,11 @@ impl Dashboard {
             Ok(body) => body,
             Err(report) => return refused(&report),
         };
+        let account = self.api.account();
+        let held = account.with_room(|| account.hold_text(body.len(), 0)).await;
         let form = match core::str::from_utf8(&body)
             .map_err(|e| forms::malformed(e.to_string()))
-            .and_then(|text| self.api.account().hold_text(text.len(), 0).and_then(|()| forms::parse(text)))
+            .and_then(|text| held.and_then(|()| forms::parse(text)))
         {
             Ok(form) => form,
             Err(report) => return refused(&report),

@@ -165,7 +165,11 @@ impl JsonGateway {
                 BodyError::TooLong(_) | BodyError::Broken(_) => Status::invalid_argument(error.to_string()),
                 BodyError::OverBudget(_) => error.into(),
             });
-            let messages = encode(etcd.api.account(), &self.methods.transcoder, &body?, &method.input())?;
+            let (account, body) = (etcd.api.account(), body?);
+            let messages = account
+                .with_room(|| encode(account, &self.methods.transcoder, &body, &method.input()))
+                .await?;
+            drop(body);
             self.call(etcd, method, messages).await
         };
         let is_stream = method.is_server_streaming();

@@ -566,6 +566,7 @@ impl Etcd {
         let decoder = Codec::<WatchResponse, WatchRequest>::default().decoder();
         let requests =
             Streaming::new_request(decoder, request.into_body(), None, Some(self.message_bytes_max()));
+        self.api.account().begin_watch();
         let outbox = Arc::new(Outbox::new(self.api.account().clone()));
         let client = Arc::new(WatchClient {
             etcd: self.clone(),

@@ -67,7 +67,6 @@ impl GrpcApi {
             return Err(malformed(message, cause, "set only one of them").into());
         }
         self.account().charge_to_plain_keys();
-        self.account().charge_responses_to_watchers();
         let waiter = self.account().reserve_waiter(r.prefix.len()).map_err(ApiError::from)?;
         let query = ChangeQuery {
             scope: if r.collections { Scope::Collections } else { Scope::Keys },

@@ -60,6 +60,7 @@ pub(crate) fn spawn<T, F: Future<Output = ApiError> + Send + 'static>(
     waiter: Grant,
     send: impl FnOnce(GrpcApi, Sender<Result<Encoded, Status>>) -> F,
 ) -> tonic::Response<Empty<T>> {
+    api.account().begin_watch();
     // Backpressure: responses are built only as fast as the client reads them. The second place is for the final error.
     let (responses, stream) = mpsc::channel(2);
     let last = responses.clone().try_reserve_owned().expect("the channel is new");
@@ -94,7 +95,7 @@ pub(crate) async fn encode<E: Send + 'static, M: prost::Message + 'static>(
     tree_bytes: fn(&E) -> usize,
     to_wire: impl FnOnce(E) -> M + Send + 'static,
 ) -> Result<Encoded, Diagnostic> {
-    grant.resize(bytes)?;
+    account.with_room(|| grant.resize(bytes)).await?;
     offload::convert_if_large(account, bytes, move || {
         grant.resize(bytes + tree_bytes(&events))?;
         let message = framed(&to_wire(events));

@@ -138,7 +138,7 @@ impl JsonMethod {
             let text = body.read_to_end(TEXT_FACTOR * message_bytes_max).await;
             let (text, account) =
                 (text.map_err(|error| ApiError::from(Diagnostic::from(error)))?, body.account().clone());
-            let message = self.encode(&account, &text)?;
+            let message = account.with_room(|| self.encode(&account, &text)).await?;
             drop(text);
             head.uri = self.grpc_uri.clone();
             head.headers.remove("grpc-encoding");

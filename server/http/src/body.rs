@@ -73,9 +73,9 @@ impl ClientBody {
                 if offload::is_large(capacity) {
                     self.account.charge_to_uploads();
                 }
-                self.account
-                    .hold(Class::Requests, capacity - bytes.capacity())
-                    .map_err(BodyError::OverBudget)?;
+                let (account, more_bytes) = (&self.account, capacity - bytes.capacity());
+                let held = account.with_room(|| account.hold(Class::Requests, more_bytes));
+                held.await.map_err(BodyError::OverBudget)?;
                 bytes.reserve_exact(capacity - bytes.len());
             }
             bytes.extend_from_slice(&core::mem::take(&mut data));

@@ -8,7 +8,7 @@ use errors::Diagnostic;
 use hyper::body::{Body as HttpBody, Frame};
 use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, Prefix};
-use runtime::budget::{Class, Grant};
+use runtime::budget::{Class, Grant, RoomWait};
 use runtime::offload::{LARGE_BYTES, add_cost, is_large, needs_offload};
 use service::limits::TRANSACTION_BYTES_MAX;
 use tonic::Status;
@@ -19,6 +19,9 @@ pub struct GrpcRequestBody {
     body: ClientBody,
     framing: Framing,
     held: Option<Bytes>,
+    /// The memory that `held` needs, until it has been granted.
+    unpaid_bytes: Option<usize>,
+    room: RoomWait,
     grant: Grant,
     /// The longest message so far. tonic's buffer keeps that size until the call ends.
     buffer_bytes: usize,
@@ -40,12 +43,13 @@ impl GrpcRequestBody {
     /// Wraps the body of a call.
     pub fn new(body: ClientBody) -> GrpcRequestBody {
         let grant = body.account.grant(Class::Requests);
-        GrpcRequestBody { body, framing: Framing::default(), held: None, grant, buffer_bytes: 0 }
+        let (framing, room) = Default::default();
+        GrpcRequestBody { body, framing, held: None, unpaid_bytes: None, room, grant, buffer_bytes: 0 }
     }
 
-    /// Pays for each message as soon as its length is known, because tonic allocates that length at once. Returns the length of the
-    /// messages that `data` completes.
-    fn admit(&mut self, data: &[u8]) -> Result<usize, Diagnostic> {
+    /// Notes the memory for each message as soon as its length is known, because tonic allocates that length at once. Returns the
+    /// length of the messages that `data` completes.
+    fn measure(&mut self, data: &[u8]) -> usize {
         // tonic reads on only after it has decoded all complete messages. A long-lived stream must not accumulate them.
         let mut bytes = self.framing.missing_bytes().map_or(0, |_| message_cost(self.framing.length()));
         let completed_bytes = self.framing.advance(data, |length| {
@@ -55,9 +59,17 @@ impl GrpcRequestBody {
                 self.body.account.charge_to_uploads();
             }
         });
-        self.grant.resize(bytes.max(self.buffer_bytes))?;
+        self.unpaid_bytes = Some(bytes);
+        completed_bytes
+    }
+
+    fn poll_pay(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Diagnostic>> {
+        let Some(bytes) = self.unpaid_bytes else { return Poll::Ready(Ok(())) };
+        let resize = || self.grant.resize(bytes.max(self.buffer_bytes));
+        ready!(self.room.poll(&self.body.account, context, resize))?;
+        self.unpaid_bytes = None;
         self.body.set_prepaid(self.framing.missing_bytes().unwrap_or(0).min(bytes));
-        Ok(completed_bytes)
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -124,10 +136,11 @@ impl HttpBody for GrpcRequestBody {
                 return Poll::Ready(None);
             };
             if !data.is_empty() {
-                add_cost(self.admit(&data).map_err(|report| Status::from(ApiError::from(report)))?);
+                add_cost(self.measure(&data));
                 self.held = Some(data);
             }
         }
+        ready!(self.poll_pay(context)).map_err(|report| Status::from(ApiError::from(report)))?;
         if needs_offload() {
             context.waker().wake_by_ref();
             return Poll::Pending;

@@ -259,6 +259,7 @@ impl ClientServer {
         let Some((slot, over_limit)) = self.admission.admit(&accounts, &closing).await else {
             return tracing::debug!("closed a client connection: connection limit reached");
         };
+        let stream = stream.with_accounts(&accounts);
         let trust =
             rotations.distrusted(stream.transport()).map(|distrusted| self.close_after(distrusted, &closing));
         let (runtime, address) = (self.runtime.clone(), ClientAddress(from.ip().to_canonical()));

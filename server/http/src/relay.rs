@@ -7,11 +7,16 @@ use bytes::Bytes;
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Poll, ready};
+use h2::SendStream;
 use h2::server::SendResponse;
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::{HeaderValue, Response};
 use hyper::body::Body as HttpBody;
+use runtime::budget::{Account, Stall};
 use tonic::body::Body;
+
+/// A watch sends large messages in pieces of this size, which show whether its client still reads.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// Sends the response to a request. Completes when all of it is queued, or the client has reset the stream.
 pub(super) async fn deliver(mut answer: ResponseFuture, is_head: bool, mut respond: SendResponse<Bytes>) {
@@ -33,6 +38,7 @@ async fn send(
     mut respond: SendResponse<Bytes>,
 ) -> Result<(), BoxError> {
     let (mut head, mut body) = response.into_parts();
+    let watch = head.extensions.remove::<Account>();
     // HTTP/2 forbids both headers.
     head.headers.remove(CONNECTION);
     head.headers.remove(TRANSFER_ENCODING);
@@ -66,8 +72,12 @@ async fn send(
         match frame.into_data() {
             Ok(data) => {
                 let is_last = body.is_end_stream();
-                wait_for_capacity(&mut stream, data.len()).await?;
-                stream.send_data(data, is_last)?;
+                if let Some(watch) = &watch {
+                    send_events(&mut stream, watch, data, is_last).await?;
+                } else {
+                    wait_for_capacity(&mut stream, data.len()).await?;
+                    stream.send_data(data, is_last)?;
+                }
                 if is_last {
                     return Ok(());
                 }
@@ -79,5 +89,35 @@ async fn send(
                 }
             }
         }
+    }
+}
+
+/// Sends a part of a watch's response. If the watch has to give way, it resets the stream, which drops all that is queued.
+async fn send_events(
+    stream: &mut SendStream<Bytes>,
+    watch: &Account,
+    mut data: Bytes,
+    is_last: bool,
+) -> Result<(), BoxError> {
+    let is_large = data.len() > PIECE_BYTES;
+    loop {
+        let mut stall = None;
+        let given_way =
+            poll_fn(|context| stall.get_or_insert_with(Stall::begin).poll_end(watch.budget(), true, context));
+        let has_capacity = tokio::select! {
+            biased;
+            granted = wait_for_capacity(stream, data.len()) => granted.map(|()| true)?,
+            () = given_way => false,
+        };
+        if !has_capacity {
+            // A status cannot interrupt a message. gRPC reports this reason as UNAVAILABLE, after which clients resume a watch.
+            stream.send_reset(h2::Reason::REFUSED_STREAM);
+            return Err("the client does not read".into());
+        } else if data.len() <= PIECE_BYTES {
+            // The end of a large message must not keep all of it in the queue, where nothing would notice a stall.
+            let last = if is_large { Bytes::copy_from_slice(&data) } else { data };
+            return Ok(stream.send_data(last, is_last)?);
+        }
+        stream.send_data(data.split_to(PIECE_BYTES), false)?;
     }
 }

@@ -72,7 +72,11 @@ impl Router {
         let (router, uri, payer) = (Arc::clone(self), request.uri().clone(), account.clone());
         let answer = self.dispatch(protocol, route, request);
         let call = Box::pin(async move {
-            let Ok(response) = answer.await;
+            let Ok(mut response) = answer.await;
+            if payer.is_watch() {
+                // `relay` ends a watch that has to give way.
+                response.extensions_mut().insert(payer.clone());
+            }
             if route.is_cheap_stream && is_grpc {
                 payer.settle();
                 return Ok(response);

@@ -6,7 +6,9 @@ use core::future::ready;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use futures_util::future::BoxFuture;
+use runtime::budget::{Connection, Stall};
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 use tls::MaybeTlsStream as Socket;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -28,6 +30,9 @@ pub(super) enum HttpVersion {
 pub struct ClientStream {
     first: Bytes,
     socket: Socket,
+    accounts: Option<Arc<Connection>>,
+    /// Runs while the connection has a watch, and the socket takes nothing.
+    stall: Option<Stall>,
 }
 
 impl ClientStream {
@@ -49,8 +54,39 @@ impl ClientStream {
                 true if first.len() == PREFACE.len() => HttpVersion::Http2,
                 true => continue,
             };
-            let stream = ClientStream { first: first.freeze(), socket };
+            let stream = ClientStream { first: first.freeze(), socket, accounts: None, stall: None };
             return Some((protocol, stream));
+        }
+    }
+
+    /// Makes writes fail when the watches among these accounts have to give way.
+    pub(super) fn with_accounts(self, accounts: &Arc<Connection>) -> ClientStream {
+        ClientStream { accounts: Some(Arc::clone(accounts)), ..self }
+    }
+
+    /// Passes on the result of a write, unless the socket has been full for too long.
+    #[inline]
+    fn unless_stalled<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match &self.accounts {
+            Some(accounts) if written.is_pending() && accounts.open_watches() > 0 => {
+                let is_alone = accounts.open_watches() >= accounts.open_calls();
+                let ended = self.stall.get_or_insert_with(Stall::begin).poll_end(
+                    accounts.budget(),
+                    is_alone,
+                    context,
+                );
+                ended.map(|()| {
+                    Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its watch"))
+                })
+            }
+            Some(_) | None => {
+                self.stall = None;
+                written
+            }
         }
     }
 
@@ -100,8 +136,15 @@ impl ClientStream {
         // The TCP socket cannot be extracted from a TLS stream. It stays registered with the original runtime,
         // which wakes the reader.
         let Socket::Plain(socket) = self.socket else { return Box::pin(ready(Ok(self))) };
-        let (first, socket) = (self.first, socket.into_std());
-        Box::pin(async { Ok(ClientStream { first, socket: Socket::Plain(TcpStream::from_std(socket?)?) }) })
+        let (first, socket, accounts) = (self.first, socket.into_std(), self.accounts);
+        Box::pin(async {
+            Ok(ClientStream {
+                first,
+                socket: Socket::Plain(TcpStream::from_std(socket?)?),
+                accounts,
+                stall: None,
+            })
+        })
     }
 }
 
@@ -130,7 +173,8 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write(context, bytes)
+        let written = Pin::new(&mut self.socket).poll_write(context, bytes);
+        self.unless_stalled(context, written)
     }
 
     fn poll_write_vectored(
@@ -138,11 +182,14 @@ impl AsyncWrite for ClientStream {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(context, parts)
+        let written = Pin::new(&mut self.socket).poll_write_vectored(context, parts);
+        self.unless_stalled(context, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
+        let flushed = Pin::new(&mut self.socket).poll_flush(context);
+        // A flush with nothing to write is no sign that the client reads.
+        if flushed.is_ready() { flushed } else { self.unless_stalled(context, flushed) }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

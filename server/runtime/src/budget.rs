@@ -1,7 +1,7 @@
 //! The one budget for the memory and the work that clients cause, in every protocol.
 //!
-//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. Bytes never wait, and slots wait in
-//! order. `classes` has the table of both.
+//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. Slots wait in order, and bytes only
+//! for what gives way. `classes` has the table of both.
 //!
 //! Invariants:
 //! 1. Grants and stored data together stay within `--max-memory`, apart from the overdraft for small holders and from what is forced.
@@ -9,17 +9,22 @@
 //! 3. No connection, tenant or user can take all that the others leave, except with a single message.
 //! 4. The node's own work is counted, but never refused or delayed.
 //! 5. Backups leave most of the reserve to clients, so a full node can still be read and emptied.
+//! 6. History and watches give way to a request that needs their memory (`room`, `stall`).
 
 mod account;
 mod classes;
+mod room;
 mod slots;
+mod stall;
 mod tenant;
 #[cfg(test)]
 mod tests;
 
 pub use account::{Account, Connection, Grant, SharedGrant};
 pub use classes::{Class, Work};
+pub use room::RoomWait;
 pub use slots::Slot;
+pub use stall::Stall;
 pub use tenant::Tenant;
 
 use core::sync::atomic::{AtomicUsize, Ordering};
@@ -28,9 +33,11 @@ use dht::{ExternalMemory, MemoryUsage};
 use errors::{Diagnostic, rounded_size_text};
 use parking_lot::Mutex;
 use ring::to_u64;
+use room::Shortage;
 use rustc_hash::FxHashMap;
 use slots::SlotPools;
 use std::sync::OnceLock;
+use tokio::sync::Notify;
 
 /// The buffers and the task of a connection. The first few are not counted, so that the reserve holds the largest request.
 const CONNECTION_BYTES: usize = 40 << 10;
@@ -109,12 +116,16 @@ enum Holder {
     Connection(usize, Class),
     /// A tenant's watchers, which share their events across connections.
     Watchers(Tenant),
+    /// The events and the responses of a tenant's watches. They do not count as its calls, so that they leave it room to write.
+    Watches(Tenant),
     Tenant(Tenant),
     User(u64),
 }
 
 /// The holders of one grant, from the narrowest to the widest.
 type Holders = [Option<Holder>; 3];
+/// The bytes of each holder.
+type Holdings = FxHashMap<Holder, usize>;
 
 impl Holder {
     /// The most that it may hold, if it has `own` bytes and the others leave `left`. One that holds little gets the largest message.
@@ -122,7 +133,7 @@ impl Holder {
         let share = match self {
             Holder::Connection(..) if own == 0 => left,
             Holder::Connection(..) | Holder::Watchers(_) => left / 2,
-            Holder::Tenant(_) => left - left / 4,
+            Holder::Watches(_) | Holder::Tenant(_) => left - left / 4,
             Holder::User(_) => left - left / 8,
         };
         if own <= left / 8 { share.max(left.min(own + reserve_bytes)) } else { share }
@@ -131,7 +142,7 @@ impl Holder {
     fn refusal_cause(self, own: usize, bytes: usize, share: usize) -> String {
         let holder = match self {
             Holder::Connection(..) => "the connection holds",
-            Holder::Watchers(_) => "the user's watchers of this collection hold",
+            Holder::Watchers(_) | Holder::Watches(_) => "the user's watchers of these keys hold",
             Holder::Tenant(_) => "the user's calls for these keys hold",
             Holder::User(_) => "the user's calls hold",
         };
@@ -153,6 +164,37 @@ enum Claim {
     Response { held_bytes: usize, is_text: bool },
     /// Whether they fit or not.
     Forced,
+    /// Like `Shared`, for a request that has waited for the stalled watches to end.
+    Urgent,
+}
+
+/// Bytes that a call asks for.
+#[derive(Clone, Copy, Debug)]
+struct Demand {
+    holders: Holders,
+    class: Class,
+    bytes: usize,
+    /// What the call holds already.
+    call_bytes: usize,
+    claim: Claim,
+}
+
+/// Memory that is assumed to have given way.
+#[derive(Clone, Copy, Debug, Default)]
+struct Freed {
+    history_bytes: usize,
+    watch_bytes: usize,
+}
+
+/// Why a demand was not met.
+#[derive(Debug)]
+struct Refusal {
+    report: Diagnostic,
+    is_making_room: bool,
+}
+
+fn is_of_watch(holders: Holders) -> bool {
+    matches!(holders[1], Some(Holder::Watches(_)))
 }
 
 /// A node's limits, and what is in use.
@@ -160,10 +202,13 @@ enum Claim {
 pub struct Budget {
     limits: OnceLock<Limits>,
     core: Mutex<MemoryUsage>,
-    /// These two change only under the lock of `holders`.
+    /// These three change only under the lock of `holders`.
     classes: [AtomicUsize; Class::ALL.len()],
     overdrawn_bytes: AtomicUsize,
-    holders: Mutex<FxHashMap<Holder, usize>>,
+    watch_bytes: AtomicUsize,
+    holders: Mutex<Holdings>,
+    shortage: Mutex<Shortage>,
+    trim_wanted: Notify,
     connections: AtomicUsize,
     excess_bytes: AtomicUsize,
     withheld_bytes: AtomicUsize,
@@ -191,6 +236,7 @@ impl Budget {
             // A third of a request's grant is the value that it writes. Writes would otherwise wait for their own memory.
             granted_bytes: self.held().saturating_sub(self.held_by(Class::Requests) / 3),
             margin_bytes: self.margin_beside(self.held_by(Class::Responses)),
+            history_bytes_max: self.shortage.lock().history_bytes_max(),
         }
     }
 
@@ -312,28 +358,30 @@ impl Budget {
         self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes))
     }
 
-    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
-    fn take(
-        &self,
-        holders: Holders,
-        class: Class,
-        bytes: usize,
-        call_bytes: usize,
-        claim: Claim,
-    ) -> Result<usize, Diagnostic> {
-        let all = &mut *self.holders.lock();
-        let (held, holders) = (self.held(), holders.into_iter().flatten());
-        let own = |holder| all.get(&holder).copied().unwrap_or(0);
-        let capacity = self.capacity_for(class, call_bytes);
+    /// The narrowest holder whose share a demand exceeds, with that share.
+    fn exceeded_share(&self, holdings: &Holdings, demand: Demand, freed: Freed) -> Option<(Holder, usize)> {
+        let Demand { holders, class, bytes, call_bytes, claim } = demand;
+        let held = self.held().saturating_sub(freed.watch_bytes);
+        let own = |holder| {
+            let own = holdings.get(&holder).copied().unwrap_or(0);
+            match holder {
+                Holder::Connection(..) | Holder::Tenant(_) => own,
+                Holder::Watchers(_) | Holder::Watches(_) | Holder::User(_) => {
+                    own.saturating_sub(freed.watch_bytes)
+                }
+            }
+        };
+        let capacity =
+            self.capacity_for(class, call_bytes + freed.watch_bytes).saturating_add(freed.history_bytes);
         let (message_bytes, is_text) = match claim {
             Claim::Response { held_bytes, is_text } => (held_bytes, is_text),
             // A request is one message, in however many steps it is decoded.
-            Claim::Shared | Claim::Reply | Claim::Forced => {
+            Claim::Shared | Claim::Reply | Claim::Forced | Claim::Urgent => {
                 (if class == Class::Requests { call_bytes } else { 0 }, false)
             }
         };
         let share = |holder: Holder| {
-            let left = capacity.saturating_sub(held - own(holder));
+            let left = capacity.saturating_sub(held.saturating_sub(own(holder)));
             let share =
                 holder.share(own(holder).saturating_sub(message_bytes), left, self.limits().reserve_bytes());
             if is_text && matches!(holder, Holder::Connection(..)) {
@@ -344,24 +392,36 @@ impl Budget {
                 share
             }
         };
+        let mut shares = holders.into_iter().flatten().map(|holder| (holder, share(holder)));
+        shares.find(|(holder, share)| own(*holder).saturating_add(bytes) > *share)
+    }
+
+    /// Adds bytes if every holder's share or the overdraft allows it, or if they are forced. Returns those that are overdrawn.
+    fn take(&self, demand: Demand) -> Result<usize, Refusal> {
+        let Demand { holders, class, bytes, claim, .. } = demand;
+        let all = &mut *self.holders.lock();
+        let own = |holder| all.get(&holder).copied().unwrap_or(0);
         let mut overdrawn = 0;
-        if let Some(holder) =
-            holders.clone().find(|holder| own(*holder).saturating_add(bytes) > share(*holder))
-        {
+        if let Some((holder, share)) = self.exceeded_share(all, demand, Freed::default()) {
             let overdraft = (self.limits().memory_bytes / OVERDRAFT_DIVISOR).min(OVERDRAFT_BYTES_MAX);
-            if holders
-                .clone()
-                .all(|holder| own(holder).saturating_add(bytes) <= SMALL_HOLDER_BYTES.min(overdraft))
+            let is_small = |holder| own(holder).saturating_add(bytes) <= SMALL_HOLDER_BYTES.min(overdraft);
+            if holders.into_iter().flatten().all(is_small)
                 && self.overdrawn_bytes.load(Ordering::Relaxed) + bytes <= overdraft
             {
                 self.overdrawn_bytes.fetch_add(bytes, Ordering::Relaxed);
                 overdrawn = bytes;
             } else if claim != Claim::Forced {
-                return Err(class.refusal(holder.refusal_cause(own(holder), bytes, share(holder))));
+                return Err(Refusal {
+                    report: class.refusal(holder.refusal_cause(own(holder), bytes, share)),
+                    is_making_room: self.make_room(all, demand, claim == Claim::Urgent),
+                });
             }
         }
-        holders.for_each(|holder| *all.entry(holder).or_default() += bytes);
+        holders.into_iter().flatten().for_each(|holder| *all.entry(holder).or_default() += bytes);
         self.classes[class.index()].fetch_add(bytes, Ordering::Relaxed);
+        if is_of_watch(holders) {
+            self.watch_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
         Ok(overdrawn)
     }
 
@@ -379,5 +439,8 @@ impl Budget {
             }
         }
         self.classes[class.index()].fetch_sub(bytes, Ordering::Relaxed);
+        if is_of_watch(holders) {
+            self.watch_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
     }
 }

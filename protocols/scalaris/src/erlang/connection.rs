@@ -130,7 +130,10 @@ impl Frames {
             Err(too_large("it has", length, bytes_max))
         } else {
             // The decoder holds the value. The other copy is the one that the core sends.
-            call.account.hold(Class::Requests, 2 * length).map_err(ApiError::from)
+            call.account
+                .with_room(|| call.account.hold(Class::Requests, 2 * length))
+                .await
+                .map_err(ApiError::from)
         };
         let is_kept = admitted.is_ok() && envelope.call.is_some();
         let mut frame = Vec::with_capacity(if is_kept { length } else { 0 });

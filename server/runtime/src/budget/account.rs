@@ -1,13 +1,13 @@
 //! What one call, and one connection, have taken from the budget.
 
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
-use super::{Budget, Claim, Class, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use super::{Budget, Claim, Class, Demand, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use auth::audit::{AuditSource, AuditedRequest, MemoryMeter};
 use bytes::Bytes;
 use core::pin::pin;
-use core::sync::atomic::{AtomicBool, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use errors::{Diagnostic, duration_text};
@@ -40,6 +40,8 @@ struct Origin {
     audit: Option<AuditSource>,
     /// The tenant of the latest call.
     tenant: Mutex<Tenant>,
+    /// How many of the open calls are watches.
+    watches: AtomicUsize,
 }
 
 /// A client's connection, which opens an account for each call.
@@ -76,6 +78,17 @@ impl Connection {
     #[inline]
     pub fn open_calls(&self) -> usize {
         Arc::strong_count(&self.origin) - 1
+    }
+
+    /// The number of open calls that are watches.
+    #[inline]
+    pub fn open_watches(&self) -> usize {
+        self.origin.watches.load(Ordering::Relaxed)
+    }
+
+    /// The budget that its calls draw on.
+    pub fn budget(&self) -> &Budget {
+        &self.origin.budget
     }
 
     /// Opens the account of a call. The call counts as open while the account or one of its grants exists.
@@ -129,7 +142,7 @@ pub struct Account(Arc<Call>);
 struct Call {
     origin: Arc<Origin>,
     /// It changes only under the lock of `state`.
-    responds_with_events: AtomicBool,
+    is_watch: AtomicBool,
     state: Mutex<CallState>,
 }
 
@@ -146,6 +159,8 @@ struct CallState {
     waited: Duration,
     /// What is left of the client's own deadline for such waits.
     patience: Duration,
+    /// The last refusal, if room is being made for it.
+    awaited: Option<(Class, usize)>,
     builds_value_trees: bool,
     responds_with_text: bool,
     /// The name of its user, if there is an audit log.
@@ -155,11 +170,19 @@ struct CallState {
 impl Call {
     fn holders(&self, tenant: Tenant, class: Class) -> Holders {
         let connection = Holder::Connection(Arc::as_ptr(&self.origin).addr(), class);
-        let is_event = class == Class::Events
-            || class == Class::Responses && self.responds_with_events.load(Ordering::Relaxed);
+        let is_of_watch = self.origin.is_client
+            && (class == Class::Events || class == Class::Responses && self.is_watch.load(Ordering::Relaxed));
         [
-            self.origin.is_client.then_some(if is_event { Holder::Watchers(tenant) } else { connection }),
-            (tenant.key_space != 0).then_some(Holder::Tenant(tenant)),
+            self.origin.is_client.then_some(if class == Class::Events {
+                Holder::Watchers(tenant)
+            } else {
+                connection
+            }),
+            if is_of_watch {
+                Some(Holder::Watches(tenant))
+            } else {
+                (tenant.key_space != 0).then_some(Holder::Tenant(tenant))
+            },
             (tenant.user != 0).then_some(Holder::User(tenant.user)),
         ]
     }
@@ -179,7 +202,14 @@ impl Call {
             let is_concurrent = claim == Claim::Reply && state.responds_with_text;
             let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
             let holders = self.holders(state.tenant, class);
-            state.overdrawn += budget.take(holders, class, new - old, call_bytes, claim)?;
+            let bytes = new - old;
+            match budget.take(Demand { holders, class, bytes, call_bytes, claim }) {
+                Ok(overdrawn) => state.overdrawn += overdrawn,
+                Err(refusal) => {
+                    state.awaited = refusal.is_making_room.then_some((class, bytes));
+                    return Err(refusal.report);
+                }
+            }
         } else if new < old {
             budget.release(self.holders(state.tenant, class), class, old - new, &mut state.overdrawn);
         }
@@ -212,17 +242,16 @@ impl Drop for Call {
         if self.state.get_mut().counted != [0; _] {
             self.settle();
         }
+        if *self.is_watch.get_mut() {
+            self.origin.watches.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Account {
     #[inline]
     fn new(origin: Arc<Origin>) -> Account {
-        Account(Arc::new(Call {
-            origin,
-            responds_with_events: AtomicBool::new(false),
-            state: Mutex::default(),
-        }))
+        Account(Arc::new(Call { origin, is_watch: AtomicBool::new(false), state: Mutex::default() }))
     }
 
     /// An account for the node's own work, which belongs to no tenant.
@@ -256,29 +285,27 @@ impl Account {
             for class in Class::ALL.iter().filter(|class| state.counted[class.index()] > 0) {
                 let bytes = state.counted[class.index()];
                 self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
-                state.overdrawn += self
-                    .budget()
-                    .take(
-                        call.holders(state.tenant, *class),
-                        *class,
-                        bytes,
-                        state.counted.iter().sum(),
-                        Claim::Forced,
-                    )
-                    .unwrap_or(0);
+                let (holders, call_bytes) = (call.holders(state.tenant, *class), state.counted.iter().sum());
+                let demand = Demand { holders, class: *class, bytes, call_bytes, claim: Claim::Forced };
+                state.overdrawn += self.budget().take(demand).unwrap_or(0);
             }
         }
         Some(state.tenant)
     }
 
-    /// Counts the call's responses in the one share of its tenant's watchers. Otherwise consumers that stop reading, each on a
-    /// connection of its own, would take the memory that writes need.
-    pub fn charge_responses_to_watchers(&self) {
+    /// Declares that the call is a watch, which has to end if it [stalls](super::Stall). Call it before any response is counted.
+    pub fn begin_watch(&self) {
         let state = self.0.state.lock();
         // Bytes must be released from the holder that has taken them.
-        if state.counted[Class::Responses.index()] == 0 {
-            self.0.responds_with_events.store(true, Ordering::Relaxed);
+        if state.counted[Class::Responses.index()] == 0 && !self.0.is_watch.swap(true, Ordering::Relaxed) {
+            self.0.origin.watches.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Whether the call is a watch.
+    #[inline]
+    pub fn is_watch(&self) -> bool {
+        self.0.is_watch.load(Ordering::Relaxed)
     }
 
     /// Makes an authenticated client the owner of the call, who pays for it and is named in the audit log.
@@ -362,6 +389,17 @@ impl Account {
     pub fn reserve(&self, class: Class, bytes: usize) -> Result<Grant, Diagnostic> {
         let mut grant = self.grant(class);
         grant.resize(bytes).map(|()| grant)
+    }
+
+    /// The class and the bytes of the last refusal, if room is being made for them.
+    pub(super) fn take_awaited(&self) -> Option<(Class, usize)> {
+        self.0.state.lock().awaited.take()
+    }
+
+    /// Whether these bytes would be refused although room is being made for them, which then continues.
+    pub(super) fn lacks_room(&self, class: Class, bytes: usize, is_urgent: bool) -> bool {
+        let claim = if is_urgent { Claim::Urgent } else { Claim::Shared };
+        self.grant(class).set(bytes, claim).is_err() && self.take_awaited().is_some()
     }
 
     /// Counts memory that is used regardless. The caller must bound it.

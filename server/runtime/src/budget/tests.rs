@@ -2,10 +2,12 @@ use super::account::{CALL_BYTES, FREE_CALLS};
 use super::*;
 use bytes::Bytes;
 use core::fmt::Write;
+use core::future::poll_fn;
 use core::iter::from_fn;
 use messages::Request;
 use std::sync::Arc;
 use store::Key;
+use tokio::time::{Instant, timeout};
 
 const MIB: usize = 1 << 20;
 
@@ -48,13 +50,93 @@ fn consumers_that_stop_reading_leave_memory_for_the_writes_of_their_keys() {
     let budget = budget_of(64 * MIB);
     let stall = |_| {
         let consumer = call(&budget, "jobs");
-        consumer.charge_responses_to_watchers();
+        consumer.begin_watch();
         fill(consumer)
     };
     let stalled: Vec<_> = (0..100).map(stall).collect();
     assert!(call(&budget, "jobs").reserve(Class::Requests, 3 * MIB).is_ok());
     drop(stalled);
     assert!(budget.held() == 0 && budget.holders.lock().is_empty());
+    assert_eq!(budget.watch_bytes.load(Ordering::Relaxed), 0);
+}
+
+fn with_history(bytes: usize) -> MemoryUsage {
+    MemoryUsage { reclaimable_bytes: bytes, history_bytes: bytes, ..MemoryUsage::default() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_for_the_trim_of_as_much_history_as_it_needs() {
+    let budget = budget_of(128 * MIB);
+    assert_eq!(budget.exchange_usage(with_history(64 * MIB)).history_bytes_max, None);
+    let trim = async {
+        budget.trim_wanted().await;
+        let bytes_max = budget.exchange_usage(with_history(64 * MIB)).history_bytes_max.expect("it is short");
+        budget.exchange_usage(with_history(bytes_max));
+        bytes_max
+    };
+    let account = call(&budget, "jobs");
+    let (held, kept_bytes) =
+        tokio::join!(account.with_room(|| account.hold(Class::Requests, 72 * MIB)), trim);
+    assert!(held.is_ok());
+    assert_eq!(kept_bytes, 32 * MIB);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_eq!(budget.exchange_usage(with_history(kept_bytes)).history_bytes_max, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_stays_for_a_response_or_a_request_that_cannot_fit_and_a_wait_for_it_ends() {
+    let (budget, began) = (budget_of(128 * MIB), Instant::now());
+    budget.exchange_usage(with_history(64 * MIB));
+    let account = call(&budget, "jobs");
+    for (class, mib) in [(Class::Responses, 72), (Class::Requests, 100)] {
+        assert!(account.with_room(|| account.hold(class, mib * MIB)).await.is_err());
+    }
+    assert_eq!(budget.exchange_usage(with_history(64 * MIB)).history_bytes_max, None);
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    assert!(account.with_room(|| account.hold(Class::Requests, 72 * MIB)).await.is_err());
+    assert_eq!(began.elapsed(), Duration::from_millis(2500));
+}
+
+/// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns whether it has ended.
+fn watch(budget: &Arc<Budget>, bytes: usize, pause: Duration) -> impl Future<Output = bool> + use<> {
+    let account = call(budget, "jobs");
+    account.begin_watch();
+    let grant = account.force(Class::Responses, bytes);
+    async move {
+        let (_grant, began) = (grant, Instant::now());
+        while began.elapsed() < Duration::from_secs(60) {
+            let mut stall = Stall::begin();
+            if timeout(pause, poll_fn(|context| stall.poll_end(account.budget(), true, context)))
+                .await
+                .is_ok()
+            {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_watch_ends_only_if_memory_is_scarce() {
+    let (budget, stalled, slow) = (budget_of(128 * MIB), Duration::from_secs(60), Duration::from_millis(500));
+    assert!(!watch(&budget, 30 * MIB, stalled).await);
+    assert!(watch(&budget, 40 * MIB, stalled).await);
+    assert!(!watch(&budget, 40 * MIB, slow).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_ends_stalled_watches_and_then_if_it_must_slow_ones() {
+    for (request_mib, ends_slow) in [(60, false), (90, true)] {
+        let budget = budget_of(128 * MIB);
+        let account = call(&budget, "jobs");
+        let ended = tokio::join!(
+            watch(&budget, 20 * MIB, Duration::from_secs(60)),
+            watch(&budget, 10 * MIB, Duration::from_millis(700)),
+            async { account.with_room(|| account.reserve(Class::Requests, request_mib * MIB)).await.is_ok() },
+        );
+        assert_eq!(ended, (true, ends_slow, true), "{request_mib} MiB");
+    }
 }
 
 #[test]
@@ -273,7 +355,7 @@ async fn all_waits_before_an_operation_share_its_deadline() {
     let budget = budget_of(512 * MIB);
     let take_all = |work| Vec::from_iter(from_fn(|| call(&budget, "c").try_enter(work, false)));
     let (scans, _pages, account) = (take_all(Work::Scan), take_all(Work::Page), call(&budget, "c"));
-    let began = tokio::time::Instant::now();
+    let began = Instant::now();
     tokio::spawn(async {
         tokio::time::sleep(Duration::from_secs(2)).await;
         drop(scans);

@@ -150,6 +150,13 @@ async fn run_with(
     if let Some(listen) = clients {
         listen(ClientThreads::start(&event_loop, io_threads, handles)?)?;
     }
+    let (trimming, budget) = (event_loop.clone(), Arc::clone(event_loop.0.peers.budget()));
+    task::spawn_local(async move {
+        loop {
+            budget.trim_wanted().await;
+            trimming.schedule_iteration();
+        }
+    });
     // As spawned tasks they are woken without a system call, and run after the tasks that were already ready.
     let (driver, alarm) = (event_loop.clone(), Alarm::new()?);
     task::spawn_local(async move { driver.drive(alarm).await });

@@ -174,7 +174,11 @@ impl Watch {
         let read = self.collections.history(&self.name, self.cursor.after(), self.include_previous).await?;
         let revisions: Vec<_> = read.revisions.iter().filter_map(|r| self.filter_revision(r)).collect();
         let bytes = revisions.iter().map(RevisionEvents::size_bytes).sum();
-        let grant = self.mailbox.account.reserve(Class::Events, bytes).map_err(HandleError::over_budget)?;
+        let account = &self.mailbox.account;
+        let grant = account
+            .with_room(|| account.reserve(Class::Events, bytes))
+            .await
+            .map_err(HandleError::over_budget)?;
         self.batch_grants = vec![grant.attach_to(Bytes::new())];
         Ok(WatchBatch { revisions, ..read })
     }

@@ -145,7 +145,8 @@ impl Api {
             memory: self.account().grant(Class::Events),
             open: self.info.change_watches.open(scope),
         };
-        watcher.memory.resize(watcher.positions_bytes())?;
+        let bytes = watcher.positions_bytes();
+        self.account().with_room(|| watcher.memory.resize(bytes)).await?;
         Ok(watcher)
     }
 
@@ -227,7 +228,8 @@ impl ChangeWatcher {
         }
         let bytes: usize =
             events.iter().map(|(_, event)| size_of::<DeliveredEvent>() + event.size_bytes()).sum();
-        self.memory.resize(self.positions_bytes() + bytes)?;
+        let bytes = self.positions_bytes() + bytes;
+        self.api.account().with_room(|| self.memory.resize(bytes)).await?;
         let mut delivered = Vec::with_capacity(events.len());
         for (partition, mut event) in events {
             let mut is_unmatched = false;

@@ -163,7 +163,8 @@ impl Api {
             memory: self.account().grant(Class::Events),
             _counted: self.info.plain_watchers.add(),
         };
-        watcher.memory.resize(watcher.size_bytes())?;
+        let bytes = watcher.size_bytes();
+        self.account().with_room(|| watcher.memory.resize(bytes)).await?;
         Ok(watcher)
     }
 

@@ -1,0 +1,146 @@
+//! Makes room for a call that lacks memory only because history or watches hold it.
+//!
+//! Such a refusal starts a *shortage*, in which the core trims its history and [stalled watches](super::stall) end. A call that can
+//! wait tries again meanwhile, and any other finds the room when its client retries.
+//!
+//! Invariants:
+//! 1. Nothing gives way to a call that would not fit anyway.
+//! 2. History gives way only to requests. Watches give way first, because they resume without loss.
+
+use super::stall::STALL_TIME;
+use super::{Account, Budget, Class, Demand, Freed, Holdings, wait_max};
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::sync::atomic::Ordering;
+use core::task::{Context, Poll, ready};
+use core::time::Duration;
+use tokio::time::{Instant, Sleep, sleep};
+
+/// A shortage lasts this long after the last refusal, which covers a client's pause before its retry.
+const SHORTAGE_TIME: Duration = Duration::from_secs(2);
+/// By then, the watches that were stalled when a request began to wait have ended.
+const URGENT_AFTER: Duration = STALL_TIME.saturating_add(Duration::from_millis(250));
+/// An urgent shortage ends soon after its request has got the memory.
+const URGENCY_TIME: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// A request asks for a multiple of this fraction of the history.
+const HISTORY_STEPS: usize = 8;
+
+/// What has to give way, and until when.
+#[derive(Debug, Default)]
+pub(super) struct Shortage {
+    /// The most history that may stay.
+    history_bytes_max: Option<(usize, Instant)>,
+    stalled_watches_until: Option<Instant>,
+    slow_watches_until: Option<Instant>,
+}
+
+impl Shortage {
+    pub(super) fn history_bytes_max(&mut self) -> Option<usize> {
+        self.history_bytes_max.take_if(|(_, until)| *until <= Instant::now());
+        self.history_bytes_max.map(|(bytes, _)| bytes)
+    }
+
+    pub(super) fn ends_stalled_watches(&self) -> bool {
+        self.stalled_watches_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    pub(super) fn ends_slow_watches(&self) -> bool {
+        self.slow_watches_until.is_some_and(|until| Instant::now() < until)
+    }
+}
+
+impl Budget {
+    /// Starts or extends a shortage for a demand that was refused. Returns whether that can make it fit.
+    ///
+    /// A request is urgent when the stalled watches have had their time to end, and it still does not fit.
+    #[cold]
+    pub(super) fn make_room(&self, holdings: &Holdings, demand: Demand, is_urgent: bool) -> bool {
+        let is_request = demand.class == Class::Requests;
+        let history_bytes = if is_request { self.core.lock().history_bytes } else { 0 };
+        let watch_bytes = self.watch_bytes.load(Ordering::Relaxed);
+        let history_needed = |watch_bytes| {
+            let fits = |history_bytes: &usize| {
+                self.exceeded_share(holdings, demand, Freed { history_bytes: *history_bytes, watch_bytes })
+                    .is_none()
+            };
+            (0..=HISTORY_STEPS).map(|step| history_bytes * step / HISTORY_STEPS).find(fits)
+        };
+        let Some(mut needed_bytes) = history_needed(watch_bytes) else { return false };
+        let (shortage, now) = (&mut *self.shortage.lock(), Instant::now());
+        shortage.stalled_watches_until = Some(now + SHORTAGE_TIME);
+        if is_request && is_urgent {
+            match history_needed(0) {
+                Some(bytes) => needed_bytes = bytes,
+                None => shortage.slow_watches_until = Some(now + URGENCY_TIME),
+            }
+        }
+        if needed_bytes > 0 {
+            let bytes_max =
+                (history_bytes - needed_bytes).min(shortage.history_bytes_max().unwrap_or(usize::MAX));
+            shortage.history_bytes_max = Some((bytes_max, now + SHORTAGE_TIME));
+            self.trim_wanted.notify_one();
+        }
+        true
+    }
+
+    /// Completes when the core has to learn of a shortage.
+    pub(crate) async fn trim_wanted(&self) {
+        self.trim_wanted.notified().await;
+    }
+}
+
+/// One call's wait for the room that is being made.
+#[derive(Debug, Default)]
+pub struct RoomWait(Option<Waiting>);
+
+#[derive(Debug)]
+struct Waiting {
+    began: Instant,
+    pause: Pin<Box<Sleep>>,
+    class: Class,
+    bytes: usize,
+}
+
+impl RoomWait {
+    /// See [`Account::with_room`].
+    pub fn poll<T, E>(
+        &mut self,
+        account: &Account,
+        context: &mut Context<'_>,
+        mut take: impl FnMut() -> Result<T, E>,
+    ) -> Poll<Result<T, E>> {
+        loop {
+            let mut is_late = false;
+            if let Some(Waiting { began, pause, class, bytes }) = &mut self.0 {
+                ready!(pause.as_mut().poll(context));
+                pause.as_mut().reset(Instant::now() + RETRY_INTERVAL);
+                is_late = began.elapsed() >= wait_max(account.budget().limits().operation_deadline);
+                // `take` may be expensive, so it runs again only when it is likely to succeed.
+                if !is_late && account.lacks_room(*class, *bytes, began.elapsed() >= URGENT_AFTER) {
+                    continue;
+                }
+            }
+            let taken = take();
+            match account.take_awaited() {
+                Some((class, bytes)) if taken.is_err() && !is_late => {
+                    let began = self.0.as_ref().map_or_else(Instant::now, |waiting| waiting.began);
+                    self.0 = Some(Waiting { began, pause: Box::pin(sleep(RETRY_INTERVAL)), class, bytes });
+                }
+                Some(_) | None => {
+                    self.0 = None;
+                    return Poll::Ready(taken);
+                }
+            }
+        }
+    }
+}
+
+impl Account {
+    /// Runs `take`, which takes memory from this account and changes nothing if it is refused. While history or watches give way for
+    /// that memory, it waits and runs `take` again, for at most half of an operation's deadline.
+    pub async fn with_room<T, E>(&self, mut take: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+        let mut wait = RoomWait::default();
+        poll_fn(|context| wait.poll(self, context, &mut take)).await
+    }
+}
