@@ -118,7 +118,7 @@ impl EtcdLoad {
     }
 }
 
-fn leader_of(etcd: &Etcd) -> Res<SocketAddr> {
+pub(super) fn leader_of(etcd: &Etcd) -> Res<SocketAddr> {
     for addr in etcd.client_addrs() {
         if Metrics::scrape(addr)?.sum("etcd_server_is_leader")? > 0.0 {
             return Ok(addr);

@@ -5,6 +5,7 @@
 
 pub(super) mod bank;
 mod collection;
+mod library;
 mod points;
 mod round;
 
@@ -14,8 +15,8 @@ use benches::report::{median, rounded};
 use benches::{durable_ring, etcd_cluster_with, runtime};
 use clap::{ValueEnum, value_parser};
 use harness::binary::scratch;
-use harness::{Res, Ring};
-use round::{BankSystem, RoundFigures};
+use harness::{Etcd, Res, Ring};
+use round::{BankSystem, RoundFigures, Shared};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,6 +24,8 @@ use std::time::Duration;
 
 /// The connections to each system. Every client has its own.
 const CLIENTS_MAX: usize = 64;
+/// The transfers in flight if all clients share one connection to a server.
+const SHARING_CLIENTS: usize = 256;
 const ACCOUNTS_MAX: u32 = 1000;
 const ETCD: &str = "etcd";
 
@@ -56,6 +59,10 @@ enum BankWorkload {
     OneCall,
     /// The same with 10 accounts
     OneCallHot,
+    /// Like transfer, with 256 in flight through one Rust client, or through one connection to etcd's leader
+    ClientTransfer,
+    /// The same in one call
+    ClientOneCall,
     /// 16 clients each write their own key, and read a common one
     SharedRead,
     /// One client reads all 1,000 accounts while 16 transfer
@@ -86,6 +93,7 @@ impl BankWorkload {
         match self {
             Self::Transfer | Self::FencedTransfer | Self::OneCall => (CLIENTS_MAX, ACCOUNTS_MAX),
             Self::TransferHot | Self::CollectionHot | Self::OneCallHot => (CLIENTS_MAX, 10),
+            Self::ClientTransfer | Self::ClientOneCall => (SHARING_CLIENTS, ACCOUNTS_MAX),
             Self::SharedRead => (16, 17),
             Self::ReadAll | Self::WriteAll | Self::RewriteAll => (16, ACCOUNTS_MAX),
             Self::List => (1, 11),
@@ -101,6 +109,8 @@ impl BankWorkload {
             | Self::FencedTransfer
             | Self::OneCall
             | Self::OneCallHot
+            | Self::ClientTransfer
+            | Self::ClientOneCall
             | Self::SharedRead => {
                 vec![RATE]
             }
@@ -142,7 +152,7 @@ async fn alternate(
 
 fn print_tables(other_name: &str, results: &[(BankWorkload, [Vec<RoundFigures>; 2])]) {
     let cell = |rounds: &[RoundFigures], (_, of): Column| rounded(median(rounds.iter().map(of).collect()));
-    println!("No calls are combined.\n");
+    println!("Only the Rust client combines calls.\n");
     println!("| workload | figure | kvnode | {other_name} | ratio |\n|---|---|--:|--:|--:|");
     for (work, [own, other]) in results {
         for column @ (name, of) in work.headlines() {
@@ -165,14 +175,29 @@ fn print_tables(other_name: &str, results: &[(BankWorkload, [Vec<RoundFigures>; 
     }
 }
 
-async fn connect(name: &'static str, addrs: Vec<SocketAddr>, pids: Vec<u32>) -> Res<BankSystem> {
+async fn connect(
+    name: &'static str,
+    addrs: Vec<SocketAddr>,
+    pids: Vec<u32>,
+    shared: Shared,
+) -> Res<BankSystem> {
     let servers = Servers::connect(addrs, CLIENTS_MAX, None).await?;
     let api = if name == ETCD { BankApi::Etcd } else { BankApi::Commit };
-    Ok(BankSystem { name, api, servers, pids, points: Arc::default() })
+    Ok(BankSystem { name, api, servers, shared, pids, points: Arc::default() })
+}
+
+async fn connect_to_ring(name: &'static str, ring: &Ring) -> Res<BankSystem> {
+    let client = ring.client(0..ring.size()).connect().await.map_err(|e| e.to_string())?;
+    connect(name, ring.client_addrs(), ring.pids(), Shared::Client(client)).await
+}
+
+async fn connect_to_etcd(etcd: &Etcd, leader: SocketAddr) -> Res<BankSystem> {
+    let channel = Servers::connect(vec![leader], 1, None).await?.channels()[0].clone();
+    connect(ETCD, etcd.client_addrs(), etcd.pids(), Shared::Channel(channel)).await
 }
 
 async fn compare(settings: &Settings, ring: &Ring, other: impl Future<Output = Res<BankSystem>>) -> Res<()> {
-    let systems = [connect("kvnode", ring.client_addrs(), ring.pids()).await?, other.await?];
+    let systems = [connect_to_ring("kvnode", ring).await?, other.await?];
     let mut results = Vec::new();
     for work in if settings.only.is_empty() { BankWorkload::value_variants() } else { &settings.only } {
         if *work == BankWorkload::FencedTransfer && systems[0].api != BankApi::Commit {
@@ -191,13 +216,10 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     if let Some(program) = &settings.baseline {
         let other =
             Ring::processes_from(22, 3).program(program).start_durable(&scratch("transactions-baseline")?)?;
-        return runtime()?.block_on(compare(
-            settings,
-            &ring,
-            connect("baseline", other.client_addrs(), other.pids()),
-        ));
+        return runtime()?.block_on(compare(settings, &ring, connect_to_ring("baseline", &other)));
     }
     let etcd = etcd_cluster_with(&disk, &["--max-txn-ops", &ACCOUNTS_MAX.to_string()])?;
     etcd.wait_healthy()?;
-    runtime()?.block_on(compare(settings, &ring, connect(ETCD, etcd.client_addrs(), etcd.pids())))
+    let leader = super::calls::leader_of(&etcd)?;
+    runtime()?.block_on(compare(settings, &ring, connect_to_etcd(&etcd, leader)))
 }

@@ -7,11 +7,13 @@
 
 use super::BankWorkload;
 use super::bank::{Accounts, BankApi, Posting, Teller};
+use super::library;
 use super::points::Points;
 use benches::closed_loop::{LoadResult, Servers, gather};
 use benches::keys::Keys;
 use benches::report::median;
 use benches::usage::CpuClock;
+use client::Client;
 use harness::Res;
 use harness::poll::ensure;
 use std::collections::BTreeMap;
@@ -19,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 const BALANCE: i64 = 100;
@@ -28,10 +31,17 @@ const BULK_PAUSE: Duration = Duration::from_millis(100);
 const OVERTIME_MAX: Duration = Duration::from_secs(10);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// How the clients of one process reach a system together.
+pub(super) enum Shared {
+    Client(Client),
+    Channel(Channel),
+}
+
 pub(super) struct BankSystem {
     pub(super) name: &'static str,
     pub(super) api: BankApi,
     pub(super) servers: Servers,
+    pub(super) shared: Shared,
     pub(super) pids: Vec<u32>,
     pub(super) points: Arc<Points>,
 }
@@ -83,20 +93,35 @@ fn draw(work: BankWorkload, client: u32, random: &mut Keys) -> [Posting; 2] {
     [(from, -1), ((from + 1 + random.below(accounts - 1)) % accounts, 1)]
 }
 
-async fn call(teller: &Teller, work: BankWorkload, postings: [Posting; 2], books: &Mutex<Books>) -> Res<()> {
+async fn call(
+    teller: &Teller,
+    library: Option<&Client>,
+    work: BankWorkload,
+    postings: [Posting; 2],
+    books: &Mutex<Books>,
+) -> Res<()> {
     if work == BankWorkload::List {
         let keys = teller.list().await.map_err(|status| status.to_string())?;
         return ensure(keys == lock(books).balances.len(), || format!("a listing has {keys} keys"));
     }
+    let is_one_call =
+        matches!(work, BankWorkload::OneCall | BankWorkload::OneCallHot | BankWorkload::ClientOneCall);
     let attempt = |conflicts| async move {
         lock(books).aborts += u32::from(conflicts > 0);
-        if matches!(work, BankWorkload::OneCall | BankWorkload::OneCallHot) {
+        if is_one_call {
             teller.add(postings, conflicts).await
         } else {
             teller.read_then_commit(&postings, conflicts).await
         }
     };
-    retry(attempt).await?;
+    match library {
+        Some(client) if is_one_call => library::add(client, teller, postings).await?,
+        Some(client) => {
+            let conflicts = library::read_then_commit(client, teller, postings).await?;
+            lock(books).aborts += conflicts;
+        }
+        None => retry(attempt).await?,
+    }
     for (account, amount) in postings {
         *lock(books).balances.entry(account).or_default() += amount;
     }
@@ -164,14 +189,21 @@ pub(super) async fn measure(
     let balances = (0..accounts).map(|account| (account, BALANCE)).collect();
     let books =
         Arc::new(Mutex::new(Books { ends_at: began + time + OVERTIME_MAX, commits: 0, aborts: 0, balances }));
-    for (client, channel) in (0_u32..).zip(&channels[..client_count]) {
-        let (teller, books) = (teller(channel.clone()), Arc::clone(&books));
+    let is_shared = matches!(work, BankWorkload::ClientTransfer | BankWorkload::ClientOneCall);
+    let (channels, library) = match &system.shared {
+        Shared::Client(client) if is_shared => (channels, Some(client)),
+        Shared::Channel(channel) if is_shared => (std::slice::from_ref(channel), None),
+        Shared::Client(_) | Shared::Channel(_) => (channels, None),
+    };
+    for (client, channel) in (0_u32..).zip(channels.iter().cycle().take(client_count)) {
+        let (teller, library, books) = (teller(channel.clone()), library.cloned(), Arc::clone(&books));
         let mut random = Keys::new(u64::from(round) << 32 | u64::from(client + 1), accounts);
         clients.spawn(async move {
             let mut result = LoadResult::default();
             while result.failed == 0 && Instant::now() < lock(&books).ends_at {
-                let is_done =
-                    result.record(call(&teller, work, draw(work, client, &mut random), &books)).await;
+                let is_done = result
+                    .record(call(&teller, library.as_ref(), work, draw(work, client, &mut random), &books))
+                    .await;
                 lock(&books).commits += u32::from(is_done);
             }
             result
