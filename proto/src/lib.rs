@@ -10,6 +10,7 @@ pub mod framing;
 pub mod history;
 pub mod item_log;
 pub mod operations;
+pub mod packed;
 pub mod peer;
 pub mod scan;
 pub mod stale;

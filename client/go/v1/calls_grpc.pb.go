@@ -40,8 +40,7 @@ type CallsClient interface {
 	// of that call is unknown, unless "taken" has excluded it. The stream's status
 	// says nothing about its calls.
 	//
-	// A write that is sent on its own can be repeated by a proxy. Give it the header
-	// "kvnode-commit-id": see service Kv.
+	// A write that is sent on its own can be repeated by a proxy: see service Kv.
 	Exchange(ctx context.Context, opts ...grpc.CallOption) (Calls_ExchangeClient, error)
 }
 
@@ -111,8 +110,7 @@ type CallsServer interface {
 	// of that call is unknown, unless "taken" has excluded it. The stream's status
 	// says nothing about its calls.
 	//
-	// A write that is sent on its own can be repeated by a proxy. Give it the header
-	// "kvnode-commit-id": see service Kv.
+	// A write that is sent on its own can be repeated by a proxy: see service Kv.
 	Exchange(Calls_ExchangeServer) error
 	mustEmbedUnimplementedCallsServer()
 }

@@ -2334,8 +2334,8 @@ pub mod backups_server {
 /// The calls that have gathered since the last request.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CallsRequest {
-    /// Keep a request within 64 KiB. A larger one must have exactly one call. It
-    /// delays the calls behind it, so give it a stream of its own.
+    /// A request of more than 64 KiB must have exactly one call, and be the last of
+    /// its stream: close the sending side after it.
     #[prost(message, repeated, tag = "1")]
     pub calls: ::prost::alloc::vec::Vec<Call>,
 }
@@ -2348,15 +2348,15 @@ pub struct Call {
     /// gets the result UNIMPLEMENTED.
     #[prost(string, tag = "1")]
     pub method: ::prost::alloc::string::String,
-    /// The encoded request message.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub request: ::prost::bytes::Bytes,
     /// As the header "grpc-timeout"; 0 for none.
-    #[prost(uint32, tag = "3")]
+    #[prost(uint32, tag = "2")]
     pub timeout_milliseconds: u32,
     /// As the header "traceparent"; empty for none.
-    #[prost(string, tag = "4")]
+    #[prost(string, tag = "3")]
     pub traceparent: ::prost::alloc::string::String,
+    /// The encoded request message. It must be the last field in the encoding.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub request: ::prost::bytes::Bytes,
 }
 /// The results that have become ready.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2506,8 +2506,7 @@ pub mod calls_client {
         /// of that call is unknown, unless "taken" has excluded it. The stream's status
         /// says nothing about its calls.
         ///
-        /// A write that is sent on its own can be repeated by a proxy. Give it the header
-        /// "kvnode-commit-id": see service Kv.
+        /// A write that is sent on its own can be repeated by a proxy: see service Kv.
         pub async fn exchange(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::CallsRequest>,
@@ -2574,8 +2573,7 @@ pub mod calls_server {
         /// of that call is unknown, unless "taken" has excluded it. The stream's status
         /// says nothing about its calls.
         ///
-        /// A write that is sent on its own can be repeated by a proxy. Give it the header
-        /// "kvnode-commit-id": see service Kv.
+        /// A write that is sent on its own can be repeated by a proxy: see service Kv.
         async fn exchange(
             &self,
             request: tonic::Request<tonic::Streaming<super::CallsRequest>>,
@@ -6467,10 +6465,6 @@ pub struct CombinedCall {
     /// Its own timeout. With 0, only that of the request applies.
     #[prost(uint32, tag = "2")]
     pub timeout_milliseconds: u32,
-    /// For a write: 16 random bytes, with the effect of the header
-    /// "kvnode-commit-id". In JSON, it may also be a UUID.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub commit_id: ::prost::bytes::Bytes,
 }
 /// The answers that have become ready. Each call is answered once.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -6531,14 +6525,8 @@ pub mod kv_client {
     /// limit somewhat above the size of your largest value.
     ///
     /// A proxy may repeat a request whose response was lost. To prevent a second
-    /// effect, send a write through service Calls, or give it the header
-    /// "kvnode-commit-id" with 32 random hexadecimal digits, the same for all attempts.
-    /// The node then runs it as a transaction with that ExecuteRequest.commit_id. A
-    /// repetition gets the write's response if the node can still build it, and
-    /// otherwise an unknown outcome. The header applies to the writes of one key in
-    /// this service, to Batch, to Collections.PutFor and Edit, and to
-    /// Transactions.Execute with "collection" and "commit". Other calls ignore it, and
-    /// so does a node before release 0.9.
+    /// effect, send a write through service Calls, or give it a ticket: see
+    /// docs/design/commits.md.
     #[derive(Debug, Clone)]
     pub struct KvClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7086,14 +7074,8 @@ pub mod kv_server {
     /// limit somewhat above the size of your largest value.
     ///
     /// A proxy may repeat a request whose response was lost. To prevent a second
-    /// effect, send a write through service Calls, or give it the header
-    /// "kvnode-commit-id" with 32 random hexadecimal digits, the same for all attempts.
-    /// The node then runs it as a transaction with that ExecuteRequest.commit_id. A
-    /// repetition gets the write's response if the node can still build it, and
-    /// otherwise an unknown outcome. The header applies to the writes of one key in
-    /// this service, to Batch, to Collections.PutFor and Edit, and to
-    /// Transactions.Execute with "collection" and "commit". Other calls ignore it, and
-    /// so does a node before release 0.9.
+    /// effect, send a write through service Calls, or give it a ticket: see
+    /// docs/design/commits.md.
     #[derive(Debug)]
     pub struct KvServer<T> {
         inner: Arc<T>,

@@ -1,5 +1,7 @@
 //! `Kv.Combine`: concurrent calls that share one request, and whose results are sent as they become ready.
 //!
+//! It serves the clients of the JSON routes, which cannot use `kvnode.v1.Calls`.
+//!
 //! Invariants:
 //! 1. Each call is authorized, submitted and answered on its own, so it waits for no other.
 //! 2. An error for the whole request is sent only before any call is submitted.
@@ -9,14 +11,11 @@ use crate::encoded_stream::{self, Encoded};
 use crate::kv::{Finisher, PreparedOperation};
 use crate::limits::{COMBINE, check_operations};
 use crate::{GrpcApi, RpcResult};
-use auth::Caller;
 use bytes::{BufMut, BytesMut};
-use core::cell::RefCell;
 use core::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use http_server::deadline;
-use http_server::unary::{Responder, ok_trailers, wait_for_capacity};
 use messages::Reply;
 use prost::Message;
 use prost::encoding::{message, uint32};
@@ -26,11 +25,9 @@ use proto::operations::COMBINED_CALLS_MAX;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::{CombineRequest, CombineResponse, CombinedCall, CombinedResult, OperationResult};
 use runtime::budget::{Account, Class, Grant};
-use runtime::event_loop::{CoreHandle, DeadlineExpired};
 use runtime::offload::{INLINE_PARSE_BYTES_MAX, reply_bytes, value_bytes};
 use runtime::task;
-use service::error::{closed, deadline_exceeded};
-use std::rc::Rc;
+use service::error::closed;
 use tokio::sync::mpsc;
 use tokio_stream::Empty;
 use tonic::{Request, Status};
@@ -148,88 +145,8 @@ fn timeout_of(call: &CombinedCall, of_request: Option<Duration>) -> Option<Durat
     own.into_iter().chain(of_request).min()
 }
 
-/// What the callbacks of a request's calls share on the fast path.
-struct Collector {
-    answers: Rc<RefCell<Answers>>,
-    /// Wakes the task that sends the answers. It runs after the event loop has delivered all replies of an iteration.
-    is_ready: mpsc::Sender<()>,
-}
-
-impl Collector {
-    fn add(&self, index: u32, replied: Result<(Finisher, Reply), ApiError>) {
-        let answers = &mut *self.answers.borrow_mut();
-        if answers.response.is_empty() {
-            // This fails only if the task is about to run, or the client has gone.
-            _ = self.is_ready.try_send(());
-        }
-        answers.add(index, replied);
-    }
-}
-
-/// Sends the answers until all calls have one. If the node stops first, the stream is reset.
-async fn send_answers(
-    answers: Rc<RefCell<Answers>>,
-    mut is_ready: mpsc::Receiver<()>,
-    responder: Responder,
-) -> Option<()> {
-    // The headers share a packet with the first answers.
-    is_ready.recv().await?;
-    let mut stream = responder.into_stream().ok()?;
-    loop {
-        // While the client does not read, the answers gather in one buffer.
-        wait_for_capacity(&mut stream, 1).await.ok()?;
-        let ready = answers.borrow_mut().take();
-        if let Some((message, grant)) = ready {
-            stream.send_data(grant.attach_to(message), false).ok()?;
-        }
-        if answers.borrow().unanswered == 0 {
-            return stream.send_trailers(ok_trailers()).ok();
-        }
-        is_ready.recv().await?;
-    }
-}
-
 impl GrpcApi {
-    /// Serves a request on the fast path.
-    pub(crate) fn combine_on_fast_path(
-        &self,
-        core: &CoreHandle,
-        caller: &Caller,
-        request: CombineRequest,
-        responder: Responder,
-    ) {
-        let account = responder.account().clone();
-        let answers = match Answers::new(&account, &request.calls) {
-            Ok(_) if request.calls.is_empty() => return responder.send_message(&CombineResponse::default()),
-            Ok(answers) => Rc::new(RefCell::new(answers)),
-            Err(error) => return responder.send_status(error.into()),
-        };
-        let (is_ready, readiness) = mpsc::channel(1);
-        let collector = Rc::new(Collector { answers: Rc::clone(&answers), is_ready });
-        for (index, call) in (0..).zip(request.calls) {
-            let timeout = timeout_of(&call, responder.timeout);
-            let prepared = self.operation(call.operation.unwrap_or_default()).and_then(|prepared| {
-                caller.authorize_request(&prepared.request)?;
-                Ok(prepared)
-            });
-            match prepared {
-                Ok(PreparedOperation { request, finish }) => {
-                    let collector = Rc::clone(&collector);
-                    let answer = move |reply: Result<Reply, DeadlineExpired>| {
-                        let expired = |DeadlineExpired| deadline_exceeded(timeout.unwrap_or_default());
-                        collector.add(index, reply.map(|reply| (finish, reply)).map_err(expired));
-                    };
-                    core.submit(&account, request, responder.parent, timeout, Box::new(answer));
-                }
-                Err(error) => collector.add(index, Err(error)),
-            }
-        }
-        // This releases the message, which the calls have copied.
-        account.settle();
-        task::spawn_local(send_answers(answers, readiness, responder).map(drop));
-    }
-
-    /// Serves a request on the slow path: a large one, or one in JSON.
+    /// Submits the calls, and responds with the stream of their answers.
     pub(crate) fn combine_calls(
         &self,
         request: Request<CombineRequest>,

@@ -1,6 +1,7 @@
 //! Routes the client port's requests to the services.
 
 use crate::GrpcApi;
+use crate::channel_retries::PREVIOUS_ATTEMPTS;
 use crate::fast_path;
 use crate::json::response::report_response;
 use crate::json::{self, JsonMethods};
@@ -13,10 +14,13 @@ use http::{HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
 use http_server::pages::{self, unknown_method};
-use http_server::protocol::{Draining, FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::protocol::{
+    Draining, FastPath, PackedCall, Packing, Protocol, ProtocolSetup, ResponseFuture, Route,
+};
 use http_server::unary::FastCall;
 use proto::client_api::ValueForm;
 use proto::error::ApiError;
+use proto::packed::EXCHANGE;
 use proto::scan::Schema;
 use proto::v1::backups_server::BackupsServer;
 use proto::v1::cluster_server::ClusterServer;
@@ -199,7 +203,11 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn fast_path(&self, path: &str) -> Option<FastPath> {
-        fast_path::method(path).map(|_| FastPath::Unary)
+        if path == EXCHANGE {
+            Some(FastPath::Calls)
+        } else {
+            fast_path::method(path).map(|_| FastPath::Unary)
+        }
     }
 
     fn identify(&self, request: &Request<()>, account: &Account) {
@@ -209,12 +217,36 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn declines(&self, request: &Request<()>, message: &[u8]) -> bool {
-        fast_path::declines(request, message)
+        fast_path::declines(request.uri().path(), request.headers().contains_key(PREVIOUS_ATTEMPTS), message)
     }
 
     fn serve_unary(&self, call: FastCall<'_, Bytes>) {
+        self.api.serve_single(call);
+    }
+
+    fn packing(&self, path: &str, message: Option<&[u8]>) -> Packing {
+        if fast_path::method(path).is_some() && message.is_some_and(|m| !fast_path::declines(path, false, m))
+        {
+            Packing::Fast
+        } else if may_share_stream(path) {
+            Packing::Slow
+        } else {
+            Packing::Unsupported
+        }
+    }
+
+    fn serve_packed(&self, call: PackedCall<'_>) {
         self.api.serve_fast_path(call);
     }
+}
+
+/// Whether a method is unary, ends by itself, and could be answered by any node.
+fn may_share_stream(path: &str) -> bool {
+    let names = path.strip_prefix("/kvnode.v1.").and_then(|names| names.split_once('/'));
+    names.is_some_and(|(service, method)| {
+        matches!(service, "Kv" | "Transactions" | "Collections" | "Documents" | "Snapshots")
+            && !matches!(method, "Combine" | "Lock" | "Watch" | "WatchKeys" | "WatchChanges")
+    })
 }
 
 /// Keeps the gRPC health status of each service current. The empty name stands for the whole server, and says whether
@@ -247,4 +279,24 @@ fn explain_size_error(response: Response<Body>, limit: usize) -> Response<Body> 
         "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
     );
     Status::from(ApiError::from(report)).into_http()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_streaming_method_shares_a_stream() {
+        let descriptors = prost_reflect::DescriptorPool::decode(proto::v1::FILE_DESCRIPTOR_SET).unwrap();
+        let mut shared = 0;
+        for service in descriptors.services() {
+            for method in service.methods() {
+                let path = format!("/{}/{}", service.full_name(), method.name());
+                let is_streaming = method.is_client_streaming() || method.is_server_streaming();
+                assert!(!is_streaming || !may_share_stream(&path), "{path}");
+                shared += usize::from(may_share_stream(&path));
+            }
+        }
+        assert!(shared > 40, "{shared}");
+    }
 }

@@ -5,23 +5,21 @@
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
 use crate::GrpcApi;
-use crate::channel_retries::PREVIOUS_ATTEMPTS;
-use crate::limits::{BATCH, COMBINE, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations};
+use crate::limits::{BATCH, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations};
 use crate::transactions;
 use auth::Caller;
 use bytes::Bytes;
 use core::cell::RefCell;
+use http_server::protocol::PackedCall;
 use http_server::unary::{FastCall, Responder};
 use messages::api::TxRequest;
 use messages::{Reply, Request};
 use prost::Message;
 use proto::codec;
 use proto::error::ApiError;
-use proto::operations::COMBINED_CALLS_MAX;
 use proto::scan::SCANNED_BYTES_MIN;
 use proto::v1::{
-    BatchRequest, BatchResponse, CombineRequest, CommitRequest, ExecuteRequest, GetResponse, Operation,
-    Staleness,
+    BatchRequest, BatchResponse, CommitRequest, ExecuteRequest, GetResponse, Operation, Staleness,
 };
 use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired, ReplyCallback};
@@ -50,17 +48,15 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
         "Patch" => |call| call.unary(GrpcApi::prepare_patch),
         "SetTtl" => |call| call.unary(GrpcApi::prepare_set_ttl),
         "Batch" => |call| call.batch(),
-        "Combine" => |call| call.combine(),
         _ => return None,
     })
 }
 
 /// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, or of
 /// operations in a collection, which may need reads before they are submitted.
-pub(crate) fn declines(request: &http::Request<()>, message: &[u8]) -> bool {
-    match request.uri().path() {
-        EXECUTE | COMMIT if request.headers().contains_key(PREVIOUS_ATTEMPTS) => true,
-        EXECUTE | COMMIT if message.len() >= SCANNED_BYTES_MIN => true,
+pub(crate) fn declines(path: &str, is_repeated: bool, message: &[u8]) -> bool {
+    match path {
+        EXECUTE | COMMIT if is_repeated || message.len() >= SCANNED_BYTES_MIN => true,
         EXECUTE => {
             ExecuteFields::decode(message).is_ok_and(|r| r.repeated_commit || !r.collection.is_empty())
         }
@@ -104,17 +100,26 @@ pub(crate) struct KvCall<'a> {
 }
 
 impl GrpcApi {
-    /// Submits the request to the core, and sends the result to the client.
-    pub(crate) fn serve_fast_path(&self, call: FastCall<'_, Bytes>) {
+    /// Authenticates a call that has a request of its own, and serves it.
+    pub(crate) fn serve_single(&self, call: FastCall<'_, Bytes>) {
         let FastCall { core, request, body: message, responder } = call;
-        let Some(serve) = method(request.uri().path()) else {
-            return responder.send_status(Status::unimplemented(request.uri().path()));
-        };
         let caller = self.info().access.authenticate(request.headers(), request.extensions());
-        let caller = match responder.account().log_in(caller) {
-            Ok(caller) => caller,
-            Err(report) => return responder.refuse(report),
-        };
+        match responder.account().log_in(caller) {
+            Ok(caller) => self.serve_fast_path(PackedCall {
+                core,
+                path: request.uri().path(),
+                caller,
+                message,
+                responder,
+            }),
+            Err(report) => responder.refuse(report),
+        }
+    }
+
+    /// Submits the request to the core, and sends the result to the client.
+    pub(crate) fn serve_fast_path(&self, call: PackedCall<'_>) {
+        let PackedCall { core, path, caller, message, responder } = call;
+        let Some(serve) = method(path) else { return responder.send_status(Status::unimplemented(path)) };
         if message.len() > Class::Requests.free_bytes() {
             responder.account().charge_to_plain_keys();
             if let Err(report) = responder.account().hold(Class::Requests, message.len()) {
@@ -212,17 +217,6 @@ impl KvCall<'_> {
             };
             transactions::response(*done, finishers)
         });
-    }
-
-    fn combine(self) {
-        let KvCall { api, core, caller, message, responder } = self;
-        if let Err(status) = check_counts(COMBINE, &message, COMBINED_CALLS_MAX) {
-            return responder.send_status(status);
-        }
-        match CombineRequest::decode(message) {
-            Ok(request) => api.combine_on_fast_path(core, &caller, request, responder),
-            Err(e) => responder.send_status(codec::malformed(&e)),
-        }
     }
 
     fn batch(self) {

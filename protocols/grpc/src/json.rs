@@ -40,11 +40,7 @@ const OPTIONS: Options = Options {
         ("kvnode.v1.FromTo.from", r#"expected a key, or "" for no lower bound"#),
         ("kvnode.v1.FromTo.to", r#"expected a key, or "" for no upper bound"#),
     ],
-    uuid_fields: &[
-        "kvnode.v1.ExecuteRequest.commit_id",
-        "kvnode.v1.CombinedCall.commit_id",
-        "kvnode.v1.CommitRequest.commit_id",
-    ],
+    uuid_fields: &["kvnode.v1.ExecuteRequest.commit_id", "kvnode.v1.CommitRequest.commit_id"],
     extended_messages: &[("kvnode.v1.OperationError", response::members_of_call_errors)],
 };
 const STREAM_FORMAT: StreamFormat = StreamFormat {

@@ -10,6 +10,7 @@
 //! 2. Every call has an account until its response is sent.
 
 use super::body::{BodyError, ClientBody, Source};
+use super::call_stream::CallStream;
 use super::inbound::Inbound;
 use super::liveness::Liveness;
 use super::request_stream::{RequestPump, RequestStream};
@@ -37,6 +38,7 @@ use service::drain::DrainGuard;
 use std::rc::Rc;
 use std::sync::Arc;
 use telemetry::traces::parent_from_headers;
+use tokio_util::sync::CancellationToken;
 
 /// Streams that one connection may have open.
 const STREAMS_MAX: u32 = 4096;
@@ -72,6 +74,8 @@ struct Http2Connection {
     /// Set once the connection carries a call that any node could answer, so that it is drained when this node leaves.
     /// Administration and health checks are meant for this node, and do not set it.
     drain_guard: RefCell<Option<DrainGuard>>,
+    /// Cancelled when the client is asked to use another connection. It ends the streams of calls.
+    closing: CancellationToken,
 }
 
 /// Serves a connection until it ends.
@@ -80,8 +84,8 @@ pub(super) async fn serve(
     router: Arc<Router>,
     core: CoreHandle,
 ) -> Result<(), h2::Error> {
-    let (streaming, pumps, drain_guard) = Default::default();
-    let calls = Rc::new(Http2Connection { router, core, streaming, pumps, drain_guard });
+    let (streaming, pumps, drain_guard, closing) = Default::default();
+    let calls = Rc::new(Http2Connection { router, core, streaming, pumps, drain_guard, closing });
     // Calls that wait for their message share `calls`. Dropping the pumps ends that wait.
     let _pumps = ClearOnDrop(&calls.pumps);
     let (inbound, socket) = Inbound::new(stream);
@@ -124,6 +128,9 @@ pub(super) async fn serve(
                 is_closing = is_drained
                     || calls.router.client.accounts.is_wasteful()
                     || Pin::new(&mut closing).poll(context).is_ready();
+                if is_closing {
+                    calls.closing.cancel();
+                }
             }
             if is_closing && liveness.shut_down(&mut connection, &socket, context) {
                 continue;
@@ -184,8 +191,10 @@ fn accept_call(calls: &Rc<Http2Connection>, request: Request<RecvStream>, respon
     let mut reader = MessageReader::default();
     if let Some((protocol, fast_path)) = fast_path {
         calls.note_draining(Draining::Move);
-        if fast_path == FastPath::Stream {
-            return calls.serve_stream(protocol, call, body);
+        match fast_path {
+            FastPath::Stream => return calls.serve_stream(protocol, call, body),
+            FastPath::Calls => return calls.serve_calls(protocol, call, body),
+            FastPath::Unary => {}
         }
         if let Some(message) =
             reader.read_arrived(&mut body, &|message| calls.declines(protocol, &call, message))
@@ -257,6 +266,13 @@ impl Http2Connection {
         let (body, responder) = (self.buffer(body, &account), self.responder(respond, account));
         let call = FastCall { core: &self.core, request: &request, body, responder };
         self.router.server.protocols[protocol].serve_stream(call);
+    }
+
+    fn serve_calls(&self, protocol: usize, Call { mut request, respond, account }: Call, body: RecvStream) {
+        detach_uri(request.uri_mut());
+        let (body, responder) = (self.buffer(body, &account), self.responder(respond, account.clone()));
+        let stream = CallStream::new(Arc::clone(&self.router), self.core.clone(), protocol, request, account);
+        task::spawn_local(stream.serve(body, responder, self.closing.clone()));
     }
 
     fn responder(&self, respond: SendResponse<Bytes>, account: Account) -> Responder {

@@ -8,7 +8,8 @@ use crate::client_identity::{ClientAddress, ClientIdentity};
 use crate::pages;
 use crate::request_stream::RequestStream;
 use crate::stream::ClientStream;
-use crate::unary::FastCall;
+use crate::unary::{FastCall, Responder};
+use auth::Caller;
 use bytes::Bytes;
 use core::convert::Infallible;
 use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
@@ -78,6 +79,16 @@ pub trait Protocol: Send + Sync {
         call.responder.send_status(tonic::Status::unimplemented(call.request.uri().path()));
     }
 
+    /// How a call on a stream of [`FastPath::Calls`] is served. It has no `message` if that is still arriving.
+    fn packing(&self, _path: &str, _message: Option<&[u8]>) -> Packing {
+        Packing::Unsupported
+    }
+
+    /// Answers a call for which [`Protocol::packing`] returned [`Packing::Fast`].
+    fn serve_packed(&self, call: PackedCall<'_>) {
+        call.responder.send_status(tonic::Status::unimplemented(call.path));
+    }
+
     /// Whether [`Protocol::serve_http1`] should get an HTTP/1 connection that begins with these bytes, at most 24.
     fn claims_http1(&self, _first: &[u8]) -> bool {
         false
@@ -135,6 +146,33 @@ pub enum FastPath {
     Unary,
     /// The protocol reads and writes the HTTP/2 stream itself.
     Stream,
+    /// The stream carries unary calls, as `kvnode.v1.Calls` describes.
+    Calls,
+}
+
+/// How a call that shares a stream with others is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Packing {
+    /// By [`Protocol::serve_packed`], on the connection's thread.
+    Fast,
+    /// By [`Protocol::call`].
+    Slow,
+    /// The method needs a request of its own.
+    Unsupported,
+}
+
+/// An authenticated unary call on the fast path.
+pub struct PackedCall<'a> {
+    /// Submits requests.
+    pub core: &'a CoreHandle,
+    /// The path of its method.
+    pub path: &'a str,
+    /// Who has made it.
+    pub caller: Caller,
+    /// The encoded request.
+    pub message: Bytes,
+    /// Sends the response.
+    pub responder: Responder,
 }
 
 /// What the calls of a connection share.

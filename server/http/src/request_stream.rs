@@ -36,7 +36,8 @@ struct Buffer {
     /// The reader has paid for the next so many bytes.
     prepaid_bytes: usize,
     grant: Grant,
-    window: FlowControl,
+    /// `None` if no stream is behind it.
+    window: Option<FlowControl>,
     /// No more bytes will be added.
     is_closed: bool,
     error: Option<BodyError>,
@@ -45,6 +46,21 @@ struct Buffer {
 }
 
 impl Buffer {
+    fn new(window: Option<FlowControl>, account: &Account) -> Buffer {
+        Buffer {
+            chunks: VecDeque::new(),
+            unread_bytes: 0,
+            lent_bytes: 0,
+            prepaid_bytes: 0,
+            grant: account.grant(Class::Requests),
+            is_closed: window.is_none(),
+            window,
+            error: None,
+            reader: None,
+            pump: None,
+        }
+    }
+
     fn counted_bytes(&self) -> usize {
         (self.unread_bytes + self.lent_bytes).saturating_sub(self.prepaid_bytes)
     }
@@ -95,31 +111,25 @@ impl Buffer {
 
     fn reopen_window(&mut self, bytes: usize) {
         // Fails only if the call was cancelled.
-        let _ = self.window.release_capacity(bytes);
+        let _ = self.window.as_mut().map(|window| window.release_capacity(bytes));
     }
 }
 
 impl RequestStream {
     /// Takes over a body, whose unread bytes count to `account`. There is no pump if all of it has arrived.
     pub(crate) fn new(mut source: RecvStream, account: &Account) -> (RequestStream, Option<RequestPump>) {
-        let mut buffer = Buffer {
-            chunks: VecDeque::new(),
-            unread_bytes: 0,
-            lent_bytes: 0,
-            prepaid_bytes: 0,
-            grant: account.grant(Class::Requests),
-            window: source.flow_control().clone(),
-            is_closed: false,
-            error: None,
-            reader: None,
-            pump: None,
-        };
+        let mut buffer = Buffer::new(Some(source.flow_control().clone()), account);
         if let Poll::Ready(end) = buffer.poll_fill(&mut source, &mut Context::from_waker(Waker::noop())) {
             buffer.close(end);
         }
         let (is_complete, buffer) = (buffer.is_closed, Arc::new(Mutex::new(buffer)));
         let pump = (!is_complete).then(|| RequestPump { source, buffer: Arc::clone(&buffer) });
         (RequestStream(buffer), pump)
+    }
+
+    /// A body without bytes.
+    pub(crate) fn ended(account: &Account) -> RequestStream {
+        RequestStream(Arc::new(Mutex::new(Buffer::new(None, account))))
     }
 
     /// The next bytes; `None` at the end.

@@ -1,9 +1,10 @@
-//! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream.
+//! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream or in the outbox of a shared one.
 
 use crate::BoxError;
+use crate::outbox::ResultSlot;
 use bytes::Bytes;
 use core::future::poll_fn;
-use core::task::{Context, Waker};
+use core::task::{Context, Poll, Waker};
 use core::time::Duration;
 use errors::Diagnostic;
 use h2::SendStream;
@@ -38,9 +39,17 @@ pub struct FastCall<'a, B> {
     pub responder: Responder,
 }
 
+/// Where a response goes.
+enum Destination {
+    /// The call has a stream of its own.
+    Stream(SendResponse<Bytes>),
+    /// It shares one with other calls.
+    Packed(ResultSlot),
+}
+
 /// Sends the response to one call.
 pub struct Responder {
-    respond: SendResponse<Bytes>,
+    destination: Destination,
     /// The runtime on which large responses are built.
     runtime: Handle,
     account: Account,
@@ -56,9 +65,17 @@ pub struct Responder {
 
 impl Responder {
     pub(super) fn new(respond: SendResponse<Bytes>, runtime: Handle, account: Account) -> Responder {
+        Responder::with(Destination::Stream(respond), runtime, account)
+    }
+
+    pub(super) fn packed(slot: ResultSlot, runtime: Handle, account: Account) -> Responder {
+        Responder::with(Destination::Packed(slot), runtime, account)
+    }
+
+    fn with(destination: Destination, runtime: Handle, account: Account) -> Responder {
         let grant = account.grant(Class::Responses);
         Responder {
-            respond,
+            destination,
             runtime,
             grant,
             account,
@@ -156,11 +173,15 @@ impl Responder {
         } else if let Err(report) = self.grant.resize(bytes) {
             return self.refuse(report);
         }
+        let mut respond = match self.destination {
+            Destination::Stream(respond) => respond,
+            Destination::Packed(slot) => return slot.send_parts(&mut parts, Some(self.grant)),
+        };
         if let Some(last) = parts.iter_mut().rfind(|part| !part.is_empty()) {
             *last = self.grant.attach_to(core::mem::take(last));
         }
         // This fails only if the client has disconnected.
-        let _ = send_head(&mut self.respond).and_then(|mut stream| {
+        let _ = send_head(&mut respond).and_then(|mut stream| {
             parts.into_iter().try_for_each(|part| stream.send_data(part, false))?;
             stream.send_trailers(ok_trailers())
         });
@@ -182,19 +203,28 @@ impl Responder {
             tokio::select! {
                 result = work => answer(result, self),
                 // Any reset counts, and so does a closed connection.
-                _ = poll_fn(|context| self.respond.poll_reset(context)) => {}
+                () = poll_fn(|context| match &mut self.destination {
+                    Destination::Stream(respond) => respond.poll_reset(context).map(drop),
+                    Destination::Packed(_) => Poll::Pending,
+                }) => {}
             }
         });
     }
 
     /// Begins a response of several messages, each of which must be attached to the account.
-    pub fn into_stream(mut self) -> Result<SendStream<Bytes>, h2::Error> {
-        send_head(&mut self.respond)
+    pub fn into_stream(self) -> Result<SendStream<Bytes>, h2::Error> {
+        match self.destination {
+            Destination::Stream(mut respond) => send_head(&mut respond),
+            Destination::Packed(_) => Err(h2::Reason::INTERNAL_ERROR.into()),
+        }
     }
 
     /// Ends the call with a status.
-    pub fn send_status(mut self, status: Status) {
-        let _ = self.respond.send_response(status.into_http(), true);
+    pub fn send_status(self, status: Status) {
+        match self.destination {
+            Destination::Stream(mut respond) => drop(respond.send_response(status.into_http(), true)),
+            Destination::Packed(mut slot) => slot.send_status(&status),
+        }
     }
 }
 

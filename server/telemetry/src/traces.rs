@@ -14,7 +14,7 @@ mod context;
 mod export;
 
 pub use context::TraceParent;
-pub use context::{parent_from_headers, parent_from_metadata};
+pub use context::{parent_from_headers, parent_from_metadata, parent_from_text};
 
 use crate::metrics::{OperationKind, OutcomeKind, Traffic};
 use core::num::NonZeroU64;

@@ -18,15 +18,16 @@ pub struct TraceParent {
 
 /// The parent span in gRPC metadata, or `None` if the header is missing or invalid.
 pub fn parent_from_metadata(metadata: &MetadataMap) -> Option<TraceParent> {
-    parse(metadata.get("traceparent")?.to_str().ok()?)
+    parent_from_text(metadata.get("traceparent")?.to_str().ok()?)
 }
 
 /// The parent span in HTTP headers, or `None` if the header is missing or invalid.
 pub fn parent_from_headers(headers: &HeaderMap) -> Option<TraceParent> {
-    parse(headers.get("traceparent")?.to_str().ok()?)
+    parent_from_text(headers.get("traceparent")?.to_str().ok()?)
 }
 
-fn parse(text: &str) -> Option<TraceParent> {
+/// The parent that the value of a `traceparent` header names.
+pub fn parent_from_text(text: &str) -> Option<TraceParent> {
     let mut parts = text.trim().split('-');
     let (version, id, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
     let hex = |t: &str, n: usize| {
@@ -50,11 +51,13 @@ mod tests {
 
     #[test]
     fn traceparent_is_parsed_per_the_specification() {
-        let p = parse("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").expect("the example of W3C");
+        let p = parent_from_text("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01")
+            .expect("the example of W3C");
         assert_eq!(p.trace.id, [0x0af7_6519_16cd_43dd, 0x8448_eb21_1c80_319c]);
         assert_eq!((p.trace.span.get(), p.is_sampled), (0xb7ad_6b71_6920_3331, true));
-        let unsampled =
-            parse("cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-02-what-the-future-will-be");
+        let unsampled = parent_from_text(
+            "cc-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-02-what-the-future-will-be",
+        );
         assert!(unsampled.is_some_and(|p| !p.is_sampled));
         for wrong in [
             "",
@@ -66,7 +69,7 @@ mod tests {
             "00-0AF7651916CD43DD8448EB211C80319C-b7ad6b7169203331-01",
             "00-0af7651916cd43dd8448eb211c80319ü-b7ad6b7169203331-01",
         ] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+            assert_eq!(parent_from_text(wrong), None, "{wrong}");
         }
     }
 }
