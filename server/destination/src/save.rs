@@ -13,7 +13,7 @@ mod tests;
 use crate::chain::LinkId;
 use crate::listing::Listing;
 use crate::name::{BackupName, ForkMark};
-use crate::storage::{unlisted, unusable};
+use crate::storage::{Storage, unlisted, unusable};
 use crate::transfer::{Transfer, Unsettled, peek_header};
 use crate::{deltas, fork, tidy};
 use backup::FileError;
@@ -35,6 +35,17 @@ pub fn memory_bytes(location: &Location, bytes_estimate: u64) -> usize {
         Location::Directory(_) => STREAM_BYTES,
         Location::S3 { .. } => STREAM_BYTES + crate::s3::part_bytes(bytes_estimate),
     }
+}
+
+/// The highest sequence number that a ring's files show it to have used, or 0.
+pub fn last_sequence(storage: &dyn Storage, ring: RingId) -> Result<u64, Diagnostic> {
+    let listing = Listing::read(storage, Some(ring))?;
+    let Some((newest, _)) = listing.published().next_back() else { return Ok(0) };
+    // An attempt that has left no file still orders the deltas after it. They may continue any earlier base.
+    let bases = Vec::from_iter(listing.published().map(|(name, _)| name.sequence));
+    let (chains, _) = deltas::newest(storage, ring, &bases, u64::MAX, |_| true)?;
+    let of_deltas = chains.values().flat_map(|chain| chain.files.keys()).map(|name| name.attempt);
+    Ok(listing.unfinished().map(|name| name.sequence).chain(of_deltas).fold(newest.sequence, u64::max))
 }
 
 /// A backup that was verified, and held the ring's content at the last attempt.

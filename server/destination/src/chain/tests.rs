@@ -528,6 +528,19 @@ fn two_copies_of_a_ring_keep_their_own_branches_until_one_takes_over() {
 }
 
 #[test]
+fn the_last_sequence_number_counts_the_attempts_that_only_deltas_show() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    let last = || crate::save::last_sequence(bucket, RING).unwrap();
+    assert_eq!(last(), 0);
+    save_chain(&ring, bucket, 1);
+    assert_eq!(last(), ring.sequence.get());
+    ring.sequence.set(50);
+    ring.put_and_save(bucket, 2);
+    assert_eq!(last(), 50);
+}
+
+#[test]
 fn an_idle_original_notices_the_first_delta_of_its_copy() {
     let (objects, original) = (Objects::default(), TestRing::new());
     let bucket = &TestBucket::reliable(&objects);

@@ -240,3 +240,31 @@ fn a_standby_that_has_lost_partitions_is_promoted_only_after_it_is_loaded_again(
         super::assert_same(&sites.content(&nodes[0]), &expected);
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_standby_follows_a_source_whose_salvage_has_lost_the_record_of_its_backups() {
+    // Either node may hold the ring's own collection.
+    let has_lost_record = |victim: usize| {
+        let sites = Sites::new();
+        let plan = sites.0.rooted_nodes(&addresses::<2>()).history(None).flags(&super::SOURCE_FLAGS);
+        let mut nodes = plan.flags(&["--replication-factor", "1"]).spawn_nodes().unwrap();
+        sites.0.wait_healthy(super::ROOT_TOKEN, &nodes);
+        (0..20).for_each(|number| sites.run(&nodes[0], &[&format!("put k{number} v")]));
+        let standby = sites.standby("saved");
+        sites.wait_current(&standby);
+        sites.wait_status(&nodes[1], "the second node has keys", |status| status["keys"].as_u64() > Some(0));
+        nodes.remove(victim).kill().unwrap();
+        wait("the ring is salvaged", || sites.0.root(&nodes[0], "salvage --yes").code == Some(0));
+        wait("the source serves", || sites.0.root(&nodes[0], "put after salvage").code == Some(0));
+
+        sites.wait_current(&standby);
+        let files =
+            Vec::from_iter(std::fs::read_dir(sites.0.path("saved")).unwrap().map(|f| f.unwrap().path()));
+        assert!(files.iter().all(|file| file.extension() != Some("forked".as_ref())), "{files:?}");
+        sites.promote(&standby);
+        super::assert_same(&sites.content(&standby), &sites.content(&nodes[0]));
+        nodes[0].log().contains("a salvage has lost the record")
+    };
+    assert!((0..2).cycle().take(16).any(has_lost_record));
+}

@@ -10,7 +10,7 @@ use destination::chain::{ChainJob, LinkId};
 use destination::encryption::BackupKeys;
 use destination::name::marker;
 use destination::pace::Supervision;
-use destination::save::{AttemptEnd, Occasion, SaveJob, SavedRing, memory_bytes};
+use destination::save::{AttemptEnd, Occasion, SaveJob, SavedRing, last_sequence, memory_bytes};
 use destination::storage::{Storage, unusable};
 use destination::transfer::Transfer;
 use errors::Diagnostic;
@@ -18,7 +18,7 @@ use ring::RingId;
 use runtime::budget::Class;
 use std::io::Read;
 use tokio::runtime::Handle;
-use tracing::warn;
+use tracing::{info, warn};
 
 /// The result of an attempt that succeeded.
 pub(super) enum Attempted {
@@ -56,6 +56,33 @@ impl Task {
         Err(unusable("recognise", &self.location, cause, fix))
     }
 
+    /// The number of this attempt. A ring whose record was lost in a salvage goes on after the numbers in the destination.
+    ///
+    /// It would otherwise take its own backups for those of a copy. A real copy is still found, when it next saves.
+    fn sequence(&self, storage: &dyn Storage, runtime: &Handle) -> Result<u64, Diagnostic> {
+        let claimed = self.record.sequence;
+        if self.record.success.is_some() {
+            return Ok(claimed);
+        }
+        let last = last_sequence(storage, self.ring)?;
+        if last < claimed {
+            return Ok(claimed);
+        }
+        // A timer that is polled on this thread would panic if the runtime shut down meanwhile.
+        let api = self.api.clone();
+        let asked = runtime.block_on(runtime.spawn(async move { api.was_salvaged().await }));
+        if !asked.map_err(|_| claim::superseded())?.map_err(|e| e.diagnostic().clone())? {
+            return Ok(claimed);
+        }
+        // A superseded attempt must not be numbered after its successor.
+        claim::confirm(&self.api, runtime, &self.record)?;
+        info!(
+            last,
+            "a salvage has lost the record of the backups, so they go on after the last in the destination"
+        );
+        Ok(last.saturating_add(1))
+    }
+
     pub(super) fn save(
         &self,
         runtime: &Handle,
@@ -77,7 +104,7 @@ impl Task {
         let job = SaveJob {
             transfer,
             ring: self.ring,
-            sequence: self.record.sequence,
+            sequence: self.sequence(&*storage, runtime)?,
             failures: self.record.failures,
             previous: previous.as_ref(),
             occasion,
