@@ -15,6 +15,7 @@ mod load;
 mod load_reports;
 mod repair;
 mod safeguards;
+mod standby_site;
 mod stop;
 
 use crate::listen::{Sockets, better_address};
@@ -152,6 +153,7 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
     let loaded = load::load(dir.clone(), setup, &sockets).await?;
     // Earlier releases ignore the record only beside a log.
     if let Some(dir) = dir.as_ref().filter(|_| loaded.wal.is_some()) {
+        standby_site::check(dir, &setup.settings, loaded.is_restored)?;
         safeguards::remember(dir, &setup.settings);
     }
     if let Some(repair) = &loaded.repair {
@@ -223,7 +225,7 @@ impl NodeProcess {
         let mut tasks = JoinSet::new();
         tasks.spawn(service::users::follow(api.clone()));
         tasks.spawn(service::backup::schedule::run(api.clone()));
-        tasks.spawn(service::backup::standby::run(api.clone()));
+        tasks.spawn(standby_site::follow(api.clone(), dir.clone()));
         if let Some(dns) = dns {
             let api = api.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));

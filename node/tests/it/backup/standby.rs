@@ -19,6 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use store::backup::BackupEntry;
 
 const SOURCE_FLAGS: [&str; 4] = ["--backup-to", "saved", "--backup-every", "1s"];
+const NOT_A_STANDBY: &str = "was not created as a standby";
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn now_ms() -> u64 {
@@ -216,20 +217,51 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn only_an_old_site_that_has_kept_its_disks_reports_that_it_is_no_standby() {
-    let (sites, warning) = (Sites::new(), "was not created as a standby");
-    let old_nodes = sites.0.rooted_nodes(&[address()]).flags(&SOURCE_FLAGS).flags(&["--data-dir", "old"]);
-    let old = old_nodes.start_node().unwrap();
-    sites.run(&old, &["put k v"]);
-    let promoted = sites.standby("saved");
+fn an_old_site_that_has_kept_its_disks_does_not_start_as_a_standby() {
+    let sites = Sites::new();
+    fs::create_dir(sites.0.path("next")).unwrap();
+    let (first, second) = (address(), address());
+    let spawn = |ip: Ipv4Addr, flags: &[&str]| {
+        let nodes = sites.0.rooted_nodes(&[ip]).history(None);
+        nodes.flags(&["--data-dir", &ip.to_string()]).flags(flags).spawn_node(0).unwrap()
+    };
+    let assert_refused = |mut node: Node| {
+        let (status, _) = node.wait_exit(launch::TIMEOUT).unwrap();
+        assert!(!status.success() && node.log().contains("cannot become a standby"), "{}", node.log());
+    };
+    let old = launch::ready(spawn(first, &SOURCE_FLAGS));
+    wait("the source serves", || sites.0.root(&old, "put k v").code == Some(0));
+
+    // A standby may get another destination, and keeps its setting after the promotion.
+    let waiting = launch::ready(spawn(second, &["--standby-of", "saved"]));
+    sites.wait_current(&waiting);
+    waiting.kill().unwrap();
+    let moved = sites.0.path("saved").display().to_string();
+    let promoted = launch::ready(spawn(second, &["--standby-of", &moved]));
     sites.wait_current(&promoted);
     sites.promote(&promoted);
+    wait("the promotion is recorded", || sites.0.path(&format!("{second}/secured-standby-opened")).exists());
 
-    old.kill().unwrap();
-    let old = launch::ready(old_nodes.flags(&["--standby-of", "saved"]).spawn_node(0).unwrap());
-    sites.wait_status(&old, "a finding says so", |status| status["findings"].to_string().contains(warning));
-    old.wait_log(warning, launch::TIMEOUT).unwrap();
-    assert!(!promoted.log().contains(warning) && !sites.status(&promoted).to_string().contains(warning));
+    for (node, ip, former_flags) in [(old, first, &[][..]), (promoted, second, &["--standby-of", &moved][..])]
+    {
+        node.kill().unwrap();
+        assert_refused(spawn(ip, &["--standby-of", "next"]));
+        let node = launch::ready(spawn(ip, former_flags));
+        wait("the data is still there", || sites.0.root(&node, "get k").out == "v");
+        assert!(!sites.status(&node).to_string().contains(NOT_A_STANDBY));
+    }
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_node_for_a_standby_that_has_joined_an_ordinary_ring_reports_that() {
+    let sites = Sites::new();
+    let source = sites.source();
+    sites.run(&source, &["put k v"]);
+    let plan = sites.standby_nodes(&[address()], "saved").flags(&["--join", &source.ip().to_string()]);
+    let node = launch::ready(plan.spawn_node(0).unwrap());
+    sites.wait_status(&node, "a finding says so", |s| s["findings"].to_string().contains(NOT_A_STANDBY));
+    node.wait_log(NOT_A_STANDBY, launch::TIMEOUT).unwrap();
 }
 
 #[test]

@@ -91,13 +91,11 @@ impl Unchanged {
     }
 }
 
-/// Runs until the ring is open or the node stops. Without `--standby-of`, it returns at once.
-pub async fn run(api: Api) {
-    if let Some(settings) = &api.info.settings.standby {
-        let node =
-            StandbyNode { api: &api, settings, worker: Worker::default(), verifier: Worker::default() };
-        api.info.shutdown.run_until_cancelled(node.take_part()).await;
-    }
+/// Runs until the ring is promoted or the node stops, and returns whether it was promoted. Without `--standby-of`, it returns at once.
+pub async fn run(api: Api) -> bool {
+    let Some(settings) = &api.info.settings.standby else { return false };
+    let node = StandbyNode { api: &api, settings, worker: Worker::default(), verifier: Worker::default() };
+    api.info.shutdown.run_until_cancelled(node.take_part()).await.is_some()
 }
 
 struct StandbyNode<'a> {

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 /// An idle source shows that it is alive once a minute, so a lag of up to that is normal.
 const LAG_MAX_MS: u64 = 120_000;
 pub(super) const NOT_A_STANDBY: &str = "--standby-of has no effect: this ring was not created as a standby, follows nothing, and \
-    serves clients; a standby's nodes need empty data directories, and a --join that names only each other; if this node has joined \
+    serves clients; a standby's nodes need a --join that names only each other; if this node has joined \
     the wrong ring, run 'kvnode leave --endpoint HOST:PORT' with its address before you delete it";
 
 /// What this node has found out itself.
@@ -134,7 +134,7 @@ impl Api {
         })
     }
 
-    /// The finding of an ordinary ring that was meant to be a standby, such as an old site that has kept its disks.
+    /// The finding of a node that was meant for a standby, but has joined an ordinary ring.
     pub(crate) fn not_a_standby_finding(&self, status: &NodeStatus) -> Option<Finding> {
         if self.info.settings.standby.is_none() || status.availability.awaits_restore {
             return None;
