@@ -2,20 +2,20 @@
 //!
 //! The ring knows whether it is a standby only once it has a quorum, and then it already serves. So the data directory remembers.
 //!
-//! Invariant: a member starts with `--standby-of` only if it has followed that destination, or is a standby that was never opened.
+//! Invariant: a member starts with `--standby-of` only if it has always had that setting, and with the same value since a promotion.
 
 use crate::run_error::RunError;
 use config::Settings;
 use config::backup::Location;
 use errors::text::shell_path;
 use errors::{Diagnostic, SETTING_INVALID};
-use storage::DataDir;
+use std::sync::Arc;
+use storage::{DataDir, OsDisk};
 use tracing::warn;
 
-/// The node has started as a standby.
+/// The node has had `--standby-of` at every start.
 const STANDBY: &str = "standby";
-/// Since then, it was promoted or has run without `--standby-of`.
-const OPENED: &str = "standby-opened";
+const PROMOTED: &str = "standby-promoted";
 
 /// The node has started as a standby of this destination. A promoted ring may keep that setting.
 fn standby_of(location: &Location) -> String {
@@ -24,18 +24,16 @@ fn standby_of(location: &Location) -> String {
 
 /// Fails if the node would serve although its settings ask for a standby. Otherwise it records these settings.
 pub(super) fn check(dir: &DataDir, settings: &Settings, is_member: bool) -> Result<(), RunError> {
-    let was_standby = dir.has_safeguard(STANDBY)?;
+    let forget =
+        |name| DataDir::remove_safeguard(Arc::new(OsDisk::for_directory(dir.path())), dir.path(), name);
     let Some(location) = settings.standby.as_ref().map(|standby| &standby.location) else {
-        if was_standby {
-            remember_opened(dir);
-        }
+        forget(STANDBY)?;
         return Ok(());
     };
-    if dir.has_safeguard(&standby_of(location))? {
-        return Ok(());
-    }
-    let is_still_standby = was_standby && !dir.has_safeguard(OPENED)?;
-    if is_member && !is_still_standby {
+    let is_repointed = dir.has_safeguard(PROMOTED)? && !dir.has_safeguard(&standby_of(location))?;
+    if !is_member {
+        forget(PROMOTED)?;
+    } else if is_repointed || !dir.has_safeguard(STANDBY)? {
         let path = shell_path(dir.path());
         let cause =
             format!("{path} belongs to a ring that is no standby of {location}, and would serve its data");
@@ -48,17 +46,13 @@ pub(super) fn check(dir: &DataDir, settings: &Settings, is_member: bool) -> Resu
     Ok(dir.add_safeguard(&standby_of(location))?)
 }
 
-/// Records that the node may serve clients. A failure only logs a warning, because a node with a full disk must still run.
-fn remember_opened(dir: &DataDir) {
-    if let Err(error) = dir.add_safeguard(OPENED) {
-        warn!(%error, "cannot record in the data directory that this node is no longer a standby");
-    }
-}
-
 /// Takes this node's part in a standby, and records the promotion.
 pub(super) async fn follow(api: service::Api, dir: Option<DataDir>) {
     let is_promoted = service::backup::standby::run(api).await;
     if is_promoted && let Some(dir) = dir {
-        _ = tokio::task::spawn_blocking(move || remember_opened(&dir)).await;
+        let recorded = tokio::task::spawn_blocking(move || dir.add_safeguard(PROMOTED)).await;
+        if let Ok(Err(error)) = recorded {
+            warn!(%error, "cannot record the promotion in the data directory");
+        }
     }
 }

@@ -240,7 +240,9 @@ fn an_old_site_that_has_kept_its_disks_does_not_start_as_a_standby() {
     let promoted = launch::ready(spawn(second, &["--standby-of", &moved]));
     sites.wait_current(&promoted);
     sites.promote(&promoted);
-    wait("the promotion is recorded", || sites.0.path(&format!("{second}/secured-standby-opened")).exists());
+    wait("the promotion is recorded", || {
+        sites.0.path(&format!("{second}/secured-standby-promoted")).exists()
+    });
 
     for (node, ip, former_flags) in [(old, first, &[][..]), (promoted, second, &["--standby-of", &moved][..])]
     {
@@ -250,6 +252,9 @@ fn an_old_site_that_has_kept_its_disks_does_not_start_as_a_standby() {
         wait("the data is still there", || sites.0.root(&node, "get k").out == "v");
         assert!(!sites.status(&node).to_string().contains(NOT_A_STANDBY));
     }
+    // Once the setting was removed, the same value asks for a new standby.
+    launch::ready(spawn(second, &[])).kill().unwrap();
+    assert_refused(spawn(second, &["--standby-of", &moved]));
 }
 
 #[test]
