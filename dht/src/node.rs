@@ -242,7 +242,7 @@ impl DhtNode {
     }
 
     fn in_flight_bytes(&self) -> usize {
-        self.snapshots.buffered_bytes() + self.replicas.waiting_bytes()
+        self.snapshots.buffered_bytes() + self.snapshot_sender.ahead_bytes() + self.replicas.waiting_bytes()
     }
 
     /// Whether to accept this message from a sender in `ring`. From outside, only cross-ring messages pass.

@@ -253,6 +253,8 @@ pub struct Partition {
     /// The approximate size of the entries that were proposed here and not applied yet.
     proposed_bytes: usize,
     undecided: UndecidedWork,
+    /// The size of all entries that this replica has applied.
+    pub(crate) applied_bytes: usize,
     /// The bytes that may be written, while writes are throttled so that the transfer of the last copy finishes.
     pub(crate) write_credit_bytes: Option<usize>,
     /// Whether an invariant was violated. The replica then neither votes nor serves.
@@ -295,6 +297,7 @@ impl Partition {
             written_in: 0,
             proposed_bytes: 0,
             undecided: UndecidedWork::default(),
+            applied_bytes: 0,
             write_credit_bytes: None,
             is_stopped: false,
         }
@@ -459,6 +462,7 @@ impl Partition {
         } else {
             (0, 0)
         };
+        self.spend_write_credit(&command);
         // The gateway can take these results from its own replica, see `own_entry`.
         let is_awaited = matches!(name, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
         let Some(index) = self.log.propose(command) else {
@@ -470,7 +474,6 @@ impl Partition {
         }
         self.has_unsent = true;
         self.proposed_bytes += bytes;
-        self.write_credit_bytes = self.write_credit_bytes.map(|credit| credit.saturating_sub(bytes));
         self.undecided.on_proposed(index, bytes, work_bytes);
         self.undecided.expect_events(index, recorded_bytes);
         if work_bytes > 0 {
@@ -498,8 +501,10 @@ impl Partition {
     /// Accounts for an entry that is about to be applied, and returns the work that this will take.
     fn count_decided(&mut self, index: Index, command: &Command) -> usize {
         self.undecided.on_decided(index);
+        let size_bytes = command.size_bytes();
+        self.applied_bytes = self.applied_bytes.wrapping_add(size_bytes);
         if self.proposed_bytes > 0 {
-            let bytes = command.size_bytes() + command.amplification_bytes();
+            let bytes = size_bytes + command.amplification_bytes();
             self.proposed_bytes = self.proposed_bytes.saturating_sub(bytes);
         }
         let work_bytes = self.records.work_bytes(command);

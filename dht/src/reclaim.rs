@@ -139,7 +139,7 @@ impl Reclaim {
             trims.filter(|(id, _)| !self.in_flight.contains(id)).take(COMPACTIONS_MAX).collect();
         for (id, trim) in &due {
             self.in_flight.push(*id);
-            let trim = GatewayOp::History(Box::new(HistoryOp::Trim(*trim)));
+            let trim = GatewayOp::History(Box::new(HistoryOp::Trim(trim.clone())));
             gateway.begin(ctx, Waiter::Compaction(*id), *id, trim);
         }
         !due.is_empty()

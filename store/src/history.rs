@@ -3,8 +3,8 @@
 //! It is part of the partition's state, so it is in snapshots and digests. It is in no backup.
 //!
 //! Invariants:
-//! 1. A rule's queue has one event for each change that the entries after its floor have applied, in that order.
-//! 2. The events of one entry are kept or discarded together, and only by a log entry.
+//! 1. A rule's queue has one event for each change that the entries after the key's floor have applied, in that order.
+//! 2. Only a log entry discards events. Those of one key in one entry are kept or discarded together.
 //! 3. A floor never falls. A trim raises it only to the last event that it discards.
 //! 4. The rules are replaced only by those of a higher revision, and none covers another.
 //!
@@ -15,17 +15,20 @@ mod digest;
 mod event;
 mod queue;
 mod rule;
+mod segments;
 pub(crate) mod snapshot;
+mod trim;
 
 pub use ages::EventAges;
+pub(crate) use event::EVENT_BYTES;
 pub use event::{Cause, Event, Floor, Loss};
 pub use queue::Queue;
 pub use rule::{RULES_MAX, Rule, Rules, Scope};
+pub use trim::Trim;
 
 use crate::garbage::Garbage;
 use crate::key::Key;
 use crate::record::Index;
-use queue::Events;
 use serde::{Deserialize, Serialize};
 
 /// A logged change of a partition's history. It changes no data.
@@ -41,20 +44,9 @@ impl HistoryStep {
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
             HistoryStep::SetRules(rules) => rules.all.iter().map(Rule::size_bytes).sum(),
-            HistoryStep::Trim(_) => 0,
+            HistoryStep::Trim(trim) => trim.size_bytes(),
         }
     }
-}
-
-/// Discards the oldest events of one queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trim {
-    /// See [`Queue::id`].
-    pub queue: u64,
-    /// The last entry whose events are discarded.
-    pub up_to: Index,
-    /// The reason, which a watcher that needed them gets to see.
-    pub loss: Loss,
 }
 
 /// The histories of one partition.
@@ -127,7 +119,7 @@ impl History {
             HistoryStep::SetRules(rules) => self.set_rules(index, rules, garbage),
             HistoryStep::Trim(trim) => {
                 if let Some(queue) = self.queues.iter_mut().find(|queue| queue.id == trim.queue) {
-                    queue.trim(trim.up_to, trim.loss, garbage);
+                    queue.trim(trim, garbage);
                 }
             }
         }
@@ -148,13 +140,12 @@ impl History {
                 Some(place) => Queue { rule: rule.clone(), ..former.swap_remove(place) },
                 None => {
                     self.started += 1;
-                    let floor = Floor { index, loss: Loss::RuleStart };
-                    Queue { id: self.started, rule: rule.clone(), floor, events: Events::default() }
+                    Queue::new(self.started, rule.clone(), index)
                 }
             };
             self.queues.push(queue);
         }
-        former.into_iter().for_each(|removed| removed.events.discard(garbage));
+        former.iter_mut().for_each(|removed| removed.clear(garbage));
     }
 
     /// Whether this rule may follow the last one.
@@ -167,8 +158,7 @@ impl History {
     /// Discards all events, because the entry at the log index `index` has replaced the data without any.
     pub(crate) fn restart(&mut self, index: Index, garbage: &mut Garbage) {
         for queue in &mut self.queues {
-            queue.events.discard_before(queue.events.end(), garbage);
-            queue.floor = Floor { index, loss: Loss::Restore };
+            queue.restart(Floor { index, loss: Loss::Restore }, garbage);
         }
         self.recount();
     }
@@ -181,6 +171,6 @@ impl History {
 
     /// Gives up the events, to be freed in slices.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
-        self.queues.into_iter().for_each(|queue| queue.events.discard(garbage));
+        self.queues.into_iter().for_each(|mut queue| queue.clear(garbage));
     }
 }

@@ -10,6 +10,7 @@
 //! 2. Chunks are applied once and in order, so a late duplicate cannot restore old data.
 //! 3. A chunk exceeds its budget by at most one version of one key, and the limit on metadata.
 
+mod growth;
 mod incoming;
 #[cfg(test)]
 mod tests;

@@ -125,9 +125,13 @@ impl RuleUsage {
 }
 
 impl HistoryOp {
-    /// The size of its key.
+    /// The size of its keys.
     pub fn size_bytes(&self) -> usize {
-        if let HistoryOp::Read(HistoryRead::Key(query)) = self { query.key.as_bytes().len() } else { 0 }
+        match self {
+            HistoryOp::Read(HistoryRead::Summary(_)) => 0,
+            HistoryOp::Read(HistoryRead::Key(query)) => query.key.as_bytes().len(),
+            HistoryOp::Trim(trim) => trim.size_bytes(),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use messages::key_watch::{
 };
 use paxos::Index;
 use store::collection::{CollectionItem, KeyRange, PageBudget, RangeQuery};
-use store::history::{Cause, Event, Queue, Scope};
+use store::history::{Cause, Event, Floor, Queue, Scope};
 use store::{Key, Records};
 
 /// Stepping over a change of another key counts as this much of a reply.
@@ -85,7 +85,12 @@ impl HistoryReader<'_> {
     /// Returns whether it has reached the end of the log.
     fn read_changes(&mut self) -> Result<bool, PositionLoss> {
         let queue = self.queue;
-        let changes = queue.after(*self.index).map_err(|floor| PositionLoss::History(floor.loss))?;
+        let lost = |floor: Floor| PositionLoss::History(floor.loss);
+        // A position within an entry counts the events of all keys there, so it needs those of the hot keys too.
+        if self.progress.passed > 0 && *self.index < queue.floor().index {
+            return Err(lost(queue.floor()));
+        }
+        let changes = queue.after_for(*self.index, self.prefixes).map_err(lost)?;
         let mut changes =
             changes.skip(usize::try_from(self.progress.passed).unwrap_or(usize::MAX)).peekable();
         // The size of the current entry's events.
@@ -156,7 +161,8 @@ impl HistoryReader<'_> {
         // While the rest of an entry is pending, the position is before it.
         let mut index = *self.index;
         if self.progress.passed > 0
-            && let Some(next) = self.queue.after(index).ok().and_then(|mut changes| changes.next())
+            && let Ok(mut changes) = self.queue.after_for(index, self.prefixes)
+            && let Some(next) = changes.next()
         {
             index = next.index;
         }

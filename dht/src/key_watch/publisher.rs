@@ -346,7 +346,8 @@ impl Cursor {
         let mut lag = Duration::ZERO;
         if self.reached < p.log.chosen()
             && let Some(queue) = p.records.history().queue(wanted.scope, wanted.rule)
-            && let Some(next) = queue.after(self.reached).ok().and_then(|mut changes| changes.next())
+            && let Ok(mut changes) = queue.after_for(self.reached, wanted.prefixes)
+            && let Some(next) = changes.next()
         {
             lag = p.event_age(ctx, next.index);
         }

@@ -65,7 +65,7 @@ impl Partition {
             return None;
         }
         let up_to = self.event_ages.last_older_than(ctx.running_time, retention)?;
-        Some(Trim { queue: queue.id(), up_to, loss: Loss::Age })
+        Some(Trim { queue: queue.id(), up_to, loss: Loss::Age, hot_keys: Vec::new() })
     }
 
     /// Logs a step that no gateway has asked for.
@@ -115,7 +115,10 @@ impl Partition {
         let bytes_max = query.bytes_max.min(ctx.config.payload_bytes_max() / 4);
         let mut events: Vec<(Event, u64)> = Vec::new();
         let (mut bytes, mut end, mut reached) = (0, SearchEnd::Complete, Index::MAX);
-        for (searched, event) in queue.back_from(query.from).enumerate() {
+        // Older events of the key may have been spared before it became hot, but those that followed them are missing.
+        let floor = queue.floor_of(&query.key);
+        let complete = queue.back_from(query.from).take_while(|event| event.index > floor.index);
+        for (searched, event) in complete.enumerate() {
             // The events of one entry stay together, because they can have the same version.
             if searched >= SEARCHED_EVENTS_MAX && event.index < reached {
                 end = SearchEnd::Paused(event.index);
@@ -133,6 +136,6 @@ impl Partition {
             bytes += event.size_bytes();
             events.push((event.clone(), milliseconds(self.event_age(ctx, event.index))));
         }
-        Some(KeyEvents { rule: queue.rule().clone(), loss: queue.floor().loss, events, end })
+        Some(KeyEvents { rule: queue.rule().clone(), loss: floor.loss, events, end })
     }
 }

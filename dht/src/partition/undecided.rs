@@ -8,7 +8,7 @@ use super::{AttemptCaller, Partition, ProposalKey};
 use crate::context::Context;
 use paxos::Index;
 use std::collections::VecDeque;
-use store::{Action, SessionSeq};
+use store::{Action, Command, SessionSeq};
 
 /// Smaller entries cannot make a later command expensive.
 const TRACKED_BYTES_MIN: usize = 256;
@@ -76,6 +76,24 @@ impl Partition {
         undecided_bytes >= if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 }
             || work_bytes > 0 && self.undecided.total_bytes >= limit
             || self.write_credit_bytes.is_some_and(|credit| size_bytes > credit)
+    }
+
+    /// Whether writes are throttled for the transfer of a last copy, and this one would add more to it than it has sent.
+    #[inline]
+    pub(crate) fn lacks_write_credit(&self, action: &Action) -> bool {
+        self.write_credit_bytes.is_some_and(|credit| self.records.snapshot_growth_bytes(action) > credit)
+    }
+
+    /// Counts a command against the throttle, if there is one.
+    #[inline]
+    pub(super) fn spend_write_credit(&mut self, command: &Command) {
+        let Some(credit) = &mut self.write_credit_bytes else { return };
+        let bytes = if let Command::Execute { action, .. } = command {
+            self.records.snapshot_growth_bytes(action)
+        } else {
+            command.size_bytes()
+        };
+        *credit = credit.saturating_sub(bytes);
     }
 
     /// If an earlier attempt of this write is still undecided, lets the caller wait for that entry.

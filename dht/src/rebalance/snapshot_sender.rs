@@ -6,10 +6,13 @@
 //! Invariants:
 //! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
 //! 2. Time in which a chunk waits in the send queue, or behind others that are being acknowledged, is not silence.
-//! 3. A transfer that writes outrun ends and backs off, unless it has the last copy. Those writes are throttled.
+//! 3. A transfer that writes outrun builds its chunks ahead, if the log can carry those writes. Otherwise it ends and backs off,
+//!    unless it has the last copy. Those writes are throttled.
+//! 4. Chunks that are built ahead count as memory in use, and never make a node full.
 //!
 //! Source: `docs/design/network.md`, "Flow control".
 
+mod chase;
 mod transfer;
 
 use crate::context::Context;
@@ -40,6 +43,8 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
 /// Both sides abort explicitly, so a transfer outlasts an outage of this many times `snapshot_timeout`.
 const OUTAGE_TIMEOUTS: u32 = 15;
+/// Chunks are built ahead until they take this many times the memory that they leave for new data. At twice that, they are dropped.
+const AHEAD_PER_HEADROOM: usize = 2;
 
 /// How long the other side of a transfer may be silent.
 pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
@@ -128,6 +133,29 @@ impl Destination {
         }
     }
 
+    /// Lets the transfers that chase writes build chunks of up to `room_bytes`. Returns what is left of those.
+    fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut room_bytes: usize) -> usize {
+        let mut faults = Vec::new();
+        for (id, transfer) in &mut self.running {
+            match transfer.build_ahead(ctx, replicas, &mut self.lane, room_bytes) {
+                Ok(left) => room_bytes = left,
+                Err(fault) => faults.push((*id, fault)),
+            }
+        }
+        for (id, fault) in faults {
+            self.fail(ctx, replicas, id, fault);
+        }
+        room_bytes
+    }
+
+    /// Ends the transfers that hold chunks which were built ahead.
+    fn drop_chunks_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let holding = self.running.iter().filter(|(_, transfer)| transfer.has_chunks_ahead());
+        for id in holding.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.fail(ctx, replicas, id, TransferFault::Outrun);
+        }
+    }
+
     fn start_next(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         while let Some((id, purpose)) = self.most_wanted(has_first_copies) {
             self.wanted.remove(&id);
@@ -196,8 +224,8 @@ impl Destination {
             Some(transfer) => transfer.unbuilt_bytes,
             None => replicas.get(**id).map_or(0, |p| p.records.bytes()),
         };
-        let remaining_bytes =
-            ring::to_u64(pending.iter().map(unbuilt_bytes).sum::<usize>() + self.lane.unacked_bytes);
+        let built_bytes = self.lane.ahead_bytes + self.lane.unacked_bytes;
+        let remaining_bytes = ring::to_u64(pending.iter().map(unbuilt_bytes).sum::<usize>() + built_bytes);
         let sent_bytes = ring::to_u64(self.lane.acked_bytes);
         // The first acks say more about the round trip than about the rate.
         let remaining_ms = (!is_outrun && sent_bytes >= ESTIMATED_FROM_BYTES).then(|| {
@@ -255,6 +283,12 @@ impl SnapshotSender {
     /// The number of running transfers.
     pub(crate) fn count(&self) -> usize {
         self.destinations.values().map(|d| d.running.len()).sum()
+    }
+
+    /// The memory of the chunks that were built ahead.
+    #[inline]
+    pub(crate) fn ahead_bytes(&self) -> usize {
+        self.destinations.values().map(|d| d.lane.ahead_bytes).sum()
     }
 
     /// The progress towards each node that waits for snapshots.
@@ -315,6 +349,30 @@ impl SnapshotSender {
     pub(crate) fn flush(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         for destination in self.destinations.values_mut() {
             destination.send_chunks(ctx, replicas, self.has_first_copies);
+        }
+        if !self.destinations.is_empty() {
+            self.build_ahead(ctx, replicas);
+        }
+    }
+
+    /// Builds chunks ahead as far as memory allows. History gives way to them, and they give way to data.
+    fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let ahead_bytes = self.ahead_bytes();
+        let mut transfers = self.destinations.values().flat_map(|d| d.running.values());
+        if ahead_bytes == 0 && !transfers.any(OutgoingTransfer::wants_to_build_ahead) {
+            return;
+        }
+        let ahead_bytes_max = replicas.headroom_bytes(ctx).saturating_mul(AHEAD_PER_HEADROOM);
+        if ahead_bytes / 2 > ahead_bytes_max {
+            return self.destinations.values_mut().for_each(|d| d.drop_chunks_ahead(ctx, replicas));
+        }
+        // Beyond this budget, history is being trimmed, and the rest of the memory is for the writes meanwhile.
+        let free_bytes = replicas.reclaimable_bytes_max(ctx).saturating_sub(replicas.reclaimable_bytes());
+        // Each byte that is built also lowers the headroom, and so the limit.
+        let mut room_bytes =
+            free_bytes.min(ahead_bytes_max.saturating_sub(ahead_bytes) / (1 + AHEAD_PER_HEADROOM));
+        for destination in self.destinations.values_mut() {
+            room_bytes = destination.build_ahead(ctx, replicas, room_bytes);
         }
     }
 

@@ -43,10 +43,9 @@ impl<'a> RuleQueues<'a> {
     ) -> impl Iterator<Item = (PartitionId, Trim)> + use<'a> {
         self.queues.sort_by_key(|(_, queue)| Reverse(queue.bytes()));
         let share = fair_share(self.queues.iter().rev().map(|(_, queue)| queue.bytes()), bytes_max);
-        self.queues.into_iter().take_while(move |(_, queue)| queue.bytes() > share).filter_map(
-            move |(id, queue)| {
-                Some((id, Trim { queue: queue.id(), up_to: queue.trim_point(queue.bytes() - share)?, loss }))
-            },
-        )
+        self.queues
+            .into_iter()
+            .take_while(move |(_, queue)| queue.bytes() > share)
+            .filter_map(move |(id, queue)| Some((id, queue.trim_for(queue.bytes() - share, loss)?)))
     }
 }

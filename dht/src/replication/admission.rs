@@ -50,6 +50,7 @@ fn is_overloaded(
 ) -> bool {
     if let PartitionOp::Execute(_, action) = op {
         p.is_overloaded(ctx, size_bytes, work_bytes)
+            || p.lacks_write_credit(action)
             || p.awaits_deletions(ctx, action, work_bytes)
             || ctx.is_batch_full(size_bytes)
     } else {

@@ -159,7 +159,7 @@ impl Replicas {
     }
 
     /// The headroom: the memory for data, minus live data and what is about to become that.
-    fn headroom_bytes(&self, ctx: &Context) -> usize {
+    pub(crate) fn headroom_bytes(&self, ctx: &Context) -> usize {
         // A backup fits into a ring of the size that it came from, whichever release wrote it.
         let live_bytes = self.live_bytes() - if self.usage.restoring > 0 { self.overhead_bytes() } else { 0 };
         ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())

@@ -47,7 +47,7 @@ fn they_keep_their_bytes_and_need_version_9() {
         reply(HistoryAnswer::Key(partition, Some(events)))
     };
     let samples = [
-        ("trim", of(HistoryOp::Trim(Trim { queue: 5, up_to: 6, loss: Loss::Memory }))),
+        ("trim", of(HistoryOp::Trim(Trim { queue: 5, up_to: 6, loss: Loss::Memory, hot_keys: vec![key()] }))),
         ("summary", of(HistoryOp::Read(HistoryRead::Summary(partition)))),
         ("key", of(HistoryOp::Read(HistoryRead::Key(query)))),
         ("summary-reply", reply(HistoryAnswer::Summary { revision: 9, rules: vec![usage] })),

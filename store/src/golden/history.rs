@@ -17,7 +17,9 @@ fn samples() -> (String, TestLog) {
     let rules = Command::History(HistoryStep::SetRules(Rules { revision: 9, all }));
     let mut text = line("rules", &(&rules, log.apply(&rules)));
     ["a/0", "b/1", "b/2", "b/3"].into_iter().for_each(|name| _ = log.execute(put(name, blob(4))));
-    let trim = Command::History(HistoryStep::Trim(Trim { queue: 1, up_to: log.index, loss: Loss::Age }));
+    log.execute(put("a/quiet", blob(4)));
+    let trim = Trim { queue: 1, up_to: log.index, loss: Loss::Memory, hot_keys: vec![key("a/0")] };
+    let trim = Command::History(HistoryStep::Trim(trim));
     text += &line("trim", &(&trim, log.apply(&trim)));
     log.execute(put("a/1", Value::int(1)));
     log.execute(change("a/1", Change::SetTtl { ttl_ms: Some(7), condition: Condition::Always }));
@@ -38,7 +40,7 @@ fn samples() -> (String, TestLog) {
 #[test]
 fn the_steps_and_the_events_of_a_history_keep_their_bytes() {
     let (text, log) = samples();
-    assert_eq!(log.records.history().queues().iter().map(Queue::len).collect::<Vec<_>>(), [5, 2, 3]);
+    assert_eq!(log.records.history().queues().iter().map(Queue::len).collect::<Vec<_>>(), [6, 2, 3]);
     assert!(text == GOLDEN, "these differ from their golden bytes:\n{text}");
 }
 

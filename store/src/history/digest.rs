@@ -43,28 +43,28 @@ impl History {
         }
         for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= from.id[0]) {
             let (rule, floor) = (&queue.rule, queue.floor);
-            let of_rule = [
+            let mut fields = vec![
                 u64::from(rule.scope == Scope::Keys),
                 rule.created,
                 rule.changed,
                 rule.retention_ms,
                 rule.bytes_max,
+                key_field(&rule.prefix),
             ];
-            let of_queue = [floor.index, loss_field(floor.loss), queue.id, queue.events.first()];
-            to.item(
-                b"",
-                [place, 0, 0],
-                &[&of_rule[..], &of_queue[..], &[key_field(&rule.prefix)][..]].concat(),
-                b"",
-            )?;
+            fields.extend([floor.index, loss_field(floor.loss), queue.id]);
+            fields.extend([queue.spared.first(), queue.events.first()]);
+            for gap in &queue.gaps {
+                fields.extend([key_field(&gap.key), gap.floor.index, loss_field(gap.floor.loss)]);
+            }
+            to.item(b"", [place, 0, 0], &fields, b"")?;
         }
         Ok(())
     }
 
     pub(crate) fn digest_events(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
-        for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= from.id[0]) {
-            let first = queue.events.first().max(if place == from.id[0] { from.id[1] } else { 0 });
-            for (number, event) in (first..queue.events.end()).zip(queue.events.iter_from(first)) {
+        for (place, (_, list)) in (1..).zip(self.lists()).filter(|(place, _)| *place >= from.id[0]) {
+            let first = list.first().max(if place == from.id[0] { from.id[1] } else { 0 });
+            for (number, event) in (first..list.end()).zip(list.iter_from(first)) {
                 let [cause, partition, session, seq] = cause_fields(event.cause);
                 let ttl_ms = event.ttl_ms.unwrap_or(u64::MAX);
                 let fields = [

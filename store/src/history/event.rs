@@ -7,7 +7,7 @@ use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
 /// The memory of an event besides its key and value. A rule's limit counts it, so it is frozen.
-const EVENT_BYTES: usize = 160;
+pub(crate) const EVENT_BYTES: usize = 160;
 
 /// A change that a log entry has applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,127 +1,48 @@
 //! The events of one rule in one partition.
 //!
-//! Events are numbered from the start of their rule, and stored in segments, so that no step copies or frees all of them.
+//! A trim discards the oldest events of all keys, or only those of some hot keys. In the second case, the events that it passes over
+//! move to a second list, and a *gap* remembers what each hot key has lost. After a trim of `hot` up to entry 14:
+//!
+//! ```text
+//! before  floor 10                  events: 11 hot, 12 quiet, 13 hot, 14 hot, 15 hot
+//! after   floor 10, gap (hot, 14)   spared: 12 quiet                  events: 15 hot
+//! ```
+//!
+//! A watcher of `quiet` can still continue after entry 10, and a watcher of `hot` only after entry 14.
+//!
+//! Invariants:
+//! 1. Every spared event is of an earlier entry than every other event.
+//! 2. Every gap ends above the floor, and no two gaps have the same key.
 
 use super::event::{Event, Floor, Loss};
 use super::rule::Rule;
+use super::segments::Events;
 use crate::garbage::Garbage;
+use crate::key::Key;
 use crate::record::Index;
-use ring::to_u64;
-use std::collections::VecDeque;
+use serde::{Deserialize, Serialize};
 
-/// The events of a full segment.
-const SEGMENT_EVENTS: usize = 128;
+/// A gap names its key by at most this many bytes, which keeps the metadata of a snapshot small.
+const GAP_KEY_BYTES_MAX: usize = 256;
 
-#[derive(Debug, Default)]
-struct Segment {
-    events: VecDeque<Event>,
-    bytes: usize,
+/// The name of a key in a gap or in a trim. Long keys that begin alike share it.
+pub(super) fn gap_name(key: &Key) -> &[u8] {
+    let bytes = key.as_bytes();
+    &bytes[..bytes.len().min(GAP_KEY_BYTES_MAX)]
 }
 
-/// Consecutive events, oldest first. No segment is empty, and only the first and the last one may be less than full.
-#[derive(Debug, Default)]
-pub(crate) struct Events {
-    segments: VecDeque<Segment>,
-    /// The number of the first event.
-    first: u64,
-    len: usize,
-    bytes: usize,
+/// One key may lack its events up to a floor of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Gap {
+    /// See [`gap_name`].
+    pub(crate) key: Key,
+    pub(crate) floor: Floor,
 }
 
-impl Events {
-    pub(crate) fn first(&self) -> u64 {
-        self.first
-    }
-
-    /// The number of the next event.
-    pub(crate) fn end(&self) -> u64 {
-        self.first.saturating_add(to_u64(self.len))
-    }
-
-    pub(crate) fn push(&mut self, event: Event) {
-        if self.segments.back().is_none_or(|last| last.events.len() == SEGMENT_EVENTS) {
-            self.segments.push_back(Segment::default());
-        }
-        let Some(last) = self.segments.back_mut() else { return };
-        if last.events.len() == last.events.capacity() {
-            // Doubling would leave more unused than an event is counted for.
-            last.events.reserve_exact((1 + last.events.len() / 4).min(SEGMENT_EVENTS - last.events.len()));
-        }
-        let bytes = event.size_bytes();
-        last.events.push_back(event);
-        last.bytes += bytes;
-        (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
-    }
-
-    /// The segment of the event with this number, and its place there.
-    fn locate(&self, number: u64) -> (usize, usize) {
-        let offset = usize::try_from(number.saturating_sub(self.first)).unwrap_or(usize::MAX).min(self.len);
-        match offset.checked_sub(self.segments.front().map_or(0, |first| first.events.len())) {
-            Some(rest) => (1 + rest / SEGMENT_EVENTS, rest % SEGMENT_EVENTS),
-            None => (0, offset),
-        }
-    }
-
-    pub(crate) fn get(&self, number: u64) -> Option<&Event> {
-        if number < self.first {
-            return None;
-        }
-        let (segment, place) = self.locate(number);
-        self.segments.get(segment)?.events.get(place)
-    }
-
-    /// The events from this number on.
-    pub(crate) fn iter_from(&self, number: u64) -> impl Iterator<Item = &Event> + use<'_> {
-        let (segment, place) = self.locate(number);
-        let segments = self.segments.range(segment.min(self.segments.len())..);
-        segments.enumerate().flat_map(move |(i, s)| s.events.range(if i == 0 { place } else { 0 }..))
-    }
-
-    /// The number of the first event of an entry after `index`.
-    fn number_after(&self, index: Index) -> u64 {
-        let is_before = |segment: &Segment| segment.events.back().is_some_and(|last| last.index <= index);
-        let whole = self.segments.partition_point(is_before);
-        let Some(segment) = self.segments.get(whole) else { return self.end() };
-        let before = match whole.checked_sub(1) {
-            Some(full) => self.segments[0].events.len() + full * SEGMENT_EVENTS,
-            None => 0,
-        };
-        self.first.saturating_add(to_u64(before + segment.events.partition_point(|e| e.index <= index)))
-    }
-
-    /// The size of the events from this number on.
-    pub(crate) fn bytes_from(&self, number: u64) -> usize {
-        let (segment, place) = self.locate(number);
-        let whole = self.segments.iter().skip(segment).map(|segment| segment.bytes);
-        let skipped = self.segments.get(segment).into_iter().flat_map(|s| s.events.iter().take(place));
-        whole.sum::<usize>() - skipped.map(Event::size_bytes).sum::<usize>()
-    }
-
-    /// Discards the events before this number. If that is beyond the end, the next event has this number.
-    pub(crate) fn discard_before(&mut self, number: u64, garbage: &mut Garbage) {
-        let (segment, place) = self.locate(number);
-        let whole: Vec<Segment> = self.segments.drain(..segment.min(self.segments.len())).collect();
-        let mut len: usize = whole.iter().map(|segment| segment.events.len()).sum();
-        let mut bytes: usize = whole.iter().map(|segment| segment.bytes).sum();
-        garbage.add_pieces(len, whole.into_iter().map(|segment| segment.events.len()));
-        if let Some(first) = self.segments.front_mut() {
-            let freed: usize = first.events.drain(..place).map(|event| event.size_bytes()).sum();
-            first.bytes -= freed;
-            (len, bytes) = (len + place, bytes + freed);
-            if first.events.is_empty() {
-                self.segments.pop_front();
-            } else if first.events.capacity() > first.events.len() / 2 * 3 + 1 {
-                first.events.shrink_to_fit();
-            }
-        }
-        if self.segments.capacity() > 4 * self.segments.len() {
-            self.segments.shrink_to_fit();
-        }
-        (self.first, self.len, self.bytes) = (self.first.max(number), self.len - len, self.bytes - bytes);
-    }
-
-    pub(crate) fn discard(mut self, garbage: &mut Garbage) {
-        self.discard_before(self.end(), garbage);
+impl Gap {
+    /// Whether a key with this prefix may have lost events in it.
+    fn concerns(&self, prefix: &Key) -> bool {
+        self.key.as_bytes().starts_with(gap_name(prefix))
     }
 }
 
@@ -131,11 +52,21 @@ pub struct Queue {
     /// No other queue of the partition has had it.
     pub(crate) id: u64,
     pub(crate) rule: Rule,
+    /// The floor of all keys without a gap.
     pub(crate) floor: Floor,
+    pub(crate) gaps: Vec<Gap>,
+    /// The events that a trim of hot keys has passed over.
+    pub(crate) spared: Events,
     pub(crate) events: Events,
 }
 
 impl Queue {
+    /// An empty queue whose rule starts after the entry at `index`.
+    pub(crate) fn new(id: u64, rule: Rule, index: Index) -> Queue {
+        let floor = Floor { index, loss: Loss::RuleStart };
+        Queue { id, rule, floor, gaps: Vec::new(), spared: Events::default(), events: Events::default() }
+    }
+
     /// Identifies it in its partition.
     pub fn id(&self) -> u64 {
         self.id
@@ -146,83 +77,89 @@ impl Queue {
         &self.rule
     }
 
-    /// Where it begins.
+    /// Where it begins to have the events of all keys.
     pub fn floor(&self) -> Floor {
-        self.floor
+        self.highest_floor(|_| true)
+    }
+
+    /// Where it begins to have the events of this key.
+    pub fn floor_of(&self, key: &Key) -> Floor {
+        self.highest_floor(|gap| gap.key.as_bytes() == gap_name(key))
+    }
+
+    fn highest_floor(&self, counts: impl Fn(&Gap) -> bool) -> Floor {
+        let floors = self.gaps.iter().filter(|gap| counts(gap)).map(|gap| gap.floor);
+        floors.max_by_key(|floor| floor.index).unwrap_or(self.floor)
     }
 
     /// The number of its events.
     pub fn len(&self) -> usize {
-        self.events.len
+        self.spared.len() + self.events.len()
     }
 
     /// Whether it has no event.
     pub fn is_empty(&self) -> bool {
-        self.events.len == 0
+        self.len() == 0
     }
 
     /// The sum of [`Event::size_bytes`].
     pub fn bytes(&self) -> usize {
-        self.events.bytes
+        self.spared.bytes() + self.events.bytes()
     }
 
     /// Its first event.
     pub fn oldest(&self) -> Option<&Event> {
-        self.events.get(self.events.first)
+        self.spared.oldest().or(self.events.oldest())
     }
 
     /// The events of the entries after `index`, in the order in which they were applied. Fails if some may be missing.
     pub fn after(&self, index: Index) -> Result<impl Iterator<Item = &Event> + use<'_>, Floor> {
-        if index < self.floor.index {
-            return Err(self.floor);
-        }
-        Ok(self.events.iter_from(self.events.number_after(index)))
+        self.after_for(index, &[Key::new(b"")])
     }
 
-    /// The events of the entries up to `index`, newest first.
+    /// The same for a reader that wants only the keys with these prefixes. It gets all events that are kept, and fails only if
+    /// some of its own may be missing.
+    pub fn after_for<'a>(
+        &'a self,
+        index: Index,
+        prefixes: &[Key],
+    ) -> Result<impl Iterator<Item = &'a Event> + use<'a>, Floor> {
+        let is_missed = |gap: &Gap| index < gap.floor.index && prefixes.iter().any(|p| gap.concerns(p));
+        let floor = self.highest_floor(is_missed);
+        if index < floor.index {
+            return Err(floor);
+        }
+        Ok(self.spared.after(index).chain(self.events.after(index)))
+    }
+
+    /// The kept events of the entries up to `index`, newest first.
     pub fn back_from(&self, index: Index) -> impl Iterator<Item = &Event> + use<'_> {
-        (self.events.first..self.events.number_after(index)).rev().filter_map(|n| self.events.get(n))
+        self.events.back_from(index).chain(self.spared.back_from(index))
     }
 
-    /// The last entry whose events have to go so that at least `bytes` are freed, or all that there are.
-    pub fn trim_point(&self, bytes: usize) -> Option<Index> {
-        let (mut left, mut last) = (bytes, None);
-        for segment in &self.events.segments {
-            if segment.bytes < left {
-                (left, last) = (left - segment.bytes, segment.events.back());
-                continue;
-            }
-            for event in &segment.events {
-                left = left.saturating_sub(event.size_bytes());
-                if left == 0 {
-                    return Some(event.index);
-                }
-            }
-        }
-        last.map(|event| event.index)
+    /// Its two lists, each with a number that no other list of the partition has had.
+    pub(crate) fn lists(&self) -> [(u64, &Events); 2] {
+        let [spared, events] = list_ids(self.id);
+        [(spared, &self.spared), (events, &self.events)]
     }
 
-    /// Discards the events of the entries up to `index`. The floor is the last of them, so an idle position stays valid.
-    pub(crate) fn trim(&mut self, index: Index, loss: Loss, garbage: &mut Garbage) {
-        let number = self.events.number_after(index);
-        if let Some(last) = number.checked_sub(1).and_then(|last| self.events.get(last)) {
-            self.floor = Floor { index: last.index, loss };
-            self.events.discard_before(number, garbage);
-        }
+    /// Discards all events, and begins again at this floor.
+    pub(crate) fn restart(&mut self, floor: Floor, garbage: &mut Garbage) {
+        self.clear(garbage);
+        self.floor = floor;
     }
 
-    /// Appends an event. If this partition alone then exceeds the limit of a node, the oldest entries make room at once, because a
-    /// burst of small patches to a large value can outrun any request for a trim.
-    pub(crate) fn push(&mut self, event: Event, garbage: &mut Garbage) {
-        let index = event.index;
-        self.events.push(event);
-        let excess = self.bytes().saturating_sub(usize::try_from(self.rule.bytes_max).unwrap_or(usize::MAX));
-        // The events of one entry stay together.
-        if excess > 0
-            && self.oldest().is_some_and(|oldest| oldest.index < index)
-            && let Some(point) = self.trim_point(excess)
-        {
-            self.trim(point.min(index - 1), Loss::Bytes, garbage);
-        }
+    /// Gives up the events, to be freed in slices.
+    pub(crate) fn clear(&mut self, garbage: &mut Garbage) {
+        self.spared.clear(garbage);
+        self.events.clear(garbage);
+        self.gaps.clear();
     }
+}
+
+/// The numbers of the lists of the queue with this ID: that of the spared events, and that of the others.
+pub(super) fn list_ids(queue: u64) -> [u64; 2] {
+    // The ID in a received snapshot can be any number.
+    let first = queue.wrapping_mul(2);
+    [first, first + 1]
 }

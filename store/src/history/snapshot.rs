@@ -1,17 +1,19 @@
 //! A history in a snapshot.
 //!
-//! Events never change, so the sender streams each queue from a cursor, however long it is. The rules and the floors follow with the
+//! Events never change, so the sender streams each list of them from a cursor, however long it is. The rules and the floors follow with the
 //! other metadata, and tell the receiver which of the events that it has got are still kept.
 
-use super::queue::Events;
+use super::queue::{Gap, list_ids};
+use super::segments::Events;
 use super::{Event, Floor, History, Queue, Rule};
 use crate::garbage::Garbage;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The most bytes that the numbers of a queue encode to.
-const QUEUE_BYTES: usize = 48;
+/// The most bytes that the numbers of a queue encode to, and those of a gap.
+const QUEUE_BYTES: usize = 72;
+const GAP_BYTES: usize = 16;
 
 /// A history without its events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -26,18 +28,25 @@ struct QueueOutline {
     id: u64,
     rule: Rule,
     floor: Floor,
-    /// The numbers of its first event, and of the one after its last.
-    first: u64,
-    end: u64,
+    gaps: Vec<Gap>,
+    /// For each of [`Queue::lists`], the numbers of its first event and of the one after its last.
+    lists: [(u64, u64); 2],
+}
+
+impl QueueOutline {
+    fn size_bytes(&self) -> usize {
+        let gap_bytes: usize = self.gaps.iter().map(|gap| GAP_BYTES + gap.key.as_bytes().len()).sum();
+        QUEUE_BYTES + self.rule.size_bytes() + gap_bytes
+    }
 }
 
 impl Outline {
     pub(crate) fn size_bytes(&self) -> usize {
-        self.queues.iter().map(|queue| QUEUE_BYTES + queue.rule.size_bytes()).sum()
+        self.queues.iter().map(QueueOutline::size_bytes).sum()
     }
 }
 
-/// Consecutive events of one queue.
+/// Consecutive events of one list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct EventRun {
     /// The sender has discarded the events before this number, and so can the receiver.
@@ -53,7 +62,7 @@ impl EventRun {
     }
 }
 
-/// The progress of an outgoing snapshot, by the queues' IDs.
+/// The progress of an outgoing snapshot, by the numbers of [`Queue::lists`].
 #[derive(Debug)]
 pub(crate) struct SentEvents {
     /// The number of the next event to send.
@@ -65,34 +74,39 @@ pub(crate) struct SentEvents {
 impl SentEvents {
     /// The progress of a snapshot that begins now.
     pub(crate) fn new(history: &History) -> SentEvents {
-        let uncounted = history.queues.iter().map(|queue| (queue.id, queue.events.end())).collect();
+        let uncounted = history.lists().map(|(id, list)| (id, list.end())).collect();
         SentEvents { next: BTreeMap::new(), uncounted }
     }
 
-    fn next(&self, queue: &Queue) -> u64 {
-        self.next.get(&queue.id).copied().unwrap_or(0).max(queue.events.first())
+    fn next(&self, id: u64, list: &Events) -> u64 {
+        self.next.get(&id).copied().unwrap_or(0).max(list.first())
     }
 
     /// The size of the kept events that were recorded since the last call, or since the snapshot began.
     pub(crate) fn take_new_bytes(&mut self, history: &History) -> usize {
         let mut bytes = 0;
-        for queue in &history.queues {
-            let from = self.uncounted.insert(queue.id, queue.events.end()).unwrap_or(0);
-            bytes += queue.events.bytes_from(from);
+        for (id, list) in history.lists() {
+            let from = self.uncounted.insert(id, list.end()).unwrap_or(0);
+            bytes += list.bytes_from(from);
         }
         bytes
     }
 }
 
 impl History {
+    /// The lists of all queues.
+    pub(super) fn lists(&self) -> impl Iterator<Item = (u64, &Events)> {
+        self.queues.iter().flat_map(Queue::lists)
+    }
+
     /// `None` if no rules were ever logged, so that such a partition has the snapshots of earlier releases.
     pub(crate) fn outline(&self) -> Option<Box<Outline>> {
         let outline = |queue: &Queue| QueueOutline {
             id: queue.id,
             rule: queue.rule.clone(),
             floor: queue.floor,
-            first: queue.events.first(),
-            end: queue.events.end(),
+            gaps: queue.gaps.clone(),
+            lists: queue.lists().map(|(_, list)| (list.first(), list.end())),
         };
         let (revision, started) = (self.revision, self.started);
         (revision > 0).then(|| {
@@ -102,19 +116,19 @@ impl History {
 
     /// The size of the events that were not sent yet.
     pub(crate) fn unsent_bytes(&self, sent: &SentEvents) -> usize {
-        self.queues.iter().map(|queue| queue.events.bytes_from(sent.next(queue))).sum()
+        self.lists().map(|(id, list)| list.bytes_from(sent.next(id, list))).sum()
     }
 
-    /// Passes on unsent events with their queue's ID until `bytes_left` is used up. Returns whether all are sent.
+    /// Passes on unsent events with their list's number until `bytes_left` is used up. Returns whether all are sent.
     pub(crate) fn send_events(
         &self,
         sent: &mut SentEvents,
         bytes_left: &mut usize,
         mut send: impl FnMut(u64, EventRun),
     ) -> bool {
-        for queue in &self.queues {
-            let (from, mut events) = (sent.next(queue), Vec::new());
-            for event in queue.events.iter_from(from) {
+        for (id, list) in self.lists() {
+            let (from, mut events) = (sent.next(id, list), Vec::new());
+            for event in list.iter_from(from) {
                 if *bytes_left == 0 {
                     break;
                 }
@@ -123,10 +137,10 @@ impl History {
             }
             let next = from.saturating_add(ring::to_u64(events.len()));
             if !events.is_empty() {
-                sent.next.insert(queue.id, next);
-                send(queue.id, EventRun { kept_from: queue.events.first(), from, events });
+                sent.next.insert(id, next);
+                send(id, EventRun { kept_from: list.first(), from, events });
             }
-            if next < queue.events.end() {
+            if next < list.end() {
                 return false;
             }
         }
@@ -134,22 +148,21 @@ impl History {
     }
 }
 
-/// The events that have arrived, by their queue's ID.
+/// The events that have arrived, by their list's number.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingHistory {
-    queues: BTreeMap<u64, Events>,
+    lists: BTreeMap<u64, Events>,
     is_broken: bool,
 }
 
 impl IncomingHistory {
-    pub(crate) fn install(&mut self, queue: u64, run: EventRun) {
-        let events = self.queues.entry(queue).or_default();
+    pub(crate) fn install(&mut self, list: u64, run: EventRun) {
+        let events = self.lists.entry(list).or_default();
         // Nothing frees the garbage of a snapshot that is incomplete.
         events.discard_before(run.kept_from, &mut Garbage::default());
         self.is_broken |= run.from != events.end();
         for event in run.events {
-            let last = events.end().checked_sub(1).and_then(|last| events.get(last));
-            self.is_broken |= last.is_some_and(|last| last.index > event.index);
+            self.is_broken |= events.newest().is_some_and(|last| last.index > event.index);
             events.push(event);
         }
     }
@@ -159,13 +172,13 @@ impl IncomingHistory {
         let mut history = History::default();
         if let Some(Outline { revision, started, queues }) = outline.map(|outline| *outline) {
             (history.revision, history.started) = (revision, started);
-            for QueueOutline { id, rule, floor, first, end } in queues {
-                let mut events = self.queues.remove(&id).unwrap_or_default();
-                events.discard_before(first, garbage);
-                self.is_broken |= (events.first(), events.end()) != (first, end)
-                    || events.get(first).is_some_and(|oldest| oldest.index <= floor.index)
-                    || !history.admits(&rule);
-                history.queues.push(Queue { id, rule, floor, events });
+            for QueueOutline { id, rule, floor, gaps, lists } in queues {
+                let [spared_id, events_id] = list_ids(id);
+                let spared = self.take_list(spared_id, lists[0], garbage);
+                let events = self.take_list(events_id, lists[1], garbage);
+                let queue = Queue { id, rule, floor, gaps, spared, events };
+                self.is_broken |= !is_in_order(&queue) || !history.admits(&queue.rule);
+                history.queues.push(queue);
             }
         }
         history.recount();
@@ -174,7 +187,26 @@ impl IncomingHistory {
         (!is_broken).then_some(history)
     }
 
-    pub(crate) fn discard(self, garbage: &mut Garbage) {
-        self.queues.into_values().for_each(|events| events.discard(garbage));
+    /// The list with this number, without the events that the sender has discarded since it sent them.
+    fn take_list(&mut self, id: u64, (first, end): (u64, u64), garbage: &mut Garbage) -> Events {
+        let mut list = self.lists.remove(&id).unwrap_or_default();
+        list.discard_before(first, garbage);
+        self.is_broken |= (list.first(), list.end()) != (first, end);
+        list
     }
+
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
+        self.lists.into_values().for_each(|mut list| list.clear(garbage));
+    }
+}
+
+/// Whether the gaps and the events are above the floor, and the spared events before the others.
+fn is_in_order(queue: &Queue) -> bool {
+    let are_lists_in_order = match (queue.spared.newest(), queue.events.oldest()) {
+        (Some(spared), Some(other)) => spared.index < other.index,
+        _ => true,
+    };
+    are_lists_in_order
+        && queue.oldest().is_none_or(|oldest| oldest.index > queue.floor.index)
+        && queue.gaps.iter().all(|gap| gap.floor.index > queue.floor.index)
 }

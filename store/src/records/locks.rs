@@ -147,8 +147,8 @@ impl Records {
         }
     }
 
-    /// Whether the key's TTL has run out while the key was locked.
-    fn has_expired(&self, key: &Key) -> bool {
+    /// Whether the key's TTL has run out while the key was locked, and it still is.
+    pub fn has_expired(&self, key: &Key) -> bool {
         self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }
 

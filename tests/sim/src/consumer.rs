@@ -21,7 +21,7 @@ use messages::{Reply, Request};
 use paxos::Index;
 use ring::{PartitionId, Partitions};
 use std::collections::{BTreeMap, BTreeSet};
-use store::history::{Loss, Scope};
+use store::history::{Cause, Loss, Scope};
 use store::recovery::recovery_id;
 use store::{Change, Key};
 
@@ -165,6 +165,11 @@ impl Consumer {
                 .push(event);
             let kind = format!("{:?}", event.kind);
             self.count(kind.split("(Some").next().unwrap_or_default().to_owned(), 1);
+            if event.kind == EventKind::Applied(Cause::Expiry)
+                && states.was_expired_under_lock((after.ring, *partition), &event.name, event.index)
+            {
+                self.count("expiry under a lock".to_owned(), 1);
+            }
             if matches!(event.kind, EventKind::Applied(_)) {
                 self.delivered.insert((event.name.clone(), event.version));
             }

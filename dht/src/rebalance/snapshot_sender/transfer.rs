@@ -1,5 +1,6 @@
 //! One outgoing snapshot: its unacknowledged chunks, its probes, and whether its remainder shrinks.
 
+use super::chase::Chase;
 use super::{CHECK_INTERVAL, PROBE_NUMBER, Purpose, silence_max};
 use crate::context::Context;
 use crate::partition::Partition;
@@ -21,6 +22,8 @@ const MEASURED_KEYS_MAX: usize = 100_000;
 const EXPENSIVE_BYTES: usize = 1 << 20;
 /// A transfer is outrun if its remainder has not shrunk in this many measurements. A single burst of writes is no reason.
 const MEASUREMENTS_WITHOUT_PROGRESS_MAX: u32 = 3;
+/// The chunks that a transfer builds ahead in one step of the event loop.
+const AHEAD_CHUNKS_MAX: usize = 16;
 
 /// Why a transfer ends before it is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +49,8 @@ pub(super) struct SnapshotLane {
     pub(super) unacked_bytes: usize,
     /// The part of the window that the unacknowledged chunks take.
     pub(super) window_used_bytes: usize,
+    /// The size of the chunks that were built ahead, and are not sent yet.
+    pub(super) ahead_bytes: usize,
 }
 
 impl SnapshotLane {
@@ -57,6 +62,7 @@ impl SnapshotLane {
             acked_bytes: 0,
             unacked_bytes: 0,
             window_used_bytes: 0,
+            ahead_bytes: 0,
         }
     }
 
@@ -96,6 +102,7 @@ struct RemainderSample {
     least_bytes: usize,
     times_above_least: u32,
     partition_bytes: usize,
+    chase: Chase,
 }
 
 /// The transfer of one partition to one node.
@@ -107,6 +114,13 @@ pub(super) struct OutgoingTransfer {
     pub(super) purpose: Purpose,
     is_last_copy: bool,
     unacked: VecDeque<UnackedChunk>,
+    /// Whether it builds its chunks before the link has room for them. See [`super::chase`].
+    builds_ahead: bool,
+    /// Those chunks, with their sizes.
+    ahead: VecDeque<(SnapshotChunk, usize)>,
+    chase: Chase,
+    /// An upper bound of the snapshot's size when it began.
+    initial_bytes: usize,
     /// The state of the log when the last chunk was built.
     snapshot: Option<LogSnapshot>,
     /// The numbers of chunks that are acknowledged, and that are sent. A loss moves the latter back.
@@ -135,6 +149,11 @@ impl OutgoingTransfer {
             purpose,
             is_last_copy: purpose == Purpose::FIRST_COPY && is_last_copy(ctx, p),
             unacked: VecDeque::new(),
+            builds_ahead: false,
+            ahead: VecDeque::new(),
+            chase: Chase::starting_now(p),
+            // The metadata is not in the size of the records.
+            initial_bytes: p.records.bytes() + ctx.config.snapshot_in_flight_bytes_max,
             snapshot: None,
             acked: 0,
             sent: 0,
@@ -149,6 +168,7 @@ impl OutgoingTransfer {
                 least_bytes: usize::MAX,
                 times_above_least: 0,
                 partition_bytes: p.records.bytes(),
+                chase: Chase::starting_now(p),
             },
         }
     }
@@ -157,15 +177,21 @@ impl OutgoingTransfer {
         for chunk in &self.unacked {
             lane.release(chunk);
         }
+        lane.ahead_bytes -= self.ahead.iter().map(|(_, size_bytes)| size_bytes).sum::<usize>();
         if let Some(p) = replicas.get_mut(self.partition) {
             p.records.end_snapshot(self.id);
             p.write_credit_bytes = None;
         }
     }
 
-    /// Whether some chunks have arrived, and the last one is not built yet, so that no log is retained for it.
+    /// Whether some chunks have arrived, and the last one has yet to be sent.
     pub(super) fn is_under_way(&self) -> bool {
-        self.acked > 0 && self.snapshot.is_none()
+        self.acked > 0 && self.has_new_chunk()
+    }
+
+    /// Whether some chunk was never sent.
+    fn has_new_chunk(&self) -> bool {
+        self.snapshot.is_none() || !self.ahead.is_empty()
     }
 
     fn has_lost_chunk(&self) -> bool {
@@ -173,14 +199,14 @@ impl OutgoingTransfer {
     }
 
     pub(super) fn has_unsent(&self) -> bool {
-        self.snapshot.is_none() || self.has_lost_chunk()
+        self.has_new_chunk() || self.has_lost_chunk()
     }
 
     pub(super) fn can_send(&self, may_build: bool) -> bool {
         // If the probe finds a loss, the receiver has dropped all later chunks too.
         let may_build = may_build && (self.probe.is_none() || self.unacked.is_empty());
         (!self.is_recovering || self.sent == self.acked)
-            && (self.has_lost_chunk() || may_build && self.snapshot.is_none())
+            && (self.has_lost_chunk() || may_build && self.has_new_chunk())
     }
 
     /// Sends the first chunk that was lost, or else a new one.
@@ -191,7 +217,7 @@ impl OutgoingTransfer {
         lane: &mut SnapshotLane,
     ) -> Result<(), TransferFault> {
         if !self.has_lost_chunk() {
-            self.build_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
+            self.open_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
         }
         let partition = self.partition;
         // The notice precedes the first chunk whenever that is sent, because the two may have been lost together.
@@ -214,22 +240,72 @@ impl OutgoingTransfer {
         Ok(())
     }
 
-    fn build_chunk(&mut self, ctx: &Context, replicas: &mut Replicas, lane: &mut SnapshotLane) -> Option<()> {
-        let p = replicas.get_mut(self.partition)?;
+    /// The next chunk of the snapshot, and its size.
+    fn build_chunk(
+        &mut self,
+        ctx: &Context,
+        p: &mut Partition,
+        to: NodeRef,
+    ) -> Option<(SnapshotChunk, usize)> {
         // The first chunk of a large snapshot is empty, so that it follows a `LastCopy` or a request before that expires.
-        let is_opening = self.sent == 0 && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
-        let chunk = p
-            .records
-            .next_chunk(self.id, if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max })?;
+        let is_opening =
+            self.sent == 0 && !self.builds_ahead && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
+        let bytes_max = if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max };
+        let chunk = p.records.next_chunk(self.id, bytes_max)?;
         let size_bytes = chunk.size_bytes();
         self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
-        // Throttled writes get half of the transfer's rate, so that its remainder shrinks.
-        p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
+        self.chase.on_built(size_bytes);
+        self.measured.chase.on_built(size_bytes);
+        self.builds_ahead |= self.chase.is_amplified(p, self.initial_bytes);
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
-            p.log.add_learner(lane.to);
+            p.log.add_learner(to);
             (self.snapshot, self.unbuilt_bytes) = (Some(p.log.snapshot()), 0);
         }
+        Some((chunk, size_bytes))
+    }
+
+    /// Builds some of the remaining chunks if this transfer builds ahead, until they take `room_bytes`. Returns what is left of those.
+    pub(super) fn build_ahead(
+        &mut self,
+        ctx: &Context,
+        replicas: &mut Replicas,
+        lane: &mut SnapshotLane,
+        mut room_bytes: usize,
+    ) -> Result<usize, TransferFault> {
+        for _ in 0..AHEAD_CHUNKS_MAX {
+            if !self.wants_to_build_ahead() || room_bytes == 0 {
+                break;
+            }
+            let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
+            let (chunk, size_bytes) = self.build_chunk(ctx, p, lane.to).ok_or(TransferFault::Interrupted)?;
+            self.ahead.push_back((chunk, size_bytes));
+            lane.ahead_bytes += size_bytes;
+            room_bytes = room_bytes.saturating_sub(size_bytes);
+        }
+        Ok(room_bytes)
+    }
+
+    pub(super) fn wants_to_build_ahead(&self) -> bool {
+        self.builds_ahead && self.snapshot.is_none()
+    }
+
+    pub(super) fn has_chunks_ahead(&self) -> bool {
+        !self.ahead.is_empty()
+    }
+
+    /// Adds the next new chunk to the unacknowledged ones.
+    fn open_chunk(&mut self, ctx: &Context, replicas: &mut Replicas, lane: &mut SnapshotLane) -> Option<()> {
+        let p = replicas.get_mut(self.partition)?;
+        let (chunk, size_bytes) = match self.ahead.pop_front() {
+            Some((chunk, size_bytes)) => {
+                lane.ahead_bytes -= size_bytes;
+                (chunk, size_bytes)
+            }
+            None => self.build_chunk(ctx, p, lane.to)?,
+        };
+        // Throttled writes get half of the transfer's rate, so that its remainder shrinks.
+        p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
         lane.unacked_bytes += size_bytes;
         // No chunk takes the whole window, so that the link is busy while the receiver stores a large one.
         let window_bytes = size_bytes.min(ctx.config.snapshot_in_flight_bytes_max.div_ceil(2));
@@ -285,7 +361,7 @@ impl OutgoingTransfer {
                 || ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to)
         };
         let is_for_learner = self.purpose != Purpose::CatchUp;
-        if ctx.member(to).is_gone() || is_for_learner && self.snapshot.is_none() && is_obsolete() {
+        if ctx.member(to).is_gone() || is_for_learner && self.has_new_chunk() && is_obsolete() {
             return Err(TransferFault::Interrupted);
         }
         self.check_remainder(ctx, p)?;
@@ -335,11 +411,14 @@ impl OutgoingTransfer {
         let times_above_least =
             if bytes < last.least_bytes || bytes == 0 { 0 } else { last.times_above_least + 1 };
         let least_bytes = last.least_bytes.min(bytes);
+        let chase = Chase::starting_now(p);
         self.measured =
-            RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes };
+            RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes, chase };
         self.unbuilt_bytes = bytes;
-        // A last copy has to arrive, so the writes give way to it. Any other transfer gives way to the writes.
-        if times_above_least > 0 && is_last_copy(ctx, p) {
+        if times_above_least > 0 && !self.builds_ahead && last.chase.is_link_faster_than_log(p) {
+            self.builds_ahead = true;
+        } else if times_above_least > 0 && is_last_copy(ctx, p) {
+            // A last copy has to arrive, so the writes give way to it. Any other transfer gives way to the writes.
             p.write_credit_bytes.get_or_insert(0);
         } else if times_above_least >= MEASUREMENTS_WITHOUT_PROGRESS_MAX && bytes >= last.bytes {
             return Err(TransferFault::Outrun);

@@ -2,7 +2,7 @@ mod model;
 
 use crate::admin::AdminStep;
 use crate::backup::{BackupEntry, PinId};
-use crate::collection::{KeyRange, Op};
+use crate::collection::{KeyRange, Op, Put};
 use crate::history::{Cause, Event, Floor, HistoryStep, Loss, Queue, Rule, Rules, Scope, Trim};
 use crate::patch::Patch;
 use crate::restore::{RestoreId, RestoreStep};
@@ -43,7 +43,12 @@ fn causes(log: &TestLog, name: &str) -> Vec<(Cause, Option<Value>)> {
 
 fn trim(log: &mut TestLog, name: &str, up_to: Index) {
     let queue = queue(log, name).id();
-    log.apply(&Command::History(HistoryStep::Trim(Trim { queue, up_to, loss: Loss::Age })));
+    log.apply(&Command::History(HistoryStep::Trim(Trim {
+        queue,
+        up_to,
+        loss: Loss::Age,
+        hot_keys: Vec::new(),
+    })));
 }
 
 fn put_for(name: &str, number: i64) -> Action {
@@ -228,6 +233,78 @@ fn small_changes_of_a_large_value_never_take_a_partition_far_beyond_the_limit() 
     assert_eq!(queue(&log, "a/").len(), 1, "a consumer that is current still gets the newest entry");
 }
 
+/// The keys of the events that a reader of this prefix gets after `index`.
+fn read(log: &TestLog, index: Index, prefix: &str) -> Result<Vec<crate::Key>, Floor> {
+    let events = queue(log, "a/").after_for(index, &[key(prefix)])?;
+    Ok(events
+        .map(|event| event.key.clone())
+        .filter(|k| k.as_bytes().starts_with(prefix.as_bytes()))
+        .collect())
+}
+
+fn limited_to(bytes_max: u64) -> TestLog {
+    let mut log = TestLog::new();
+    set_rules(&mut log, 1, vec![Rule { bytes_max, ..rule(Scope::Keys, "a/") }]);
+    log
+}
+
+#[test]
+fn a_hot_key_costs_only_its_own_events() {
+    let long = format!("a/{}", "x".repeat(300));
+    for (hot, value_bytes) in [("a/hot", 5000), ("a/hot", 1), (long.as_str(), 1)] {
+        let mut log = limited_to(20_000);
+        let start = log.index;
+        for n in 0..300 {
+            if n % 100 == 0 {
+                log.execute(put("a/hot/quiet", blob(10)));
+            }
+            log.execute(put(hot, blob(value_bytes)));
+            assert!(queue(&log, "a/").bytes() <= 20_000);
+        }
+        assert_eq!(read(&log, start, "a/hot/"), Ok(vec![key("a/hot/quiet"); 3]));
+        assert_eq!(read(&log, start, "a/idle"), Ok(Vec::new()));
+        let floor = queue(&log, "a/").floor_of(&key(hot));
+        assert_eq!((floor.loss, queue(&log, "a/").floor()), (Loss::Bytes, floor));
+        for prefix in ["a/", hot] {
+            assert_eq!(read(&log, floor.index - 1, prefix), Err(floor));
+            assert!(read(&log, floor.index, prefix).is_ok_and(|keys| !keys.is_empty()));
+        }
+    }
+}
+
+#[test]
+fn spared_events_go_when_they_fill_half_of_the_queue_or_many_keys_have_been_hot() {
+    let mut log = limited_to(20_000);
+    let start = log.index;
+    for n in 0..200 {
+        log.execute(put(&format!("a/quiet/{n}"), blob(10)));
+        log.execute(put("a/hot", blob(2000)));
+        assert!(queue(&log, "a/").bytes() <= 22_000);
+    }
+    assert!(read(&log, start, "a/quiet/").is_err());
+    assert_eq!(read(&log, log.index - 60, "a/quiet/").map(|keys| keys.len()), Ok(30));
+
+    let mut log = limited_to(20_000);
+    log.execute(put("a/quiet", blob(10)));
+    for n in 0..20 {
+        (0..10).for_each(|_| _ = log.execute(put(&format!("a/{n}/"), blob(5000))));
+        assert!(queue(&log, "a/").gaps.len() <= 8);
+    }
+    assert!(["a/0/", "a/quiet"].iter().all(|prefix| read(&log, start, prefix).is_err()));
+}
+
+#[test]
+fn a_snapshot_grows_by_the_values_and_events_of_small_changes() {
+    let mut log = keeping();
+    ["a/k", "x"].into_iter().for_each(|name| _ = log.execute(put(name, blob(10_000))));
+    log.execute(txn(vec![put_op("k", blob(10_000))]));
+    let renew = |name| change(name, Change::SetTtl { ttl_ms: Some(9), condition: Condition::Always });
+    let keep = Put { key: key("k"), value: None, lease: Some(LeaseId::NONE), include_previous: false };
+    let actions =
+        [renew("a/k"), renew("x"), put("a/k", blob(10_000)), put("x", blob(1)), txn(vec![Op::Put(keep)])];
+    assert_eq!(actions.map(|action| log.records.snapshot_growth_bytes(&action) / 10_000), [2, 1, 2, 0, 1]);
+}
+
 #[test]
 fn rules_are_replaced_only_by_later_ones_and_one_that_is_added_again_starts_without_events() {
     let mut log = keeping();
@@ -250,6 +327,7 @@ fn rules_are_replaced_only_by_later_ones_and_one_that_is_added_again_starts_with
         queue: former_id,
         up_to: Index::MAX,
         loss: Loss::Age,
+        hot_keys: Vec::new(),
     })));
     assert_eq!(queue(&log, "b/").len(), 1, "a late trim is for the former rule");
     set_rules(&mut log, 6, Vec::new());

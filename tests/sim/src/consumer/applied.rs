@@ -4,7 +4,7 @@
 use dht::partition::Partition;
 use paxos::Index;
 use ring::{PartitionId, RingId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use store::collection::{KeyRange, PageBudget, RangeQuery};
@@ -43,12 +43,17 @@ fn data_of(p: &Partition, scope: Scope) -> Data {
 pub(crate) struct AppliedStates {
     /// Equal states of consecutive entries share their data.
     states: BTreeMap<(RingId, Scope, PartitionId), BTreeMap<Index, Arc<Data>>>,
+    /// The plain keys whose expiry was waiting for their lock after an entry.
+    expired_under_locks: BTreeSet<(RingId, Key, Index)>,
 }
 
 impl AppliedStates {
     /// Records the replicas of a node after an input.
     pub(crate) fn observe<'a>(&mut self, ring: RingId, partitions: impl Iterator<Item = &'a Partition>) {
         for p in partitions {
+            for key in p.records.expiring().keys().filter(|key| p.records.has_expired(key)) {
+                self.expired_under_locks.insert((ring, key.clone(), p.log.chosen()));
+            }
             for scope in [Scope::Keys, Scope::Collections] {
                 let (states, index) = (self.states.entry((ring, scope, p.id)).or_default(), p.log.chosen());
                 if states.contains_key(&index) {
@@ -64,6 +69,18 @@ impl AppliedStates {
                 states.insert(index, shared);
             }
         }
+    }
+
+    /// Whether a key's expiry was waiting for its lock in the last known state before the entry at `index`.
+    pub(super) fn was_expired_under_lock(
+        &self,
+        (ring, partition): (RingId, PartitionId),
+        key: &Key,
+        index: Index,
+    ) -> bool {
+        let Some(states) = self.states.get(&(ring, Scope::Keys, partition)) else { return false };
+        let Some((before, _)) = states.range(..index).next_back() else { return false };
+        self.expired_under_locks.contains(&(ring, key.clone(), *before))
     }
 
     /// The known states of a partition after some entries.

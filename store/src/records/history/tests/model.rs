@@ -61,7 +61,8 @@ fn command(log: &TestLog, kind: u8, name: &str, n: u8) -> Command {
             let queues = log.records.history().queues();
             let (queue, up_to) =
                 (queues[usize::from(n) % queues.len()].id(), log.index.saturating_sub(u64::from(n % 16)));
-            return Command::History(HistoryStep::Trim(Trim { queue, up_to, loss: Loss::Memory }));
+            let hot_keys = if kind == 17 { vec![key(name)] } else { Vec::new() };
+            return Command::History(HistoryStep::Trim(Trim { queue, up_to, loss: Loss::Memory, hot_keys }));
         }
         _ => return Command::History(HistoryStep::SetRules(rules(log.index, (seq > 0).then_some(seq)))),
     };
@@ -104,15 +105,20 @@ fn checked_events(log: &TestLog, mut copy: State) -> Vec<Event> {
     events
 }
 
-/// Checks that each queue has exactly the recorded events after its floor.
+/// Checks that each queue has exactly the recorded events of each key after that key's floor, and refuses earlier positions.
 fn check_queues(records: &Records, recorded: &[Event]) {
     for queue in records.history().queues() {
-        let (rule, floor) = (queue.rule(), queue.floor().index);
         let scope = |event: &Event| if event.key == key("c") { Scope::Collections } else { Scope::Keys };
-        let expected: Vec<_> =
-            recorded.iter().filter(|e| e.index > floor && rule.covers(scope(e), &e.key)).collect();
-        assert_eq!(queue.after(floor).unwrap().collect::<Vec<_>>(), expected);
-        assert_eq!(queue.bytes(), expected.iter().map(|event| event.size_bytes()).sum::<usize>());
+        let covered = || recorded.iter().filter(|e| queue.rule().covers(scope(e), &e.key));
+        let floor = queue.floor().index;
+        assert!(queue.after(floor).unwrap().eq(covered().filter(|e| e.index > floor)));
+        for name in KEYS.into_iter().chain(["c"]).map(key) {
+            let (floor, prefixes) = (queue.floor_of(&name).index, [name.clone()]);
+            let kept = queue.after_for(floor, &prefixes).unwrap().filter(|e| e.key == name);
+            assert!(kept.eq(covered().filter(|e| e.key == name && e.index > floor)), "{name:?}");
+            assert!(queue.after_for(floor - 1, &prefixes).is_err());
+        }
+        assert_eq!(queue.bytes(), queue.back_from(Index::MAX).map(Event::size_bytes).sum::<usize>());
     }
 }
 

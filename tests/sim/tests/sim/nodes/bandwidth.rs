@@ -6,7 +6,9 @@ use messages::{Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, get};
 use sim::network::host;
 use sim::release::Release;
-use store::{Change, Condition, Key, Value};
+use store::collection::{Op, Put, Txn};
+use store::history::{Rule, Rules, Scope};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const MIB: usize = 1 << 20;
 /// One Mbit/s, in bytes per second.
@@ -166,16 +168,92 @@ fn a_transfer_that_writes_outrun_backs_off() {
     );
 }
 
+/// Gives every plain key a history.
+fn keep_history(h: &mut Hosts, hosts: &[u16], bytes_max: u64) {
+    let (scope, prefix) = (Scope::Keys, Key::new(b""));
+    let rule = Rule { scope, prefix, created: 1, changed: 1, retention_ms: 1 << 40, bytes_max };
+    let rules = Rules { revision: 1, all: vec![rule] };
+    hosts.iter().for_each(|at| assert_eq!(h.call(*at, Request::SetHistoryRules(rules.clone())), Reply::Ok));
+    h.advance_ms(1000);
+}
+
 #[test]
 fn writes_are_throttled_while_they_outrun_the_last_copy() {
-    let mut h = hosts(1).formed(1);
-    (0..20).for_each(|i| store(&mut h, 1, &format!("key {i}"), &value(100_000)));
-    h.limit_rate(&[1], &[2], 2 * MBIT);
-    h.start(2, &[1], false);
-    h.advance_ms(1000);
-    h.submit(1, Request::Leave);
-    write_at(&mut h, 2, 3 * MBIT, 60, |h| replicas_at(h, 2) == 1);
-    assert_eq!(replicas_at(&h, 2), 1);
+    for has_history in [false, true] {
+        let mut h = hosts(1).formed(1);
+        (0..20).for_each(|i| store(&mut h, 1, &format!("key {i}"), &value(100_000)));
+        if has_history {
+            keep_history(&mut h, &[1], 1 << 30);
+        }
+        h.limit_rate(&[1], &[2], 2 * MBIT);
+        h.start(2, &[1], false);
+        h.advance_ms(1000);
+        h.submit(1, Request::Leave);
+        write_at(&mut h, 2, 3 * MBIT, if has_history { 150 } else { 60 }, |h| replicas_at(h, 2) == 1);
+        assert_eq!(replicas_at(&h, 2), 1, "with a history: {has_history}");
+    }
+}
+
+fn renew_ttl() -> Request {
+    let change = Change::SetTtl { ttl_ms: Some(1 << 30), condition: Condition::Always };
+    Request::Change { key: Key::new(b"key 0"), change }
+}
+
+/// Writes a key of a collection. Without a value, the new version has that of the last one.
+fn put_item(value: Option<Value>) -> Request {
+    let put = Put { key: Key::new(b"k"), value, lease: Some(LeaseId::NONE), include_previous: false };
+    Request::Edit { collection: Key::new(b"c"), edit: CollectionEdit::Txn(Txn::unconditional(Op::Put(put))) }
+}
+
+/// Sends a small write 20 times a second until a third node has joined, or for some seconds. Each write must succeed within memory.
+fn join_beside(h: &mut Hosts, request: &Request, seconds: usize, memory_bytes: usize) {
+    h.start(3, &[1], false);
+    for _ in 0..20 * seconds {
+        let id = h.submit(1, request.clone());
+        h.advance_ms(50);
+        let reply = h.reply(id);
+        assert!(matches!(reply, Some(Reply::Changed { .. } | Reply::Edited(_))), "{reply:?}");
+        assert!([1, 2].iter().all(|at| h.node(*at).memory_usage().total_bytes() <= memory_bytes));
+        if h.is_fully_replicated(3) {
+            break;
+        }
+    }
+    assert!(h.is_fully_replicated(3), "the replica has not arrived");
+    h.cluster.check_all_records().expect("the replicas are equal");
+}
+
+#[test]
+fn small_changes_of_a_large_value_with_a_history_do_not_outrun_a_transfer() {
+    let mut h = before_join(1, 1, &value(200_000), 10 * MBIT, 20);
+    keep_history(&mut h, &[1, 2], 4_000_000);
+    (0..30).for_each(|_| _ = h.call(1, renew_ttl()));
+    join_beside(&mut h, &renew_ttl(), 25, usize::MAX);
+}
+
+#[test]
+fn small_changes_of_a_value_that_fills_each_chunk_do_not_outrun_a_transfer() {
+    let mut h = before_join(1, 30, &value(300_000), 10 * MBIT, 20);
+    join_beside(&mut h, &renew_ttl(), 40, usize::MAX);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn small_changes_of_a_large_value_in_a_collection_do_not_outrun_a_transfer() {
+    let mut h = before_join(1, 0, &value(0), 10 * MBIT, 20);
+    h.call(1, put_item(Some(value(100_000))));
+    (0..60).for_each(|_| _ = h.call(1, put_item(None)));
+    join_beside(&mut h, &put_item(None), 60, usize::MAX);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_history_that_fills_the_memory_gives_way_to_the_chunks_that_are_built_ahead() {
+    let mut h = Hosts::with(1, Config { partitions: 1, memory_bytes_max: 16 * MIB, ..Config::default() });
+    h.cluster.set_records_check_interval(100_000);
+    let mut h = filled(h.formed(2), 1, &value(200_000), 10 * MBIT, 20);
+    keep_history(&mut h, &[1, 2], 1 << 30);
+    (0..100).for_each(|_| _ = h.call(1, renew_ttl()));
+    join_beside(&mut h, &renew_ttl(), 90, 16 * MIB);
 }
 
 #[test]

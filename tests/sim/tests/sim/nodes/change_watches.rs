@@ -9,8 +9,8 @@ use messages::{Reply, Request, RequestId};
 use ring::PartitionId;
 use sim::hosts::Hosts;
 use store::collection::{KeyRange, Op, Put, Txn};
-use store::history::{Rule, Rules, Scope};
-use store::{CollectionEdit, Key, LeaseId, Value};
+use store::history::{Loss, Rule, Rules, Scope};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 fn key(text: &str) -> Key {
     Key::new(text.as_bytes())
@@ -18,15 +18,13 @@ fn key(text: &str) -> Key {
 
 /// A ring of three that keeps the history of `w/`, of plain keys and of collections.
 fn ring(partitions: u32) -> Hosts {
+    ring_keeping(partitions, 1 << 30)
+}
+
+fn ring_keeping(partitions: u32, bytes_max: u64) -> Hosts {
     let mut h = Hosts::with(1, Config { partitions, ..Config::default() }).formed(3);
-    let rule = |scope| Rule {
-        scope,
-        prefix: key("w/"),
-        created: 1,
-        changed: 1,
-        retention_ms: 1 << 40,
-        bytes_max: 1 << 30,
-    };
+    let rule =
+        |scope| Rule { scope, prefix: key("w/"), created: 1, changed: 1, retention_ms: 1 << 40, bytes_max };
     let rules = Rules { revision: 1, all: vec![rule(Scope::Keys), rule(Scope::Collections)] };
     (1..=3).for_each(|host| assert_eq!(h.call(host, Request::SetHistoryRules(rules.clone())), Reply::Ok));
     h.advance_ms(3000);
@@ -105,6 +103,24 @@ fn a_watcher_that_is_behind_reports_its_lag_and_holds_up_no_other() {
     }
     let last = follow(&mut h, 1, &mut behind);
     assert_eq!((seen, last.events.len(), last.lag), (101, 0, Duration::ZERO));
+}
+
+#[test]
+fn a_hot_key_ends_only_the_watches_that_cover_it() {
+    let mut h = ring_keeping(1, 100_000);
+    let [hot, mut quiet, mut idle] =
+        ["w/hot", "w/quiet/", "w/idle/"].map(|prefix| start(&mut h, 1, Scope::Keys, prefix));
+    let change = Change::Put { value: Value::bytes(&[7; 10_000]), condition: Condition::Always };
+    for n in 0..5 {
+        h.write(2, &format!("w/quiet/{n}"));
+        (0..20).for_each(|_| _ = h.call(2, Request::Change { key: key("w/hot"), change: change.clone() }));
+    }
+    // The nodes forget the recent events of watches that have no request.
+    h.advance_ms(20_000);
+    assert_eq!(h.call(3, request(&hot)), Reply::PositionLost(PositionLoss::History(Loss::Bytes)));
+    let names: Vec<Key> = follow(&mut h, 3, &mut quiet).events.into_iter().map(|(_, e)| e.name).collect();
+    assert_eq!(names, Vec::from_iter((0..5).map(|n| key(&format!("w/quiet/{n}")))));
+    assert!(follow(&mut h, 3, &mut idle).events.is_empty());
 }
 
 #[test]

@@ -1,0 +1,176 @@
+//! A list of events that grows at its end and is discarded from its start.
+//!
+//! Events are numbered from the start of their list, and stored in segments, so that no step copies or frees all of them.
+
+use super::event::Event;
+use crate::garbage::Garbage;
+use crate::record::Index;
+use ring::to_u64;
+use std::collections::VecDeque;
+
+/// The events of a full segment.
+const SEGMENT_EVENTS: usize = 128;
+
+#[derive(Debug, Default)]
+struct Segment {
+    events: VecDeque<Event>,
+    bytes: usize,
+}
+
+/// Consecutive events, oldest first. No segment is empty, and only the first and the last one may be less than full.
+#[derive(Debug, Default)]
+pub(crate) struct Events {
+    segments: VecDeque<Segment>,
+    /// The number of the first event.
+    first: u64,
+    len: usize,
+    bytes: usize,
+}
+
+impl Events {
+    pub(crate) fn first(&self) -> u64 {
+        self.first
+    }
+
+    /// The number of the next event.
+    pub(crate) fn end(&self) -> u64 {
+        self.first.saturating_add(to_u64(self.len))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn oldest(&self) -> Option<&Event> {
+        self.segments.front()?.events.front()
+    }
+
+    pub(crate) fn newest(&self) -> Option<&Event> {
+        self.segments.back()?.events.back()
+    }
+
+    pub(crate) fn push(&mut self, event: Event) {
+        if self.segments.back().is_none_or(|last| last.events.len() == SEGMENT_EVENTS) {
+            self.segments.push_back(Segment::default());
+        }
+        let Some(last) = self.segments.back_mut() else { return };
+        if last.events.len() == last.events.capacity() {
+            // Doubling would leave more unused than an event is counted for.
+            last.events.reserve_exact((1 + last.events.len() / 4).min(SEGMENT_EVENTS - last.events.len()));
+        }
+        let bytes = event.size_bytes();
+        last.events.push_back(event);
+        last.bytes += bytes;
+        (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
+    }
+
+    /// The segment of the event with this number, and its place there.
+    fn locate(&self, number: u64) -> (usize, usize) {
+        let offset = usize::try_from(number.saturating_sub(self.first)).unwrap_or(usize::MAX).min(self.len);
+        match offset.checked_sub(self.segments.front().map_or(0, |first| first.events.len())) {
+            Some(rest) => (1 + rest / SEGMENT_EVENTS, rest % SEGMENT_EVENTS),
+            None => (0, offset),
+        }
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<&Event> {
+        if number < self.first {
+            return None;
+        }
+        let (segment, place) = self.locate(number);
+        self.segments.get(segment)?.events.get(place)
+    }
+
+    /// The events from this number on.
+    pub(crate) fn iter_from(&self, number: u64) -> impl Iterator<Item = &Event> + use<'_> {
+        let (segment, place) = self.locate(number);
+        let segments = self.segments.range(segment.min(self.segments.len())..);
+        segments.enumerate().flat_map(move |(i, s)| s.events.range(if i == 0 { place } else { 0 }..))
+    }
+
+    /// The events of the entries after `index`.
+    pub(crate) fn after(&self, index: Index) -> impl Iterator<Item = &Event> + use<'_> {
+        self.iter_from(self.number_after(index))
+    }
+
+    /// The events of the entries up to `index`, newest first.
+    pub(crate) fn back_from(&self, index: Index) -> impl Iterator<Item = &Event> + use<'_> {
+        (self.first..self.number_after(index)).rev().filter_map(|number| self.get(number))
+    }
+
+    /// The event with which the sizes from the start on add up to `bytes`, or the last one if they never do.
+    pub(crate) fn at_bytes(&self, bytes: usize) -> Option<&Event> {
+        let mut left = bytes;
+        for segment in &self.segments {
+            if segment.bytes < left {
+                left -= segment.bytes;
+                continue;
+            }
+            for event in &segment.events {
+                left = left.saturating_sub(event.size_bytes());
+                if left == 0 {
+                    return Some(event);
+                }
+            }
+        }
+        self.newest()
+    }
+
+    /// The number of the first event of an entry after `index`.
+    pub(crate) fn number_after(&self, index: Index) -> u64 {
+        let is_before = |segment: &Segment| segment.events.back().is_some_and(|last| last.index <= index);
+        let whole = self.segments.partition_point(is_before);
+        let Some(segment) = self.segments.get(whole) else { return self.end() };
+        let before = match whole.checked_sub(1) {
+            Some(full) => self.segments[0].events.len() + full * SEGMENT_EVENTS,
+            None => 0,
+        };
+        self.first.saturating_add(to_u64(before + segment.events.partition_point(|e| e.index <= index)))
+    }
+
+    /// The size of the events from this number on.
+    pub(crate) fn bytes_from(&self, number: u64) -> usize {
+        let (segment, place) = self.locate(number);
+        let whole = self.segments.iter().skip(segment).map(|segment| segment.bytes);
+        let skipped = self.segments.get(segment).into_iter().flat_map(|s| s.events.iter().take(place));
+        whole.sum::<usize>() - skipped.map(Event::size_bytes).sum::<usize>()
+    }
+
+    /// Discards the events before this number. If that is beyond the end, the next event has this number.
+    pub(crate) fn discard_before(&mut self, number: u64, garbage: &mut Garbage) {
+        let (segment, place) = self.locate(number);
+        let whole: Vec<Segment> = self.segments.drain(..segment.min(self.segments.len())).collect();
+        let mut len: usize = whole.iter().map(|segment| segment.events.len()).sum();
+        let mut bytes: usize = whole.iter().map(|segment| segment.bytes).sum();
+        garbage.add_pieces(len, whole.into_iter().map(|segment| segment.events.len()));
+        if let Some(first) = self.segments.front_mut() {
+            let freed: usize = first.events.drain(..place).map(|event| event.size_bytes()).sum();
+            first.bytes -= freed;
+            (len, bytes) = (len + place, bytes + freed);
+            if first.events.is_empty() {
+                self.segments.pop_front();
+            } else if first.events.capacity() > first.events.len() / 2 * 3 + 1 {
+                first.events.shrink_to_fit();
+            }
+        }
+        if self.segments.capacity() > 4 * self.segments.len() {
+            self.segments.shrink_to_fit();
+        }
+        (self.first, self.len, self.bytes) = (self.first.max(number), self.len - len, self.bytes - bytes);
+    }
+
+    /// Discards the events of the entries up to `index`. Returns the last of those entries that had any.
+    pub(crate) fn discard_up_to(&mut self, index: Index, garbage: &mut Garbage) -> Option<Index> {
+        let last = self.back_from(index).next()?.index;
+        self.discard_before(self.number_after(index), garbage);
+        Some(last)
+    }
+
+    pub(crate) fn clear(&mut self, garbage: &mut Garbage) {
+        self.discard_before(self.end(), garbage);
+    }
+}

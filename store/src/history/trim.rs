@@ -1,0 +1,156 @@
+//! Chooses and applies the trims that discard old events.
+//!
+//! If a few keys hold most of a queue's bytes, a trim for bytes or memory discards only their events. So a hot key costs its own
+//! history, and not that of the other keys in its partition. See [`super::queue`] for an example.
+
+use super::event::{Event, Floor, Loss};
+use super::queue::{Gap, Queue, gap_name};
+use crate::garbage::Garbage;
+use crate::key::Key;
+use crate::record::Index;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The hot keys are estimated from this many events, at equal distances in bytes.
+const SAMPLES: usize = 16;
+/// A key with this many of the samples is hot. Together, the hot keys must have half of them.
+const HOT_SAMPLES_MIN: usize = 3;
+/// A trim of hot keys visits each event, so it ends after about this many. The next trim continues from there.
+const VISITED_EVENTS_MAX: u64 = 16 << 10;
+/// A node that is short of memory cannot wait for more such trims than this. It trims all keys in one step instead.
+const MEMORY_TRIMS_MAX: u64 = 8;
+/// The most gaps of a queue.
+const GAPS_MAX: usize = 8;
+/// A write that exceeds the rule's limit frees at least this fraction of the limit, so that few writes have to choose a trim.
+const FREED_DIVISOR: usize = 16;
+
+/// Discards the oldest events of one queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trim {
+    /// See [`Queue::id`].
+    pub queue: u64,
+    /// The last entry whose events are discarded.
+    pub up_to: Index,
+    /// The reason, which a watcher that needed them gets to see.
+    pub loss: Loss,
+    /// If there are any, only these keys lose their events. A long key is given by its beginning.
+    pub hot_keys: Vec<Key>,
+}
+
+impl Trim {
+    /// An upper bound of its encoded keys.
+    pub fn size_bytes(&self) -> usize {
+        self.hot_keys.iter().map(|key| 8 + key.as_bytes().len()).sum()
+    }
+}
+
+impl Queue {
+    /// The next trim towards freeing `bytes`, unless it is empty. One of hot keys can free less, so the caller checks again.
+    pub fn trim_for(&self, bytes: usize, loss: Loss) -> Option<Trim> {
+        if let Some(trim) = self.trim_of_hot_keys(bytes, loss) {
+            return Some(trim);
+        }
+        Some(Trim { queue: self.id, up_to: self.trim_point(bytes)?, loss, hot_keys: Vec::new() })
+    }
+
+    /// The last entry whose events have to go so that at least `bytes` are freed, or all that there are.
+    pub(crate) fn trim_point(&self, bytes: usize) -> Option<Index> {
+        let last = if bytes <= self.spared.bytes() || self.events.oldest().is_none() {
+            self.spared.at_bytes(bytes)
+        } else {
+            self.events.at_bytes(bytes - self.spared.bytes())
+        };
+        last.map(|event| event.index)
+    }
+
+    fn trim_of_hot_keys(&self, bytes: usize, loss: Loss) -> Option<Trim> {
+        let hot_keys = self.hot_keys();
+        if hot_keys.is_empty() {
+            return None;
+        }
+        let mut up_to = self.events.at_bytes(bytes)?.index;
+        let visited = self.events.number_after(up_to) - self.events.first();
+        if loss == Loss::Memory && visited > MEMORY_TRIMS_MAX * VISITED_EVENTS_MAX {
+            return None;
+        }
+        if visited > VISITED_EVENTS_MAX {
+            up_to = self.events.get(self.events.first() + VISITED_EVENTS_MAX)?.index;
+        }
+        Some(Trim { queue: self.id, up_to, loss, hot_keys })
+    }
+
+    /// The few keys that hold most of the bytes, if there are such.
+    fn hot_keys(&self) -> Vec<Key> {
+        let mut counts = BTreeMap::<&[u8], usize>::new();
+        for sample in 0..SAMPLES {
+            let offset = self.bytes() / (2 * SAMPLES) * (2 * sample + 1);
+            // A sample among the spared events counts for no key. So once those take half of the bytes, they are trimmed too.
+            let Some(offset) = offset.checked_sub(self.spared.bytes()) else { continue };
+            let Some(event) = self.events.at_bytes(offset) else { continue };
+            *counts.entry(gap_name(&event.key)).or_default() += 1;
+        }
+        counts.retain(|_, count| *count >= HOT_SAMPLES_MIN);
+        if counts.values().sum::<usize>() < SAMPLES / 2 {
+            return Vec::new();
+        }
+        counts.into_keys().map(Key::new).collect()
+    }
+
+    /// Appends an event. If this partition alone then exceeds the limit of a node, the oldest entries make room at once, because a
+    /// burst of small patches to a large value can outrun any request for a trim.
+    pub(crate) fn push(&mut self, event: Event, garbage: &mut Garbage) {
+        let index = event.index;
+        self.events.push(event);
+        let bytes_max = usize::try_from(self.rule.bytes_max).unwrap_or(usize::MAX);
+        let excess = self.bytes().saturating_sub(bytes_max);
+        if excess > 0
+            && let Some(trim) = self.trim_for(excess.max(bytes_max / FREED_DIVISOR), Loss::Bytes)
+        {
+            // The current entry stays, however large it is, so that a consumer that is up to date still gets it.
+            self.trim(&Trim { up_to: trim.up_to.min(index.saturating_sub(1)), ..trim }, garbage);
+        }
+    }
+
+    /// Applies a trim. A floor rises only to the last event that is discarded, so that an idle position stays valid.
+    pub(crate) fn trim(&mut self, trim: &Trim, garbage: &mut Garbage) {
+        if trim.hot_keys.is_empty() {
+            self.trim_all_keys(trim.up_to, trim.loss, garbage);
+        } else {
+            self.trim_hot_keys(trim, garbage);
+        }
+    }
+
+    fn trim_all_keys(&mut self, up_to: Index, loss: Loss, garbage: &mut Garbage) {
+        let last_spared = self.spared.discard_up_to(up_to, garbage);
+        if let Some(index) = self.events.discard_up_to(up_to, garbage).or(last_spared) {
+            self.raise_floor(Floor { index, loss });
+        }
+    }
+
+    fn raise_floor(&mut self, floor: Floor) {
+        self.floor = floor;
+        self.gaps.retain(|gap| gap.floor.index > floor.index);
+    }
+
+    fn trim_hot_keys(&mut self, trim: &Trim, garbage: &mut Garbage) {
+        for event in self.events.after(0).take_while(|event| event.index <= trim.up_to) {
+            let Some(key) = trim.hot_keys.iter().find(|key| key.as_bytes() == gap_name(&event.key)) else {
+                self.spared.push(event.clone());
+                continue;
+            };
+            let floor = Floor { index: event.index, loss: trim.loss };
+            match self.gaps.iter_mut().find(|gap| gap.key == *key) {
+                Some(gap) => gap.floor = floor,
+                None => self.gaps.push(Gap { key: key.clone(), floor }),
+            }
+        }
+        self.events.discard_up_to(trim.up_to, garbage);
+        // A gap can be forgotten only by making its floor that of all keys. The oldest one costs the fewest events.
+        while self.gaps.len() > GAPS_MAX
+            && let Some(oldest) = self.gaps.iter().map(|gap| gap.floor).min_by_key(|floor| floor.index)
+        {
+            self.spared.discard_up_to(oldest.index, garbage);
+            self.raise_floor(oldest);
+        }
+    }
+}
