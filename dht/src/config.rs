@@ -124,6 +124,8 @@ pub struct Config {
     pub waits_for_seeds: bool,
     /// Whether a ring that this node creates is closed to clients until a backup has been restored into it.
     pub awaits_restore: bool,
+    /// Whether a closed ring is a standby, so that its refusals name the promotion instead of a restore.
+    pub is_standby: bool,
     /// Checkpoints start when the WAL exceeds 1.5 times the live data plus this.
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
@@ -275,6 +277,7 @@ impl Default for Config {
             stop_timeout: Duration::from_secs(110),
             waits_for_seeds: true,
             awaits_restore: false,
+            is_standby: false,
             wal_slack_bytes: 32 << 20,
             disk_stall_after: Duration::from_secs(1),
             message_bytes_max: 63 << 20,

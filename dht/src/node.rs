@@ -338,7 +338,7 @@ impl DhtNode {
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.begin_input(now);
         if self.ctx.awaits_restore()
-            && let Some(refusal) = restore_wait::refusal(&request, self.ctx.members.has_data())
+            && let Some(refusal) = restore_wait::refusal(&self.ctx, &request)
         {
             self.ctx.reply(id, refusal);
         } else {

@@ -350,6 +350,8 @@ pub enum Failure {
     },
     /// Not applied: the ring is closed until a backup has been restored into it.
     AwaitingRestore,
+    /// Not applied: the ring is a standby, and is closed until it is promoted.
+    AwaitingPromotion,
     /// Not applied: the commit may have waited for this node during a long stall.
     Stalled,
     /// Not applied: no quorum of the key's partition responded in time.

@@ -7,6 +7,7 @@
 //! 2. A node that enters a ring with data refuses nothing, unless it finds a restore unfinished.
 //! 3. A node that has seen the ring open never closes it again.
 
+use super::Context;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{Failure, Reply, Request};
 use messages::history::HistoryRead;
@@ -69,7 +70,8 @@ impl RestoreWait {
 }
 
 /// The reply to a request that a closed ring does not serve. The ring has data once a restore has begun.
-pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
+pub(crate) fn refusal(ctx: &Context, request: &Request) -> Option<Reply> {
+    let failure = if ctx.config.is_standby { Failure::AwaitingPromotion } else { Failure::AwaitingRestore };
     let is_served = match request {
         Request::Backup(step) => {
             let is_restore = matches!(
@@ -79,11 +81,11 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
                     | BackupRequest::FinishRestore { .. }
                     | BackupRequest::Standby(_)
             );
-            let error = BackupError::Failed(Failure::AwaitingRestore);
+            let error = BackupError::Failed(failure);
             return (!is_restore).then(|| Reply::Backup(Box::new(Err(error))));
         }
         Request::Query { collection, .. } => collection.is_ring_collection(),
-        Request::Edit { collection, .. } => collection.is_ring_collection() && has_data,
+        Request::Edit { collection, .. } => collection.is_ring_collection() && ctx.members.has_data(),
         Request::History(read) => matches!(**read, HistoryRead::Summary(_)),
         Request::Get { .. }
         | Request::Change { .. }
@@ -122,5 +124,5 @@ pub(crate) fn refusal(request: &Request, has_data: bool) -> Option<Reply> {
         | Request::Remove { .. }
         | Request::FinishUpgrade { .. } => true,
     };
-    (!is_served).then_some(Reply::Failed(Failure::AwaitingRestore))
+    (!is_served).then_some(Reply::Failed(failure))
 }

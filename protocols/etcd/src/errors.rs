@@ -88,9 +88,10 @@ fn store_error_status(fault: StoreError) -> Status {
 
 fn failure_status(failure: &Failure) -> Status {
     match failure {
-        Failure::NotReady { .. } | Failure::AwaitingRestore | Failure::Stalled => {
-            Status::unavailable(NOT_SERVING)
-        }
+        Failure::NotReady { .. }
+        | Failure::AwaitingRestore
+        | Failure::AwaitingPromotion
+        | Failure::Stalled => Status::unavailable(NOT_SERVING),
         Failure::Unavailable { .. }
         | Failure::TooStale { .. }
         | Failure::Unknown { .. }

@@ -299,9 +299,9 @@ impl Leadership {
                     left_ticks = left_ticks.saturating_add(1);
                     self.set(if left_ticks > LOST_TICKS { LeaderState::Left } else { LeaderState::Stopping });
                 }
-                Err(CollectionError::Failure(Failure::NotReady { .. } | Failure::AwaitingRestore)) => {
-                    self.set(LeaderState::Unknown)
-                }
+                Err(CollectionError::Failure(
+                    Failure::NotReady { .. } | Failure::AwaitingRestore | Failure::AwaitingPromotion,
+                )) => self.set(LeaderState::Unknown),
                 // A timeout has been counted in ticks, and a full queue says nothing about the leader.
                 Err(_) => {}
             }

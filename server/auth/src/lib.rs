@@ -342,7 +342,7 @@ fn not_loaded() -> Diagnostic {
     Diagnostic::new(
         errors::NODE_NOT_READY,
         "this node cannot check the credentials yet; nothing was applied",
-        "it has not loaded the ring's users, because it is in no ring, reaches none of their replicas, or awaits a restore",
+        "it has not loaded the ring's users, because it is in no ring, reaches none of their replicas, awaits a restore, or is a standby",
         "retry, or use another node; the root token and the users of the users file work at any time",
     )
 }

@@ -309,6 +309,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         waits_for_seeds: !checked(layers, "create", parse::boolean)?,
         awaits_restore: checked(layers, "await-restore", parse::boolean)?
             || !layers.get("standby-of").0.is_empty(),
+        is_standby: !layers.get("standby-of").0.is_empty(),
         reports_transactions: true,
         ..defaults
     })

@@ -65,8 +65,14 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::AwaitingRestore => Diagnostic::new(
             errors::NODE_NOT_READY,
             "the ring awaits a restore; nothing was applied",
-            "it was created with --await-restore, with --standby-of, or with a --backup-to that may hold backups",
-            format!("retry; an administrator has to {AWAITED_RESTORE_FIX}; a standby is opened by 'kvnode promote'"),
+            "it was created with --await-restore, or with a --backup-to that may hold backups",
+            format!("retry; an administrator has to {AWAITED_RESTORE_FIX}"),
+        ),
+        Failure::AwaitingPromotion => Diagnostic::new(
+            errors::NODE_NOT_READY,
+            "the ring is a standby; nothing was applied",
+            "it follows the backups of its source, and serves no client until it is promoted",
+            "use a node of the source; if the source is lost, an administrator has to run 'kvnode promote'",
         ),
         Failure::Stalled => Diagnostic::new(
             errors::NODE_NOT_READY,

@@ -190,6 +190,9 @@ impl Readiness {
             Some(p) if p.at.elapsed() > (HEALTHY_INTERVALS + PROBE_INTERVALS) * self.info.probe_interval => {
                 (false, format!("the last successful read was {:?} ago", p.at.elapsed()))
             }
+            Some(_) if s.availability.awaits_restore && self.info.settings.standby.is_some() => {
+                (true, "the ring is a standby".to_owned())
+            }
             Some(_) if s.availability.awaits_restore => (true, "the ring awaits a restore".to_owned()),
             Some(p) => (true, format!("a read succeeded {} ms ago", p.at.elapsed().as_millis())),
         };
@@ -244,7 +247,9 @@ impl Readiness {
     async fn read(&self, key: Key) -> Result<(), String> {
         match self.handle.request(Request::Get { key }).await {
             // An orchestrator has to start all nodes of a waiting ring, and route the restore to them.
-            Ok(Reply::Value { .. } | Reply::Failed(Failure::AwaitingRestore)) => Ok(()),
+            Ok(
+                Reply::Value { .. } | Reply::Failed(Failure::AwaitingRestore | Failure::AwaitingPromotion),
+            ) => Ok(()),
             Ok(Reply::Failed(f)) => Err(crate::error::failure(&f, "").diagnostic().cause.clone()),
             Ok(other) => Err(format!("{other:?}").chars().take(100).collect()),
             Err(closed) => Err(closed.to_string()),

@@ -195,7 +195,11 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
         "{status}"
     );
     assert!(metric(standby, "kvnode_standby") > 0.5 && metric(standby, "kvnode_standby_lag_seconds") < 30.0);
-    folder.root(standby, "get changed --timeout 1s").fails(5, "kvnode promote");
+    for line in ["get changed --timeout 1s", "put k v --collection jobs --timeout 1s"] {
+        let refused = folder.root(standby, line);
+        assert!(!refused.err.contains("restore") && refused.err.contains("the source"), "{refused:?}");
+        refused.fails(5, "kvnode promote");
+    }
     for line in ["open", "restore saved", "user add local", "index add local", "keep-history local/ --for 1h"]
     {
         folder.root(standby, line).fails(4, "KV-BAK-017");
@@ -263,8 +267,7 @@ fn a_node_for_a_standby_that_has_joined_an_ordinary_ring_reports_that() {
     let sites = Sites::new();
     let source = sites.source();
     sites.run(&source, &["put k v"]);
-    let plan = sites.standby_nodes(&[address()], "saved").flags(&["--join", &source.ip().to_string()]);
-    let node = launch::ready(plan.spawn_node(0).unwrap());
+    let node = launch::ready(sites.standby_nodes(&[address()], "saved").join(&[source.ip()]).unwrap());
     sites.wait_status(&node, "a finding says so", |s| s["findings"].to_string().contains(NOT_A_STANDBY));
     node.wait_log(NOT_A_STANDBY, launch::TIMEOUT).unwrap();
 }

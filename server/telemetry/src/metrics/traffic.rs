@@ -118,6 +118,7 @@ fn failure_reason(f: &Failure) -> &'static str {
     match f {
         Failure::NotReady { .. }
         | Failure::AwaitingRestore
+        | Failure::AwaitingPromotion
         | Failure::Stalled
         | Failure::UpgradeNotFinished => "not_ready",
         Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",

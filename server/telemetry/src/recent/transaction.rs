@@ -83,6 +83,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
         TxEnd::Error(f) => match f {
             Failure::NotReady { .. }
             | Failure::AwaitingRestore
+            | Failure::AwaitingPromotion
             | Failure::Stalled
             | Failure::UpgradeNotFinished => not_done("the node is not ready"),
             Failure::Unavailable { .. } | Failure::TooStale { .. } => not_done("no quorum responded"),
