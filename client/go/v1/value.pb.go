@@ -70,6 +70,9 @@ func (NullValue) EnumDescriptor() ([]byte, []int) {
 // Responses use one canonical form: an integer that fits in 64 bits is
 // never a big_integer_value, and encoded_value appears only where a value is
 // nested more than 30 levels deep. Requests may use any form.
+//
+// With the header "x-kvnode-values: encoded", a node from release 0.9 on may
+// return any list or object as encoded_value, which is much cheaper.
 type Value struct {
 	state         protoimpl.MessageState
 	sizeCache     protoimpl.SizeCache
@@ -251,9 +254,14 @@ type Value_ObjectValue struct {
 }
 
 type Value_EncodedValue struct {
-	// Any value in kvnode's canonical encoding (store/src/value.rs). Most
-	// protobuf libraries reject more than 100 nested messages, so deeper values
-	// need this form.
+	// Any value in kvnode's canonical encoding. Most protobuf libraries reject
+	// more than 100 nested messages, so deeper values need this form.
+	//
+	// The first byte is the type: 0 null, 1 false, 2 true, 3 an integer in the
+	// fewest bytes of two's complement, 4 a double (both big-endian), 5 a string,
+	// 6 bytes, 7 a list, 8 an object. A list continues with its elements, and an
+	// object with the name and the value of each member, sorted by name. Each
+	// element, name and value is preceded by its length as a varint.
 	EncodedValue []byte `protobuf:"bytes,10,opt,name=encoded_value,json=encodedValue,proto3,oneof"`
 }
 

@@ -2748,6 +2748,9 @@ pub mod calls_server {
 /// Responses use one canonical form: an integer that fits in 64 bits is
 /// never a big_integer_value, and encoded_value appears only where a value is
 /// nested more than 30 levels deep. Requests may use any form.
+///
+/// With the header "x-kvnode-values: encoded", a node from release 0.9 on may
+/// return any list or object as encoded_value, which is much cheaper.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Value {
     /// The type and content. A Value without a kind is rejected.
@@ -2786,9 +2789,14 @@ pub mod value {
         /// An object.
         #[prost(message, tag = "9")]
         ObjectValue(super::ObjectValue),
-        /// Any value in kvnode's canonical encoding (store/src/value.rs). Most
-        /// protobuf libraries reject more than 100 nested messages, so deeper values
-        /// need this form.
+        /// Any value in kvnode's canonical encoding. Most protobuf libraries reject
+        /// more than 100 nested messages, so deeper values need this form.
+        ///
+        /// The first byte is the type: 0 null, 1 false, 2 true, 3 an integer in the
+        /// fewest bytes of two's complement, 4 a double (both big-endian), 5 a string,
+        /// 6 bytes, 7 a list, 8 an object. A list continues with its elements, and an
+        /// object with the name and the value of each member, sorted by name. Each
+        /// element, name and value is preceded by its length as a varint.
         #[prost(bytes, tag = "10")]
         EncodedValue(::prost::bytes::Bytes),
     }
@@ -3963,15 +3971,24 @@ pub struct CollectionHotKeys {
     #[prost(message, repeated, tag = "2")]
     pub keys: ::prost::alloc::vec::Vec<HotKey>,
 }
-/// The numbers of a node's open watches.
+/// The watches at a node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Watchers {
-    /// Those of plain keys.
+    /// The number of open watches of plain keys.
     #[prost(uint64, tag = "1")]
     pub plain: u64,
-    /// Those of collections.
+    /// The number of those of collections.
     #[prost(uint64, tag = "2")]
     pub collections: u64,
+    /// The highest lag of an open watch of every change.
+    #[prost(uint64, tag = "3")]
+    pub lag_milliseconds: u64,
+    /// The watches of every change that have ended because they had missed changes, since the node started.
+    #[prost(uint64, tag = "4")]
+    pub lost: u64,
+    /// The collections that such watches have listed again because their history lacked changes, since the node started.
+    #[prost(uint64, tag = "5")]
+    pub gaps: u64,
 }
 /// A transaction that a node coordinated.
 #[derive(Clone, PartialEq, ::prost::Message)]

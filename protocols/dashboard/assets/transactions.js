@@ -1,6 +1,6 @@
 // Transactions: the latest of all nodes with their phases and why they were not committed, hot keys and watchers.
 
-import { ask, clock, count, h, micros, patchRows, plural, rate, s, scroll, shown as readable, table, text } from "./dom.js";
+import { ask, clock, count, h, micros, patchRows, plural, rate, s, scroll, shown as readable, span, table, text } from "./dom.js";
 import { href, remember } from "./route.js";
 import { transact } from "./transact.js";
 import { panel } from "./view.js";
@@ -22,6 +22,9 @@ const TILES = [
   ["Median latency", (all) => micros(all.map((t) => t.took).sort((a, b) => a - b)[Math.floor(all.length / 2)])],
   ["Watchers of plain keys", (_, watchers) => count(watchers.plain)],
   ["Watchers of collections", (_, watchers) => count(watchers.collections)],
+  ["Highest lag of a watcher of every change", (_, watchers) => span(Math.floor(watchers.lag_ms / 1000))],
+  ["Watches ended by missed changes", (_, watchers) => count(watchers.lost)],
+  ["Collections listed again after a gap", (_, watchers) => count(watchers.gaps)],
 ];
 
 /** Each phase with how long it took. */
@@ -82,7 +85,7 @@ export function transactions(params) {
   const hot = table("Hot keys", [["Key"], ["Collection"], ["Operations /s", "num"], ["Conflicts /min", "num"], ["Gateways"]]);
   const empty = h("p", { class: "empty" }, "No transaction has ended yet.");
   const cold = h("p", { class: "empty" }, "No keys are in use.");
-  let shown = [], watchers = { plain: 0, collections: 0 };
+  let shown = [], watchers = { plain: 0, collections: 0, lag_ms: 0, lost: 0, gaps: 0 };
 
   function update() {
     TILES.forEach(([, of], i) => text(tiles[i].number, of(shown, watchers)));
@@ -104,7 +107,8 @@ export function transactions(params) {
   async function refresh() {
     const answer = await ask("transactions");
     if (!view.show(answer)) return;
-    ({ transactions: shown, watchers } = answer);
+    shown = answer.transactions;
+    watchers = { ...answer.watchers, ...answer.change_watches };
     update();
     cold.hidden = answer.hot_keys.length > 0;
     patchRows(hot.body, answer.hot_keys.map((k) => ({

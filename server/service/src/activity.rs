@@ -4,8 +4,8 @@ use crate::Api;
 use auth::{Caller, Permission, Scope};
 use proto::v1::{Node, Watchers};
 use serde_json::Value as Json;
+use store::Key;
 use store::collection::KeyRange;
-use store::{Key, history};
 use telemetry::recent::{ActivityReport, Name, Shown};
 
 fn may_see(caller: &Caller, name: Name<'_>) -> bool {
@@ -27,13 +27,12 @@ fn may_see(caller: &Caller, name: Name<'_>) -> bool {
 }
 
 impl Api {
-    /// The open watches at this node.
+    /// The watches at this node.
     pub(crate) fn watchers(&self) -> Watchers {
-        let of_history = |scope| self.info.change_watches.count(scope);
-        Watchers {
-            plain: self.info.plain_watchers.get() + of_history(history::Scope::Keys),
-            collections: self.collections.watchers() + of_history(history::Scope::Collections),
-        }
+        let mut watchers = self.info.change_watches.report();
+        watchers.plain += self.info.plain_watchers.get();
+        watchers.collections += self.collections.watchers();
+        watchers
     }
 
     /// This node's own activity, with the transactions after a timestamp of its clock.

@@ -1,8 +1,9 @@
-//! What the watches of every change at this node have done, for metrics.
+//! What the watches of every change at this node have done, for metrics and the dashboard.
 
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use parking_lot::Mutex;
+use proto::v1::Watchers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::history::Scope;
@@ -33,16 +34,29 @@ impl ChangeWatchStats {
         OpenWatch { stats: Arc::clone(self), id }
     }
 
-    pub(crate) fn count(&self, scope: Scope) -> u64 {
+    fn count(&self, scope: Scope) -> u64 {
         ring::to_u64(self.open.lock().values().filter(|(followed, _)| *followed == scope).count())
+    }
+
+    fn highest_lag(&self) -> Duration {
+        self.open.lock().values().map(|(_, lag)| *lag).max().unwrap_or_default()
+    }
+
+    pub(crate) fn report(&self) -> Watchers {
+        Watchers {
+            plain: self.count(Scope::Keys),
+            collections: self.count(Scope::Collections),
+            lag_milliseconds: u64::try_from(self.highest_lag().as_millis()).unwrap_or(u64::MAX),
+            lost: self.lost.load(Ordering::Relaxed),
+            gaps: self.gaps.load(Ordering::Relaxed),
+        }
     }
 
     pub(crate) fn scrape(&self, page: &mut Exposition) {
         page.count("kvnode_watch_events_total", &[], self.events.load(Ordering::Relaxed));
         page.count("kvnode_watch_gaps_total", &[], self.gaps.load(Ordering::Relaxed));
         page.count("kvnode_watches_lost_total", &[], self.lost.load(Ordering::Relaxed));
-        let lag = self.open.lock().values().map(|(_, lag)| *lag).max().unwrap_or_default();
-        page.sample("kvnode_watch_lag_seconds", &[], lag.as_secs_f64());
+        page.sample("kvnode_watch_lag_seconds", &[], self.highest_lag().as_secs_f64());
     }
 }
 

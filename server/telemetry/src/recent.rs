@@ -154,9 +154,11 @@ impl RecentActivity {
         reports.extend(current.map(|remote| (remote.address.as_str(), &remote.report)));
         let watchers: Vec<Watchers> = reports.iter().map(|(_, report)| report.watchers).collect();
         let sum = |count: fn(&Watchers) -> u64| watchers.iter().map(count).fold(0, u64::saturating_add);
+        let lag_ms = watchers.iter().map(|w| w.lag_milliseconds).max();
         json!({
             "transactions": transactions, "hot_keys": hottest(&reports, may_see),
             "watchers": { "plain": sum(|w| w.plain), "collections": sum(|w| w.collections) },
+            "change_watches": { "lag_ms": lag_ms, "lost": sum(|w| w.lost), "gaps": sum(|w| w.gaps) },
         })
     }
 }
@@ -287,7 +289,8 @@ mod tests {
     #[test]
     fn the_keys_of_a_collection_are_shown_by_the_permissions_inside_it_at_every_node() {
         let keys = [("jobs", "shown"), ("jobs", "hidden"), ("hidden", "shown")];
-        let (recent, watchers) = (with_conflicts(&keys), Watchers { plain: 3, collections: 1 });
+        let recent = with_conflicts(&keys);
+        let watchers = Watchers { plain: 3, collections: 1, lag_milliseconds: 700, lost: 2, gaps: 5 };
         recent.add(&node("b"), with_conflicts(&keys).report(0, watchers, &|_| true));
         let may_see = |name: Name<'_>| {
             matches!(name, Name::Key(_))
@@ -301,6 +304,7 @@ mod tests {
             json!([{ "collection": "jobs", "key": "shown", "operations": 0.0, "conflicts": 2.0, "nodes": ["a:1", "b:1"] }])
         );
         assert_eq!(all["watchers"], json!({ "plain": 6, "collections": 2 }));
+        assert_eq!(all["change_watches"], json!({ "lag_ms": 700, "lost": 4, "gaps": 10 }));
         let transactions = all["transactions"].as_array().expect("a list");
         assert_eq!(transactions.len(), 2, "{all}");
         for t in transactions {

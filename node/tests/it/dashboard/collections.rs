@@ -138,6 +138,7 @@ fn watchers_of_both_kinds_are_counted_until_they_end() {
     });
     assert_eq!(counts(), json!([1.0, 2.0]));
     assert_eq!(page.activity()["watchers"], json!({ "plain": 1, "collections": 2 }));
+    assert_eq!(page.activity()["change_watches"], json!({ "lag_ms": 0, "lost": 0, "gaps": 0 }));
     drop((watches, runtime));
     launch::wait("the watches have ended", || counts() == json!([0.0, 0.0]));
 }
