@@ -9,9 +9,11 @@
 //! 2. Decoding untrusted bytes never panics and never nests deeper than [`DEPTH_MAX`].
 
 mod borrowed;
+mod builder;
 mod view;
 
 pub use borrowed::ValueRef;
+pub use builder::{Builder, Mark};
 pub use view::{Elements, ObjectMembers, Shape, View};
 
 use crate::defragment::{Heap, move_bytes};

@@ -3,14 +3,19 @@
 //! JSON has no byte strings, so they are written as `{"$bytes": "<base64>"}`, at any depth. Integers of more
 //! than 60 000 digits are written as `{"$hex": "<digits>"}`.
 
+mod encoder;
+
+pub use encoder::ValueSeed;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use core::marker::PhantomData;
 use errors::text::look_alike_hint;
 use num_bigint::BigInt;
+use serde::de::DeserializeSeed;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Number, Value as Json};
-use std::collections::BTreeMap;
-use store::value::{DEPTH_MAX, View};
+use store::value::View;
 use store::{Data, Value};
 
 /// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
@@ -21,6 +26,8 @@ const BYTES_KEY: &str = "$bytes";
 const HEX_KEY: &str = "$hex";
 /// serde_json takes an object whose first member has such a name for its own representation of a number.
 const RESERVED_PREFIX: &str = "$serde_json::private::";
+/// serde_json passes a number that is no integer of 64 bits as an object with this member.
+pub const NUMBER_KEY: &str = "$serde_json::private::Number";
 /// The size of the largest integer that is written in decimal.
 pub const INTEGER_BITS_MAX: u64 = 200_000;
 
@@ -60,7 +67,11 @@ impl Serialize for Streamed<'_> {
         match self.0.clone() {
             View::Null => to.serialize_unit(),
             View::Bool(b) => to.serialize_bool(b),
-            View::Int(i) => to_json(&Data::Int(i)).serialize(to),
+            View::Int(i) => match i64::try_from(&i) {
+                Ok(i) => to.serialize_i64(i),
+                Err(_) => to_json(&Data::Int(i)).serialize(to),
+            },
+            View::Double(d) if d.is_finite() => to.serialize_f64(d),
             View::Double(d) => to_json(&Data::Double(d)).serialize(to),
             View::String(s) => to.serialize_str(s),
             View::Bytes(b) => to.collect_map([(BYTES_KEY, STANDARD.encode(b))]),
@@ -72,18 +83,19 @@ impl Serialize for Streamed<'_> {
 
 /// Parses JSON text into a value.
 pub fn parse(text: &str) -> Result<Value, String> {
-    value_of(read(text)?)
-}
-
-/// Converts parsed JSON to a value.
-pub fn value_of(json: Json) -> Result<Value, String> {
-    from_json(json, 0).map(|d| Value::encode(&d))
+    read_with(text, ValueSeed)?
 }
 
 /// Parses JSON text. The error points out look-alike characters such as typographic quotes.
 pub fn read(text: &str) -> Result<Json, String> {
+    read_with(text, PhantomData::<Json>)
+}
+
+/// Like [`read`], into what a seed makes of the text.
+pub fn read_with<'a, S: DeserializeSeed<'a>>(text: &'a str, seed: S) -> Result<S::Value, String> {
     check_member_names(text)?;
-    serde_json::from_str(text).map_err(|e| {
+    let mut parser = serde_json::Deserializer::from_str(text);
+    seed.deserialize(&mut parser).and_then(|read| parser.end().map(|()| read)).map_err(|e| {
         let lines = text.split_inclusive('\n').take(e.line().saturating_sub(1));
         let at = lines.map(str::len).sum::<usize>() + e.column().saturating_sub(1);
         format!("{e}{}", look_alike_hint(text, at))
@@ -109,32 +121,6 @@ pub fn check_member_names(text: &str) -> Result<(), String> {
         rest = &rest[start + strings.byte_offset()..];
     }
     Ok(())
-}
-
-fn from_json(json: Json, depth: usize) -> Result<Data, String> {
-    if depth > DEPTH_MAX {
-        return Err(format!("nested deeper than {DEPTH_MAX} levels"));
-    }
-    Ok(match json {
-        Json::Null => Data::Null,
-        Json::Bool(b) => Data::Bool(b),
-        Json::Number(n) => number(&n.to_string())?,
-        Json::String(s) => Data::String(s),
-        Json::Array(a) => {
-            Data::List(a.into_iter().map(|j| from_json(j, depth + 1)).collect::<Result<_, _>>()?)
-        }
-        Json::Object(o) => {
-            if let (1, Some(Json::String(b))) = (o.len(), o.get(BYTES_KEY)) {
-                return STANDARD.decode(b).map(Data::Bytes).map_err(|e| format!("{BYTES_KEY}: {e}"));
-            }
-            if let (1, Some(Json::String(h))) = (o.len(), o.get(HEX_KEY)) {
-                let i = BigInt::parse_bytes(h.as_bytes(), 16);
-                return i.map(Data::Int).ok_or_else(|| format!("{HEX_KEY}: not a hexadecimal number"));
-            }
-            let members = o.into_iter().map(|(k, v)| Ok((k, from_json(v, depth + 1)?)));
-            Data::Object(members.collect::<Result<BTreeMap<_, _>, String>>()?)
-        }
-    })
 }
 
 /// An integer of any size, or a double.
@@ -165,6 +151,24 @@ mod tests {
         }
         let harmless = r#"["{","$serde_json::private::Number",{"$":1,"$serde_json::private::Number":"12"}]"#;
         assert_eq!(to_text(&parse(harmless).expect("valid")), harmless);
+    }
+
+    #[test]
+    fn members_are_sorted_and_only_a_lone_tag_makes_bytes_or_an_integer() {
+        for (text, canonical) in [
+            (
+                r#"{"b":1,"a":{"z":[-0,1e2],"y":18446744073709551615},"b":2}"#,
+                r#"{"a":{"y":18446744073709551615,"z":[0,100.0]},"b":2}"#,
+            ),
+            (
+                r#"[{"$hex":"-ff"},{"a":1,"$hex":"ff"},{"$hex":1}]"#,
+                r#"[-255,{"$hex":"ff","a":1},{"$hex":1}]"#,
+            ),
+        ] {
+            assert_eq!(to_text(&parse(text).expect("valid")), canonical);
+        }
+        assert_eq!(parse(r#"{"$bytes":"AP8="}"#), Ok(Value::bytes(&[0, 255])));
+        assert!(parse("[1e999]").is_err() && parse("1 2").is_err());
     }
 
     #[test]

@@ -194,7 +194,7 @@ impl JsonGateway {
         if !method.is_server_streaming() {
             let text = self.methods.transcoder.unary(&method.output(), answer, "", &account).await;
             let text = if is_write { text.map_err(status_of_write) } else { text };
-            return Ok(with_body(StatusCode::OK, JSON, text?));
+            return text.map(|text| with_body(StatusCode::OK, JSON, "").map(|_| text));
         }
         let lines = self.methods.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
         Ok(with_body(StatusCode::OK, JSON, "").map(|_| lines))

@@ -12,13 +12,12 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
 use http_server::body::{ClientBody, drain_request};
 use http_server::protocol::ResponseFuture;
-use http_server::transcoder::{Options, StreamFormat, Transcoder};
+use http_server::transcoder::{Options, Parsed, StreamFormat, Transcoder};
 use prost_reflect::MethodDescriptor;
 use proto::error::ApiError;
 use response::{JSON, JSON_LINES, report_response, respond};
 use runtime::budget::Account;
 use runtime::json_scan;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -148,7 +147,7 @@ impl JsonMethod {
                 )
             } else {
                 let text = self.transcoder.unary(&output, response, "\n", &account).await?;
-                respond(StatusCode::OK, JSON, Body::new(Full::new(text)))
+                respond(StatusCode::OK, JSON, text)
             })
         };
         let answer =
@@ -164,12 +163,9 @@ impl JsonMethod {
             .map_err(|report| self.refusal(body, report))?;
         let text =
             core::str::from_utf8(body).map_err(|e| self.malformed(format!("the body is not UTF-8: {e}")))?;
-        let json = match text.trim_ascii() {
-            "" => json!({}),
-            _ => {
-                formats::json::read(text).map_err(|e| self.malformed(format!("the body is not JSON: {e}")))?
-            }
-        };
+        let text = if text.trim_ascii().is_empty() { "{}" } else { text };
+        let json = Parsed::of(&self.descriptor.input(), text)
+            .map_err(|e| self.malformed(format!("the body is not JSON: {e}")))?;
         let mut message = BytesMut::new();
         self.transcoder
             .read(&self.descriptor.input(), json, &mut message)

@@ -46,7 +46,7 @@ pub(super) fn account_response(
 struct AccountedBody {
     inner: Body,
     first: Option<Result<Frame<Bytes>, Status>>,
-    /// Covers the only frame of a response of known length.
+    /// Covers the remaining frames of a response of known length.
     prepaid: Option<Grant>,
     account: Account,
     is_grpc: bool,
@@ -62,6 +62,13 @@ impl AccountedBody {
             Ok(Err(trailers)) => return Some(Ok(trailers)),
             Err(status) => return Some(Err(status)),
         };
+        if let Some(prepaid) = self.prepaid.as_mut().filter(|prepaid| prepaid.bytes() > data.len()) {
+            let (mut grant, rest_bytes) =
+                (self.account.grant(Class::Responses), prepaid.bytes() - data.len());
+            prepaid.force(rest_bytes);
+            grant.force(data.len());
+            return Some(Ok(Frame::data(grant.attach_to(data))));
+        }
         let mut grant = self.prepaid.take().unwrap_or_else(|| self.account.grant(Class::Responses));
         let Err(report) = grant.resize(data.len()) else {
             return Some(Ok(Frame::data(grant.attach_to(data))));

@@ -7,14 +7,18 @@
 //! Source: protobuf's "ProtoJSON Format", with the field names of the `.proto` files. The exception is `kvnode.v1.Value`, which is
 //! the JSON of `formats::json`.
 
+mod parse;
 mod read;
 mod response;
 mod response_reader;
+mod text;
 mod write;
 
+pub use parse::Parsed;
 pub use read::InvalidField;
 pub use response::StreamFormat;
 pub use response_reader::ResponseReader;
+pub use text::Pieces;
 
 use prost::Message;
 use prost_reflect::DescriptorPool;

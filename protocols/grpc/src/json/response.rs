@@ -52,7 +52,7 @@ pub(super) fn describe(transcoder: &Transcoder, status: &Status) -> (StatusCode,
         let kind = transcoder.descriptors().get_message_by_name("kvnode.v1.Conflict")?;
         // The details of a status have a few kilobytes at most.
         let text = transcoder.write(&kind, conflict.encode_to_vec().into(), ["", ""], &|_| Ok(())).ok()?;
-        serde_json::from_slice(&text).ok()
+        serde_json::from_slice(&text.concat()).ok()
     };
     error_line(error.diagnostic(), &error.conflicts().iter().filter_map(conflict).collect::<Vec<Json>>())
 }

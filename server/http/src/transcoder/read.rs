@@ -1,5 +1,6 @@
 //! From JSON to protobuf.
 
+use crate::transcoder::parse::{Parsed, Values, field_named};
 use crate::transcoder::{Transcoder, VALUE};
 use bytes::{Bytes, BytesMut};
 use core::fmt;
@@ -48,18 +49,26 @@ impl Transcoder {
     pub fn read(
         &self,
         kind: &MessageDescriptor,
-        json: Json,
+        json: impl Into<Parsed>,
         messages: &mut BytesMut,
     ) -> Result<(), InvalidField> {
-        let message = self.read_message(kind, json)?;
+        let Parsed { json, values } = json.into();
+        let message = self.read_message(kind, json, &values)?;
         put_prefix(messages, message.len());
         messages.extend_from_slice(&message);
         Ok(())
     }
 
-    fn read_message(&self, kind: &MessageDescriptor, json: Json) -> Result<Vec<u8>, InvalidField> {
+    fn read_message(
+        &self,
+        kind: &MessageDescriptor,
+        json: Json,
+        values: &Values,
+    ) -> Result<Vec<u8>, InvalidField> {
         if kind.full_name() == VALUE {
-            let value = formats::json::value_of(json).map_err(|e| InvalidField::new(abbreviate(&e)))?;
+            let value = json.as_u64().and_then(|position| values.get(usize::try_from(position).ok()?));
+            let value = value.ok_or_else(|| InvalidField::new("expected a value"))?;
+            let value = value.as_ref().map_err(|e| InvalidField::new(abbreviate(e)))?;
             let encoded = v1::value::Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()));
             return Ok(v1::Value { kind: Some(encoded) }.encode_to_vec());
         }
@@ -68,23 +77,20 @@ impl Transcoder {
         };
         let (mut message, mut given) = (Vec::new(), Vec::<FieldDescriptor>::new());
         for (name, json) in members {
-            let Some(field) = kind.get_field_by_name(&name).or_else(|| kind.get_field_by_json_name(&name))
-            else {
+            let Some(field) = field_named(kind, &name) else {
                 if self.options.ignores_unknown_fields {
                     continue;
                 }
                 let reason = format!("unknown field; {} has {}", kind.name(), field_names(kind));
                 return Err(InvalidField::new(reason).inside(&abbreviate(&name)));
             };
-            let is_value =
-                !field.is_list() && field.kind().as_message().is_some_and(|m| m.full_name() == VALUE);
-            if json.is_null() && !is_value {
+            if json.is_null() {
                 continue;
             }
             if let Some(other) = given.iter().find(|other| excludes(other, &field)) {
                 return Err(InvalidField::new(format!("{} is already set", other.name())).inside(&name));
             }
-            self.read_field(&field, json, &mut message).map_err(|e| e.inside(&name))?;
+            self.read_field(&field, json, values, &mut message).map_err(|e| e.inside(&name))?;
             given.push(field);
         }
         for field in
@@ -107,6 +113,7 @@ impl Transcoder {
         &self,
         field: &FieldDescriptor,
         json: Json,
+        values: &Values,
         message: &mut Vec<u8>,
     ) -> Result<(), InvalidField> {
         let kind = field.kind();
@@ -116,7 +123,7 @@ impl Transcoder {
             return self.read_scalars(field, json, message);
         };
         let mut add = |json| {
-            let encoded = self.read_message(nested, json)?;
+            let encoded = self.read_message(nested, json, values)?;
             if encoded.is_empty() {
                 self.check_optional(field)?;
             }

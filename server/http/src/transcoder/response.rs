@@ -2,6 +2,7 @@
 
 use crate::transcoder::Transcoder;
 use crate::transcoder::response_reader::ResponseReader;
+use crate::transcoder::text::Pieces;
 use bytes::Bytes;
 use core::cell::Cell;
 use futures_util::stream;
@@ -36,10 +37,15 @@ struct Lines {
     /// The message that was read before the response began.
     first: Option<Bytes>,
     rest: ResponseReader,
+    /// The part of the last line that has not been sent.
+    line: Pieces,
 }
 
 impl Lines {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        if let Some(piece) = self.line.next() {
+            return Ok(Some(piece));
+        }
         let message = match self.first.take() {
             Some(first) => Some(first),
             None => self.rest.next().await?,
@@ -57,7 +63,8 @@ impl Lines {
             account.settle();
             line
         });
-        Ok(Some(line.await.map_err(ApiError::from)?.into()))
+        self.line = line.await.map_err(ApiError::from)?;
+        Ok(self.line.next())
     }
 }
 
@@ -69,7 +76,7 @@ impl Transcoder {
         response: Response<Body>,
         end: &str,
         account: &Account,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Body, Status> {
         account.trim_before_copying();
         let message = ResponseReader::new(response).next().await?.unwrap_or_default();
         offload::charge(message.len()).await;
@@ -81,7 +88,7 @@ impl Transcoder {
             let paid = paid_bytes.replace(paid_bytes.get().saturating_sub(bytes));
             account.hold(Class::Responses, bytes.saturating_sub(paid))
         };
-        Ok(self.write(kind, message, ["", end], &reserve).map_err(ApiError::from)?.into())
+        Ok(Body::new(self.write(kind, message, ["", end], &reserve).map_err(ApiError::from)?))
     }
 
     /// A body with one line for each message of a stream. It waits for the first, so that an early error can set the HTTP status.
@@ -94,7 +101,8 @@ impl Transcoder {
     ) -> Result<Body, Status> {
         let mut rest = ResponseReader::new(response);
         let first = rest.next().await?;
-        let lines = Lines { transcoder: self.clone(), kind, format, account, first, rest };
+        let lines =
+            Lines { transcoder: self.clone(), kind, format, account, first, rest, line: Pieces::default() };
         let frames = stream::unfold(Some(lines), |lines| async {
             let mut lines = lines?;
             let (line, lines) = match lines.next().await {

@@ -24,12 +24,12 @@ fn kind(transcoder: &Transcoder, name: &str) -> MessageDescriptor {
 
 fn read(transcoder: &Transcoder, kind: &MessageDescriptor, json: Json) -> Result<bytes::Bytes, String> {
     let mut messages = BytesMut::new();
-    transcoder.read(kind, json, &mut messages).map_err(|e| e.to_string())?;
+    transcoder.read(kind, Parsed::of(kind, &json.to_string())?, &mut messages).map_err(|e| e.to_string())?;
     Ok(take_message(&mut messages).unwrap())
 }
 
 fn write(transcoder: &Transcoder, kind: &MessageDescriptor, message: bytes::Bytes) -> Json {
-    serde_json::from_slice(&transcoder.write(kind, message, ["", ""], &|_| Ok(())).unwrap()).unwrap()
+    serde_json::from_slice(&transcoder.write(kind, message, ["", ""], &|_| Ok(())).unwrap().concat()).unwrap()
 }
 
 /// A message in which every field is set, except for values, and for messages below `depth`.
@@ -122,6 +122,11 @@ fn an_error_names_the_field_and_what_it_takes() {
             "then[1].put.lease: expected an integer of 64 bits",
         ),
         (json!({ "then": {} }), "then: expected a list"),
+        (json!({ "then": 1.5 }), "then: expected a list"),
+        (
+            json!({ "then": [{ "put": { "value": [{ "$hex": "x" }] } }] }),
+            "then[0].put.value: $hex: not a hexadecimal number",
+        ),
         (json!({ "conditions": [{ "puts": 1, "lease": 1 }] }), "conditions[0].puts: lease is already set"),
         (
             json!({ "then": [{ "delete": { "span": "k" } }] }),
@@ -153,7 +158,7 @@ fn text_is_reserved_before_it_is_written() {
         })
     };
     assert_eq!(with_limit(600_000).unwrap_err().message, "over the limit");
-    assert!(with_limit(1_000_000).unwrap().len() > 600_000);
+    assert!(with_limit(1_000_000).unwrap().concat().len() > 600_000);
 }
 
 #[test]
@@ -170,20 +175,20 @@ fn a_long_text_is_complete_and_takes_no_more_memory_than_was_reserved() {
     };
     // The schema is built on first use, and belongs to no response.
     proto::scan::Schema::get();
-    let mut text = Vec::new();
+    let mut text = Pieces::default();
     let peak = allocation_counter::measure(|| {
         text = transcoder.write(&batch, message, ["[", "]"], &reserve).unwrap();
     });
-    assert_eq!(serde_json::from_slice::<Json>(&text).unwrap(), json!([request]));
+    assert_eq!(serde_json::from_slice::<Json>(&text.concat()).unwrap(), json!([request]));
     assert!(peak.bytes_max <= reserved.get(), "{} bytes allocated, {reserved:?} reserved", peak.bytes_max);
 }
 
 #[test]
-fn a_text_is_complete_on_both_sides_of_the_length_from_which_it_is_written_twice() {
+fn a_text_is_complete_on_both_sides_of_the_length_from_which_it_has_several_pieces() {
     let transcoder = native();
     let put = kind(&transcoder, "PutRequest");
     for quarters in 2..=5 {
-        let request = json!({ "key": "k".repeat(write::GROWING_BYTES_MAX / 4 * quarters), "value": "v" });
+        let request = json!({ "key": "k".repeat(text::GROWING_BYTES_MAX / 4 * quarters), "value": "v" });
         assert_eq!(write(&transcoder, &put, read(&transcoder, &put, request.clone()).unwrap()), request);
     }
 }

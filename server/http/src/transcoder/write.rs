@@ -1,5 +1,6 @@
 //! From protobuf to JSON text.
 
+use crate::transcoder::text::{Pieces, Reserve, Text};
 use crate::transcoder::{Transcoder, VALUE};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -12,49 +13,10 @@ use proto::scan::Schema;
 use proto::v1;
 use std::io::{self, Write};
 
-/// The text grows by at least this much.
-const GROWTH_BYTES_MIN: usize = 512;
-/// A buffer that grows is copied, and so takes twice its size. A longer text is measured first, and then written again.
-pub(crate) const GROWING_BYTES_MAX: usize = 1 << 20;
-
-/// Adds to the memory that is reserved for a response.
-type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Diagnostic>;
-
 /// A member of a message's object.
 enum Member {
     Field(FieldDescriptor),
     Extra((&'static str, serde_json::Value)),
-}
-
-/// A buffer that reserves memory before it grows. A refusal is an [`io::Error`] around the diagnostic.
-struct Text<'a> {
-    /// The text, or its start if it has outgrown the buffer.
-    bytes: Vec<u8>,
-    length: usize,
-    reserved: usize,
-    reserve: Reserve<'a>,
-}
-
-impl Write for Text<'_> {
-    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        self.length += data.len();
-        if self.length > self.reserved {
-            let growth = (data.len() + GROWTH_BYTES_MIN).max((self.reserved / 4).min(GROWING_BYTES_MAX));
-            (self.reserve)(growth).map_err(io::Error::other)?;
-            self.reserved += growth;
-            if self.reserved <= GROWING_BYTES_MAX {
-                self.bytes.reserve_exact(self.reserved - self.bytes.len());
-            }
-        }
-        if self.length <= self.bytes.capacity() {
-            self.bytes.extend_from_slice(data);
-        }
-        Ok(data.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 impl Transcoder {
@@ -69,25 +31,16 @@ impl Transcoder {
         message: Bytes,
         [before, after]: [&str; 2],
         reserve: Reserve<'_>,
-    ) -> Result<Vec<u8>, Diagnostic> {
+    ) -> Result<Pieces, Diagnostic> {
         let tally = Schema::get().scan_type(kind.full_name(), &message).unwrap_or_default();
         reserve(message.len() + tally.decoded_bytes)?;
-        let mut text = Text { bytes: Vec::new(), length: 0, reserved: 0, reserve };
-        let write_once = |text: &mut Text<'_>| {
+        let mut text = Text::new(reserve);
+        let write = |text: &mut Text<'_>| {
             text.write_all(before.as_bytes())?;
-            self.write_message(kind, message.clone(), text)?;
+            self.write_message(kind, message, text)?;
             text.write_all(after.as_bytes())
         };
-        let mut write = || {
-            write_once(&mut text)?;
-            if text.bytes.len() == text.length {
-                return Ok(());
-            }
-            text.bytes = Vec::new();
-            text.bytes.reserve_exact(core::mem::take(&mut text.length));
-            write_once(&mut text)
-        };
-        write().map_err(|e| {
+        write(&mut text).map_err(|e| {
             e.downcast().unwrap_or_else(|e| {
                 let fix = "please report this with the node's log";
                 Diagnostic::new(
@@ -98,7 +51,7 @@ impl Transcoder {
                 )
             })
         })?;
-        Ok(text.bytes)
+        Ok(text.finish())
     }
 
     fn decode_shallow(&self, kind: &MessageDescriptor, message: Bytes) -> io::Result<DynamicMessage> {
