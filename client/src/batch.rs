@@ -8,7 +8,7 @@ use crate::lease_ref::LeaseRef;
 use crate::route::Target;
 use crate::stale::HEDGE_DELAY;
 use crate::{Client, Condition, Entry, Patch, Stale, Value};
-use proto::client_api::{condition_to_wire, value_from_wire, value_to_wire};
+use proto::client_api::{condition_to_wire, value_for_request, value_from_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
 use proto::v1::keep_ttl_request::Write;
@@ -84,13 +84,13 @@ impl Operation {
 
     /// As [`Client::put_if`].
     pub fn put(key: &str, value: &Value, condition: Condition) -> Operation {
-        let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
+        let (value, condition) = (Some(value_for_request(value)), condition_to_wire(condition));
         Operation::of(Op::Put(v1::PutRequest { key: key.to_owned(), value, condition }))
     }
 
     /// As [`Client::put_for`].
     pub fn put_for(key: &str, value: &Value, condition: Condition, ttl: Duration) -> Operation {
-        let (value, condition) = (Some(value_to_wire(value)), condition_to_wire(condition));
+        let (value, condition) = (Some(value_for_request(value)), condition_to_wire(condition));
         let put = Some(v1::PutRequest { key: key.to_owned(), value, condition });
         Operation::of(Op::PutFor(v1::PutForOperation { put, ttl_milliseconds: ttl_milliseconds(ttl) }))
     }
@@ -130,19 +130,19 @@ impl Operation {
 
     /// As [`Client::test_and_set`].
     pub fn test_and_set(key: &str, old: &Value, new: &Value) -> Operation {
-        let (old, new) = (Some(value_to_wire(old)), Some(value_to_wire(new)));
+        let (old, new) = (Some(value_for_request(old)), Some(value_for_request(new)));
         Operation::of(Op::TestAndSet(v1::TestAndSetRequest { key: key.to_owned(), old, new }))
     }
 
     /// As [`Client::add_on_number`].
     pub fn add_on_number(key: &str, by: &Value) -> Operation {
-        let by = Some(value_to_wire(by));
+        let by = Some(value_for_request(by));
         Operation::of(Op::AddOnNumber(v1::AddOnNumberRequest { key: key.to_owned(), by }))
     }
 
     /// As [`Client::add_del_on_list`].
     pub fn add_del_on_list(key: &str, add: &[Value], remove: &[Value]) -> Operation {
-        let list = |l: &[Value]| l.iter().map(value_to_wire).collect();
+        let list = |l: &[Value]| l.iter().map(value_for_request).collect();
         let (add, remove) = (list(add), list(remove));
         Operation::of(Op::AddDelOnList(v1::AddDelOnListRequest { key: key.to_owned(), add, remove }))
     }

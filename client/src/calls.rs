@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::link::timeout_moving;
 use crate::route::Target;
 use crate::{Client, Condition, Patch};
-use proto::client_api::{condition_to_wire, value_to_wire};
+use proto::client_api::{condition_to_wire, value_for_request};
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::kv_client::KvClient;
@@ -25,8 +25,8 @@ pub(crate) fn ttl_milliseconds(ttl: Duration) -> u64 {
 
 pub(crate) fn patch_request(key: &str, patch: &Patch, condition: Condition) -> v1::PatchRequest {
     let format = Some(match patch {
-        Patch::Merge(value) => Format::MergePatch(value_to_wire(value)),
-        Patch::Operations(value) => Format::JsonPatch(value_to_wire(value)),
+        Patch::Merge(value) => Format::MergePatch(value_for_request(value)),
+        Patch::Operations(value) => Format::JsonPatch(value_for_request(value)),
     });
     v1::PatchRequest { key: key.to_owned(), format, condition: condition_to_wire(condition) }
 }

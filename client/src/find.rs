@@ -4,7 +4,7 @@ use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::route::Target;
 use crate::{Client, Error, ListedKey, Ttl, Value};
-use proto::client_api::{value_from_wire, value_to_wire};
+use proto::client_api::{value_for_request, value_from_wire};
 use proto::v1;
 use proto::v1::documents_client::DocumentsClient;
 
@@ -30,7 +30,7 @@ impl Filter {
 
     /// Gives `$name` a value. It is never parsed, so pass all text from users this way.
     pub fn bind(mut self, name: &str, value: &Value) -> Filter {
-        self.0.parameters.insert(name.to_owned(), value_to_wire(value));
+        self.0.parameters.insert(name.to_owned(), value_for_request(value));
         self
     }
 

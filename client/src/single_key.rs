@@ -6,7 +6,7 @@ use crate::channel::Channel;
 use crate::route::Target;
 use crate::{Client, Condition, Deleted, Entry, Error, Patch, Value};
 use futures_util::future::BoxFuture;
-use proto::client_api::{value_from_wire, value_to_wire};
+use proto::client_api::{value_for_request, value_from_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
@@ -89,7 +89,7 @@ impl Client {
         by: Value,
         ttl: Duration,
     ) -> Result<(u64, Option<Value>), Error> {
-        let (by, ttl_milliseconds) = (Some(value_to_wire(&by)), ttl_milliseconds(ttl));
+        let (by, ttl_milliseconds) = (Some(value_for_request(&by)), ttl_milliseconds(ttl));
         let request = &v1::AddOnNumberForRequest { key: key.to_owned(), by, ttl_milliseconds };
         let call = |c| async move { kv(c).add_on_number_for(request.clone()).await };
         let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();

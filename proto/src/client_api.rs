@@ -13,6 +13,7 @@ use bytes::Bytes;
 use num_bigint::BigInt;
 use store::value::{DEPTH_MAX, View};
 use store::{Condition, Data, Value, ValueError};
+use tonic::codegen::http::{HeaderMap, HeaderName};
 
 /// A conflicting value longer than this is not part of an error.
 pub const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
@@ -97,33 +98,55 @@ fn of_container(e: WireError) -> WireError {
     if e == WireError::Encoded(ValueError::TooDeep) { WireError::TooDeep } else { e }
 }
 
+/// The header with which a gRPC call asks for [`ValueForm::Stored`].
+pub const VALUES_HEADER: &str = "x-kvnode-values";
+/// Its value.
+pub const ENCODED_VALUES: &str = "encoded";
+
 /// How a response carries its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueForm {
-    /// As [`value_to_wire`] converts them, for a client.
+    /// As [`value_to_wire`] converts them.
     Tree,
-    /// As `encoded_value`, for the node's own transcoder, which writes JSON from the stored bytes.
+    /// As `encoded_value`, for the node's own transcoder and for a client that sends [`VALUES_HEADER`].
     Stored,
 }
 
 impl ValueForm {
-    /// Converts a stored value to this form.
-    pub fn convert(self, value: &Value) -> v1::Value {
-        match self {
-            ValueForm::Tree => value_to_wire(value),
-            ValueForm::Stored => {
-                v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) }
-            }
+    /// The form that a gRPC call asks for.
+    #[inline]
+    pub fn of(headers: &HeaderMap) -> ValueForm {
+        static NAME: HeaderName = HeaderName::from_static(VALUES_HEADER);
+        if headers.get(&NAME).is_some_and(|form| form == ENCODED_VALUES) {
+            ValueForm::Stored
+        } else {
+            ValueForm::Tree
         }
     }
+
+    /// Whether a value is sent as `encoded_value` in this form.
+    pub fn encodes(self, value: &Value) -> bool {
+        self == ValueForm::Stored || value.shape().depth > INLINE_DEPTH_MAX
+    }
+
+    /// Converts a stored value to this form.
+    pub fn convert(self, value: &Value) -> v1::Value {
+        if !self.encodes(value) {
+            return view_to_wire(value.view());
+        }
+        v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) }
+    }
+}
+
+/// Converts a value for a request, without a tree for a list or an object.
+pub fn value_for_request(value: &Value) -> v1::Value {
+    let is_container = matches!(value.type_name(), "list" | "object");
+    if is_container { ValueForm::Stored.convert(value) } else { value_to_wire(value) }
 }
 
 /// Converts a stored value to its protobuf form.
 pub fn value_to_wire(value: &Value) -> v1::Value {
-    if value.shape().depth > INLINE_DEPTH_MAX {
-        return ValueForm::Stored.convert(value);
-    }
-    view_to_wire(value.view())
+    ValueForm::Tree.convert(value)
 }
 
 /// The memory that [`value_to_wire`] takes for lists and objects, without the contents of strings and bytes.

@@ -72,7 +72,7 @@ func (NullValue) EnumDescriptor() ([]byte, []int) {
 // nested more than 30 levels deep. Requests may use any form.
 //
 // With the header "x-kvnode-values: encoded", a node from release 0.9 on may
-// return any list or object as encoded_value, which is much cheaper.
+// return any value as encoded_value, which is much cheaper for lists and objects.
 type Value struct {
 	state         protoimpl.MessageState
 	sizeCache     protoimpl.SizeCache

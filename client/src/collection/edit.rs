@@ -3,7 +3,7 @@
 use super::range::{Item, Page, Range, Span};
 use crate::error::Error;
 use crate::{Patch, Value};
-use proto::client_api::value_to_wire;
+use proto::client_api::value_for_request;
 use proto::v1;
 use proto::v1::compare::{Relation, Target};
 use proto::v1::edit_operation::Kind;
@@ -48,7 +48,7 @@ impl Compare {
 
     /// The key exists and has this value.
     pub fn value(key: &str, value: &Value) -> Compare {
-        Compare::key(key, Relation::Equal, Target::Value(value_to_wire(value)))
+        Compare::key(key, Relation::Equal, Target::Value(value_for_request(value)))
     }
 }
 
@@ -87,7 +87,7 @@ impl Edit {
 
     /// Writes a key and attaches it to a lease.
     pub fn put_with(self, key: &str, value: &Value, lease: i64) -> Edit {
-        let (key, value) = (key.to_owned(), Some(value_to_wire(value)));
+        let (key, value) = (key.to_owned(), Some(value_for_request(value)));
         self.and(Kind::Put(v1::PutItem { key, value, lease, ..Default::default() }))
     }
 
@@ -95,7 +95,7 @@ impl Edit {
     pub fn put_for(mut self, key: &str, value: &Value, ttl: Duration) -> Edit {
         let put = Some(v1::PutItem {
             key: key.to_owned(),
-            value: Some(value_to_wire(value)),
+            value: Some(value_for_request(value)),
             ..Default::default()
         });
         let put_for = Some(v1::PutItemFor { put, ttl_seconds: ttl_seconds(ttl) });
@@ -110,17 +110,17 @@ impl Edit {
     /// Changes a part of a document. If the patch fails, the whole edit does. The key keeps its lease.
     pub fn patch(self, key: &str, patch: &Patch) -> Edit {
         let kind = if matches!(patch, Patch::Merge(_)) { Update::MergePatch } else { Update::JsonPatch };
-        self.update(key, kind(value_to_wire(patch.value())))
+        self.update(key, kind(value_for_request(patch.value())))
     }
 
     /// Adds an integer or a double to a number; a missing key counts as zero. A later [`Edit::read`] gives the sum.
     pub fn add_on_number(self, key: &str, by: &Value) -> Edit {
-        self.update(key, Update::Add(value_to_wire(by)))
+        self.update(key, Update::Add(value_for_request(by)))
     }
 
     /// Prepends `add` to a list, then removes the first occurrence of each of `remove`; a missing key counts as the empty list.
     pub fn add_del_on_list(self, key: &str, add: &[Value], remove: &[Value]) -> Edit {
-        let [add, remove] = [add, remove].map(|values| values.iter().map(value_to_wire).collect());
+        let [add, remove] = [add, remove].map(|values| values.iter().map(value_for_request).collect());
         self.update(key, Update::List(v1::ListChange { add, remove }))
     }
 

@@ -2750,7 +2750,7 @@ pub mod calls_server {
 /// nested more than 30 levels deep. Requests may use any form.
 ///
 /// With the header "x-kvnode-values: encoded", a node from release 0.9 on may
-/// return any list or object as encoded_value, which is much cheaper.
+/// return any value as encoded_value, which is much cheaper for lists and objects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Value {
     /// The type and content. A Value without a kind is rejected.
