@@ -9,6 +9,7 @@ import test_failover
 import test_keys
 import test_locks
 import test_mixed_transactions
+import test_proxies
 import test_routing
 import test_security
 import test_snapshots
@@ -100,4 +101,9 @@ class AsyncTenants(test_tenants.Tenants):
 
 @slow
 class AsyncChanges(test_changes.Changes):
+    is_async = True
+
+
+@slow
+class AsyncProxies(test_proxies.Proxies):
     is_async = True

@@ -18,10 +18,13 @@ static TICKET_USED: HeaderName = HeaderName::from_static(TICKET_USED_HEADER);
 static DIRECT: HeaderName = HeaderName::from_static("x-kvnode-direct");
 /// A proxy must not pass this value of `Connection` on (RFC 9110, section 7.6.1). HAProxy removes only its first option.
 const DIRECT_PROBE: &str = "keep-alive, x-kvnode-direct";
+/// These reveal a proxy that passes it on all the same, as some configurations for WebSockets do.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// Whether an HTTP/1 client has asked if it reaches this node without an HTTP proxy, and does.
 pub(crate) fn is_direct(request: &HeaderMap) -> bool {
     request.get(CONNECTION).is_some_and(|options| options == DIRECT_PROBE)
+        && !PROXY_HEADERS.iter().any(|name| request.contains_key(*name))
 }
 
 pub(crate) fn mark_direct(response: &mut HeaderMap) {

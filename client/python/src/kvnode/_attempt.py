@@ -18,6 +18,7 @@ from ._credentials import tls_error
 from ._http import Connection
 from ._nodes import CONNECTIONS_MAX, Node, Nodes
 from ._runtime import Lane, Work
+from ._sendings import Sendings
 from ._socket import BYTES_PER_S_MIN, raise_if_interruption
 from ._wire import Message
 from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
@@ -131,14 +132,25 @@ class Attempt:
                 if not await _health.is_ready(self.connection) and needs_ready:
                     raise ConnectionError("it is not ready")
                 if not self.connection.is_reusable():
-                    self.connection.close()
-                    self.connection = await self.nodes.connect(self.node, self.connection.socket.timeout_s)
+                    checked = self.connection
+                    checked.close()
+                    self.connection = await self.nodes.connect(self.node, checked.socket.timeout_s)
+                    self.connection.is_direct = checked.is_direct
                     await self._identify_if_discovered()
 
-    async def exchange(self, method: str, body: bytes, timeout_s: float, receive: Callable[["Attempt"], Work[T]]) -> T:
+    async def exchange(
+        self,
+        method: str,
+        body: bytes,
+        timeout_s: float,
+        receive: Callable[["Attempt"], Work[T]],
+        sendings: Sendings | None = None,
+    ) -> T:
         """Sends a request. The timeout starts again whenever a part of the response arrives."""
         node, connection = self.node, self.connection
         headers = self._headers()
+        if sendings is not None:
+            headers.update(sendings.headers())
         connection.socket.timeout_s = timeout_s + len(body) / BYTES_PER_S_MIN
         connection.socket.on_silence = self._on_silence
         self._sent_at = time.monotonic()
@@ -152,8 +164,11 @@ class Attempt:
             if (status := await connection.read_status()) == 200:
                 return await receive(self)
             answer = await connection.read_body()
+        refusal = _refusal(node, status, answer)
+        if sendings is not None:
+            sendings.note_refusal(connection, refusal)
         self.put_back()
-        raise _refusal(node, status, answer)
+        raise refusal
 
     def _on_silence(self, since: float) -> None:
         if self._may_leave:

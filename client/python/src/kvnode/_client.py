@@ -21,6 +21,7 @@ from ._snapshot import Snapshot
 from ._transport import Effect, Transport
 from ._watch import ChangeWatch
 from ._wire import Message, selection
+from ._writes import write
 from .errors import NotFoundError
 
 T = TypeVar("T")
@@ -63,11 +64,11 @@ class Client(KeySpace):
     async def _write(self, operation: Operation) -> Message:
         ((kind, request),) = operation._encode().items()
         service = "collections" if kind == "put_for" else "kv"
-        return await self._transport.call(f"{service}/{kind}", request, Effect.WRITE)
+        return await write(self._transport, f"{service}/{kind}", request)
 
     async def _write_expiring(self, addition: Operation, ttl_ms: int) -> Message:
         request = {**addition._fields, "ttl_milliseconds": ttl_ms}
-        return await self._transport.call("kv/add_on_number_for", request, Effect.WRITE)
+        return await write(self._transport, "kv/add_on_number_for", request)
 
     async def ttl(self, key: str) -> float | None:
         return ttl_of(await self._transport.call("kv/describe", {"key": key}, Effect.READ))

@@ -19,6 +19,7 @@ from ._pages import Pages, Parsed
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, check_collection, error_of_operation, selection
+from ._writes import write
 
 T = TypeVar("T")
 
@@ -94,7 +95,7 @@ class Collection(KeySpace):
 
     async def _apply(self, operation: Message) -> Message:
         request = {"collection": self.name, "operations": [operation], "commit": True}
-        (result,) = (await self._transport.call(EXECUTE, request, Effect.WRITE))["results"]
+        (result,) = (await write(self._transport, EXECUTE, request))["results"]
         if "error" in result:
             raise error_of_operation(result["error"])
         return dict(*result.values())
@@ -102,7 +103,7 @@ class Collection(KeySpace):
     async def _edit(self, operation: Message) -> Message:
         """Unlike `_apply`, this takes a span, and works at a node of release 0.8."""
         edit = {"collection": self.name, "then": [operation]}
-        return await self._transport.call("collections/edit", edit, Effect.WRITE)
+        return await write(self._transport, "collections/edit", edit)
 
     async def put(
         self,
@@ -142,7 +143,7 @@ class Collection(KeySpace):
     async def move_prefix(self, old: str, new: str) -> int:
         """Like `kvnode.Collection.move_prefix`."""
         request = {"collection": self.name, "from": old, "to": new}
-        return int((await self._transport.call("collections/move_prefix", request, Effect.WRITE))["moved"])
+        return int((await write(self._transport, "collections/move_prefix", request))["moved"])
 
     async def set_key_quota(self, keys: int | None) -> None:
         """Like `kvnode.Collection.set_key_quota`."""
@@ -214,7 +215,10 @@ class Collection(KeySpace):
         if partial:
             # Nodes before 0.9 refuse the field.
             request["partial"] = True
-        done = await self._transport.call("documents/undo", request, Effect.READ if dry_run else Effect.WRITE)
+        if dry_run:
+            done = await self._transport.call("documents/undo", request, Effect.READ)
+        else:
+            done = await write(self._transport, "documents/undo", request)
         changes = tuple(UndoChange(each["key"], each["action"].lower(), each["reason"]) for each in done["changes"])
         return Undo(int(done["revision"]), int(done["restored"]), int(done["deleted"]), int(done["skipped"]), changes)
 

@@ -9,6 +9,7 @@ Invariants:
 3. A sent call is sent again singly only if the node has declined it, or it or a proxy has refused the request.
 4. After the first response, a failure of the request gives each unanswered call an unknown outcome.
 5. A request's task ends with the last of its calls, except that it may then read the end of a complete response.
+6. Writes pass an HTTP proxy singly, because each needs a ticket there.
 """
 
 import asyncio
@@ -246,7 +247,10 @@ class _Request:
                     for call in self.calls:
                         call.due = math.inf
                     await attempt.prepare(plan)
-                    await self._exchange(attempt)
+                    if attempt.connection.is_direct or not plan.is_write:
+                        await self._exchange(attempt)
+                    else:
+                        attempt.put_back()
             self._end_all(None)
         except Error as error:
             if self._has_response and isinstance(error, NotAppliedError):

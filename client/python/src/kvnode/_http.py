@@ -17,6 +17,8 @@ RESPONSE_BYTES_MAX = 512 << 20
 STATUS_LINE = re.compile(rb"HTTP/1\.([01]) (\d{3})\b")
 CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(;|$)")
 LENGTH = re.compile(rb"\d{1,19}")
+# An HTTP proxy must not pass this on. A node that receives it unchanged says so in its response.
+DIRECT_PROBE = {"Connection": "keep-alive, x-kvnode-direct"}
 CLOSED = "the node has closed the connection"
 
 
@@ -55,6 +57,10 @@ class Connection:
         self.answered_at = -math.inf
         # The ID of the node at its other end, if that was asked.
         self.node_id: str | None = None
+        # Whether the node has confirmed that no HTTP proxy is in between, which could repeat a request.
+        self.is_direct = False
+        # The headers of the latest response.
+        self.fields: dict[bytes, bytes] = {}
         self._authority = authority
         self._received, self._body = _Buffer(), _Buffer()
         self._stays_open = True
@@ -64,6 +70,8 @@ class Connection:
 
     async def request(self, method: str, path: str, headers: Mapping[str, str], body: bytes = b"") -> None:
         fields = {"Host": self._authority, "Accept-Encoding": "identity", **headers}
+        if not self.is_direct:
+            fields.update(DIRECT_PROBE)
         if body:
             fields["Content-Length"] = str(len(body))
         head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
@@ -77,6 +85,8 @@ class Connection:
             status, fields = int(start[2]), await self._fields()
             if status >= 200:
                 break
+        self.fields = fields
+        self.is_direct = self.is_direct or b"x-kvnode-direct" in fields
         length = b"0" if status in (204, 304) else fields.get(b"content-length")
         if length is not None and not LENGTH.fullmatch(length):
             raise ConnectionError("the response has a malformed length")

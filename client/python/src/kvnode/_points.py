@@ -41,6 +41,7 @@ class Decider:
         self._transport = transport
         self._collection = collection
         self._key = key
+        self._field = {"collection": collection} if collection else {"key": key}
         self.routing_key = collection or key
 
     @property
@@ -59,11 +60,19 @@ class Decider:
         is_large = commit_bytes >= LARGE_COMMIT_BYTES
         if not is_large and (cached := self._transport.points.get(self._cache_key)) is not None:
             return cached
-        decider = {"collection": self._collection} if self._collection else {"key": self._key}
-        age, request = Stopwatch(), {**decider, "commit_bytes": commit_bytes if is_large else 0}
+        age, request = Stopwatch(), {**self._field, "commit_bytes": commit_bytes if is_large else 0}
         point = await self._transport.call(METHOD, request, Effect.READ, None, turn.lane(Lane.COMMIT))
         if not is_large:
             self.remember(point, age)
+        return str(point["point"])
+
+    async def point_of_write(self, timeout_s: float) -> str:
+        """Returns a point for a ticket. A node records that before it reads the body, so the size does not matter."""
+        if (cached := self._transport.points.get(self._cache_key)) is not None:
+            return cached
+        age = Stopwatch()
+        point, _ = await self._transport.timed_call(METHOD, self._field, Effect.READ, timeout_s)
+        self.remember(point, age)
         return str(point["point"])
 
     async def reserve(self, keys: Sequence[str], prefixes: Sequence[str], turn: Turn, commit_bytes: int) -> Reservation:

@@ -5,8 +5,9 @@ Invariant: a failure is reported as not applied only if no key was deleted.
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from ._transport import Effect, Transport
+from ._transport import Transport
 from ._wire import NO_MEMORY_FOR_REQUEST, Message, error_of_operation
+from ._writes import write
 from .errors import Error, NotAppliedError, OutcomeUnknownError
 
 CHANGE_TOO_LARGE = "KV-COL-005"
@@ -27,7 +28,7 @@ async def delete_all(transport: Transport, keys: AsyncIterator[str]) -> int:
             batch = unsent[:keys_max]
             request = {"operations": [{"delete": {"key": key}} for key in batch]}
             try:
-                results = (await transport.call("kv/batch", request, Effect.WRITE))["results"]
+                results = (await write(transport, "kv/batch", request))["results"]
             except NotAppliedError as error:
                 if error.code != NO_MEMORY_FOR_REQUEST or len(batch) == 1:
                     raise

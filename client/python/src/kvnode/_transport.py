@@ -2,7 +2,7 @@
 
 Invariants:
 1. A write without an ID is sent again only if every earlier attempt was refused, or did not leave this machine in full.
-2. A write is reported as not applied only if every attempt was.
+2. A write is reported as not applied only if every attempt was, and every repetition that a proxy may have made.
 3. A read is never reported as possibly applied.
 """
 
@@ -23,8 +23,9 @@ from ._discovery import Discovery
 from ._nodes import Node, Nodes
 from ._routes import routing_key
 from ._runtime import Lane, Work
+from ._sendings import Sendings, TicketSource
 from ._wire import Message
-from .errors import AccessDeniedError, Error, OutcomeUnknownError, UnavailableError
+from .errors import AccessDeniedError, Error, NotAppliedError, OutcomeUnknownError, UnavailableError
 
 if TYPE_CHECKING:
     # The blocking client does not import asyncio.
@@ -98,11 +99,26 @@ class Transport:
             raise RuntimeError("the client is closed")
 
     async def call(
-        self, method: str, request: Message, effect: Effect, default_key: str | None = None, lane: Lane = Lane.ORDINARY
+        self,
+        method: str,
+        request: Message,
+        effect: Effect,
+        default_key: str | None = None,
+        lane: Lane = Lane.ORDINARY,
+        tickets: TicketSource | None = None,
     ) -> Message:
         """Returns the response to a call. If the request names no key, it goes to the leader of `default_key`."""
         key = (routing_key(request) or default_key) if self.nodes.members else None
-        return (await self._run(method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish))[0]
+        sendings = Sendings(tickets) if effect in (Effect.WRITE, Effect.COMMIT) else None
+        try:
+            response, _ = await self._run(
+                method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish, sendings
+            )
+        except NotAppliedError:
+            if sendings is not None:
+                sendings.raise_if_in_doubt()
+            raise
+        return response
 
     async def timed_call(
         self,
@@ -147,6 +163,7 @@ class Transport:
         is_urgent: bool,
         lane: Lane,
         receive: Callable[[Attempt], Work[T]],
+        sendings: Sendings | None = None,
     ) -> T:
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
         is_repeated = effect is Effect.REPEATED_COMMIT
@@ -192,11 +209,10 @@ class Transport:
                     always_confirms=is_late,
                     lane=lane,
                 )
-                singly = functools.partial(
-                    self._attempt, plan, method, body, deadline if attempt_s is None else None, limit_s, receive
-                )
+                slot_due = deadline if attempt_s is None else None
+                singly = functools.partial(self._attempt, plan, method, body, slot_due, limit_s, receive, sendings)
                 try:
-                    if combiner is None or text is None:
+                    if combiner is None or text is None or (sendings is not None and sendings.ticket):
                         result = await singly()
                     else:
                         result = await combiner.attempt(plan, text, deadline, limit_s, singly)
@@ -234,16 +250,21 @@ class Transport:
         deadline: float | None,
         limit_s: float,
         receive: Callable[[Attempt], Work[T]],
+        sendings: Sendings | None,
     ) -> T:
         """Sends a call on its own. One without a deadline does not wait for a slot."""
-        with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
-            if deadline is not None:
-                await attempt.wait_for_slot(plan.lane, deadline - time.monotonic())
-                # A node answers a call in its queue only after seconds, and must not count as silent for that.
-                if plan.lane is not Lane.QUEUE:
-                    limit_s = plan.limit(limit_s, deadline - time.monotonic())
-            await attempt.prepare(plan)
-            return await attempt.exchange(method, body, limit_s, receive)
+        while True:
+            with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
+                if deadline is not None:
+                    await attempt.wait_for_slot(plan.lane, deadline - time.monotonic())
+                    # A node answers a call in its queue only after seconds, and must not count as silent for that.
+                    if plan.lane is not Lane.QUEUE:
+                        limit_s = plan.limit(limit_s, deadline - time.monotonic())
+                await attempt.prepare(plan)
+                if sendings is None or not sendings.lacks_ticket_for(attempt.connection):
+                    return await attempt.exchange(method, body, limit_s, receive, sendings)
+                attempt.put_back()
+            await sendings.get_ticket(limit_s)
 
 
 def jittered(pause_s: float) -> float:
