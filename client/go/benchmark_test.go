@@ -40,10 +40,11 @@ func BenchmarkConcurrentCalls(b *testing.B) {
 		kv := connect(b, Config{Endpoints: r.endpoints(), DisableCombining: mode == "single"})
 		var groups atomic.Int64
 		for _, member := range awaitRoutes(b, kv, 3).members {
-			member.combiner.yield = func() {
+			yield := func() {
 				groups.Add(1)
 				runtime.Gosched()
 			}
+			member.combiner.yield.Store(&yield)
 		}
 		write := func(key string) error { return errorOf(kv.Put(ctx, key, value)) }
 		read := func(key string) error { return kv.Get(ctx, key, new([]byte)) }

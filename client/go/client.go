@@ -16,13 +16,12 @@
 //
 // # Concurrent calls
 //
-// Share one client between goroutines. It combines the small calls on single plain keys that wait for the same node
-// into one request, which costs the client and the node less. Each call keeps its own context, result and error,
-// and waits neither for a timer nor for the answer to another call. [Config.DisableCombining] turns this off.
+// Share one client between goroutines. It sends their calls to each node on one stream, which costs the client and the
+// node less than a request for each, and which no proxy can repeat. Each call keeps its own context, result and error,
+// and waits neither for a timer nor for the result of another call. [Config.DisableCombining] turns this off.
 //
-// A call is sent singly if it is the only one, if it is larger than 4 KiB, if its context has gRPC metadata, or if a
-// proxy does not pass combined calls. So are the calls that read a TTL or keep a running one for a counter:
-// [KeySpace.Entry], [KeySpace.TTL], and [KeySpace.Add] with [WithTTL].
+// Calls are sent singly if a proxy passes no stream, or if the node runs a release before 0.9. A write then carries a
+// ticket, by which the ring applies it at most once. That takes a second log entry.
 package kvnode
 
 //go:generate ./generate

@@ -1,6 +1,6 @@
 package kvnode
 
-// Combined calls against real nodes.
+// The stream of calls against real nodes.
 
 import (
 	"context"
@@ -18,9 +18,7 @@ import (
 	pb "kvnode/v1"
 )
 
-const combineCall = "Kv/Combine"
-
-// everyCall has calls of all combinable methods. Each gets a key of its own, and returns what it has learnt.
+// everyCall has the calls on single plain keys. Each gets a key of its own, and returns what it has learnt.
 func everyCall(kv *Client) []func(key string) (any, error) {
 	stub := pb.NewKvClient(kv.Conn())
 	// Versions differ between keys.
@@ -58,7 +56,6 @@ func everyCall(kv *Client) []func(key string) (any, error) {
 			return versioned(response.GetVersion(), err)
 		},
 		func(key string) (any, error) {
-			// No combined call is nested more deeply.
 			write := &pb.KeepTtlRequest_Put{Put: &pb.PutRequest{Key: key, Value: nestedValue(depthMax)}}
 			response, err := stub.KeepTtl(ctx, &pb.KeepTtlRequest{Write: write})
 			return versioned(response.GetVersion(), err)
@@ -68,13 +65,13 @@ func everyCall(kv *Client) []func(key string) (any, error) {
 }
 
 func TestCombinedCallsHaveTheResultsAndErrorsOfSingleCalls(t *testing.T) {
-	p, direct := newProxy(t, sharedRing(t)), sharedClient(t)
-	kv := newGatherer(t, Config{Endpoints: p.Addr().String()})
+	endpoint, direct := sharedRing(t).addresses[0], sharedClient(t)
+	kv := newGatherer(t, Config{Endpoints: endpoint})
 	versions := regexp.MustCompile(`(version[ :]*)\d+`)
-	observe := func(prefix string, run func(calls []func() error)) (seen []string) {
+	observe := func(kv *Client, prefix string, run func(calls []func() error)) (seen []string) {
 		var calls []func() error
 		for _, initial := range []any{nil, 5, "text", map[string]any{"a": 1}} {
-			for _, call := range everyCall(kv.Client) {
+			for _, call := range everyCall(kv) {
 				call, i, key := call, len(seen), fmt.Sprint(prefix, len(seen))
 				if seen = append(seen, ""); initial != nil {
 					must(direct.Put(ctx, key, initial, WithTTL(time.Hour)))
@@ -94,17 +91,13 @@ func TestCombinedCallsHaveTheResultsAndErrorsOfSingleCalls(t *testing.T) {
 		run(calls)
 		return seen
 	}
-	combined := observe(t.Name()+"/combined/", func(calls []func() error) { allSucceed(kv.together(calls...)) })
-	equal(t, p.count(combineCall), 2)
-	for method := range combinable {
-		equal(t, []any{method, p.count(strings.TrimPrefix(method, "/kvnode.v1."))}, []any{method, 0})
-	}
-	single := observe(t.Name()+"/one by one/", func(calls []func() error) {
+	combined := observe(kv.Client, t.Name()+"/combined/", func(calls []func() error) { allSucceed(kv.together(calls...)) })
+	singly := connect(t, Config{Endpoints: endpoint, DisableCombining: true})
+	single := observe(singly, t.Name()+"/one by one/", func(calls []func() error) {
 		for _, call := range calls {
 			ok(call())
 		}
 	})
-	equal(t, p.count(combineCall), 2)
 	for i := range single {
 		equal(t, combined[i], single[i])
 	}
@@ -114,7 +107,7 @@ func TestConcurrentCallsAreCombinedUnlessAProxyRefusesThat(t *testing.T) {
 	const goroutines, additions = 64, 10
 	for _, isRefused := range []bool{false, true} {
 		p, key := newProxy(t, sharedRing(t)), fmt.Sprint(t.Name(), isRefused)
-		p.refusesCombine.Store(isRefused)
+		p.refusesStreams.Store(isRefused)
 		kv := p.client(t)
 		concurrently(goroutines, func(int) {
 			for i := 0; i < additions; i++ {
@@ -122,11 +115,8 @@ func TestConcurrentCallsAreCombinedUnlessAProxyRefusesThat(t *testing.T) {
 			}
 		})
 		equal(t, valueOf(kv.KeySpace, key), int64(goroutines*additions))
-		requests, singles := p.count(combineCall), p.count("Kv/AddOnNumber")
-		t.Log(requests, "requests and", singles, "single calls")
-		equal(t, []bool{requests > 0, singles == goroutines*additions}, []bool{true, isRefused})
-		// Each goroutine tries such a proxy at most once.
-		equal(t, !isRefused || requests <= goroutines/2, true)
+		equal(t, []any{p.count("Kv/AddOnNumber"), p.singles.Load() >= goroutines*additions}, []any{goroutines * additions, isRefused})
+		equal(t, p.streams.Load(), int64(1))
 	}
 }
 
@@ -144,7 +134,8 @@ func TestLargeValuesAreReadAmidSmallOnes(t *testing.T) {
 			return nil
 		})
 	}
-	allSucceed(kv.together(writes...))
+	concurrently(len(writes), func(i int) { ok(writes[i]()) })
+	equal(t, len(kv.transport.points.entries), 0)
 	allSucceed(kv.together(reads...))
 }
 
@@ -156,6 +147,7 @@ func TestAFullRequestIsAcceptedByANodeWithASmallLimitOnValues(t *testing.T) {
 	fails(t, err, "", ErrNotApplied)
 	equal(t, err, kv.puts(1, make([]byte, 2000))[0]())
 	allSucceed(outcomes[1:])
+	fails(t, kv.puts(1, make([]byte, 1<<20))[0](), err.(*Error).Code, ErrNotApplied)
 }
 
 func TestABadOrForbiddenCallFailsNoOther(t *testing.T) {
@@ -186,7 +178,7 @@ func TestABadOrForbiddenCallFailsNoOther(t *testing.T) {
 	}
 	allSucceed(outcomes[len(bad):])
 	fails(t, bad[0](), "", ErrAccessDenied)
-	equal(t, kv.combiner.isPaused(), false)
+	equal(t, kv.pausedFor() > 0, false)
 }
 
 func TestALockedKeyOrAPartitionWithoutAQuorumDelaysNoOtherCall(t *testing.T) {
@@ -236,17 +228,21 @@ func TestALockedKeyOrAPartitionWithoutAQuorumDelaysNoOtherCall(t *testing.T) {
 	})
 }
 
-func TestLostCombinedWritesAreUnknownAndNotSentAgain(t *testing.T) {
-	p := newProxy(t, sharedRing(t))
-	kv, key := newGatherer(t, Config{Endpoints: p.Addr().String()}), t.Name()
-	add := func() error { return errorOf(kv.Add(ctx, key, 1)) }
-	for _, loss := range []fault{loseResponse, loseRequest} {
-		p.inject(combineCall, loss)
-		for _, o := range kv.together(add, add, add) {
-			fails(t, <-o, codeConnectionLost, ErrOutcomeUnknown)
+func TestWritesAreAppliedOnceWhileTheNodeEndsTheirStreams(t *testing.T) {
+	t.Parallel()
+	kv, key := newGatherer(t, Config{Endpoints: sharedRing(t).addresses[0]}), t.Name()
+	first := kv.stream()
+	var added, afterwards atomic.Int64
+	concurrently(4, func(int) {
+		for ; afterwards.Load() < 20; time.Sleep(20 * time.Millisecond) {
+			must(kv.Add(ctx, key, 1))
+			if added.Add(1); first.isEnding.Load() {
+				afterwards.Add(1)
+			}
 		}
-		equal(t, []any{valueOf(kv.KeySpace, key), p.count(combineCall), p.count("Kv/AddOnNumber")}, []any{int64(3), 1, 0})
-	}
+	})
+	// Only a ticket needs a point.
+	equal(t, []any{valueOf(kv.KeySpace, key), len(kv.transport.points.entries)}, []any{added.Load(), 0})
 }
 
 func TestConcurrentAdditionsHaveTrueOutcomesThroughCancellationsAndAKill(t *testing.T) {

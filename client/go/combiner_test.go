@@ -1,6 +1,6 @@
 package kvnode
 
-// Combined calls against a mock, which answers what and when the test says.
+// The stream of calls against a mock, which answers what and when the test says.
 
 import (
 	"context"
@@ -24,12 +24,12 @@ import (
 	pb "kvnode/v1"
 )
 
-// gatherer is a client of one node, whose test decides which calls are combined.
+// gatherer is a client of one node, whose test decides which calls share a request.
 type gatherer struct {
 	*Client
 	t        *testing.T
 	combiner *combiner
-	// No group starts while it is locked.
+	// No request is sent while it is locked.
 	gate sync.RWMutex
 }
 
@@ -37,11 +37,26 @@ func newGatherer(t *testing.T, config Config) *gatherer {
 	config.DisableRouting = true
 	g := &gatherer{Client: connect(t, config), t: t}
 	g.combiner = g.transport.pool.nodes[0].combiner
-	g.combiner.yield = func() {
+	yield := func() {
 		g.gate.RLock()
 		defer g.gate.RUnlock()
 	}
+	g.combiner.yield.Store(&yield)
 	return g
+}
+
+// stream returns the shared stream, once it is open.
+func (g *gatherer) stream() (s *callStream) {
+	until(g.t, "a stream is open", func() bool {
+		l := must(g.combiner.node.acquire())
+		defer l.users.Done()
+		a := attempt{token: g.transport.pool.identity.current(tokenFileAgeMax).token, connectTimeout: patience}
+		if s, _ = g.combiner.stream(ctx, l, a, true); s != nil {
+			<-s.opened
+		}
+		return s != nil && !s.isEnding.Load()
+	})
+	return s
 }
 
 // outcome delivers the error of a call.
@@ -53,26 +68,19 @@ func inBackground(call func() error) outcome {
 	return o
 }
 
-// gather starts each call when the one before it has joined a group or has ended. The caller must unlock the gate.
+// gather starts each call when the one before it is queued or has ended. The caller must unlock the gate.
 func (g *gatherer) gather(calls ...func() error) (outcomes []outcome) {
+	s := g.stream()
 	g.gate.Lock()
-	// The first call must not be alone.
-	g.combiner.inProgress.Add(1)
-	defer g.combiner.inProgress.Add(-1)
-	known := map[*combinedCall]bool{}
-	hasNewCall := func() (isNew bool) {
-		g.combiner.mutex.Lock()
-		defer g.combiner.mutex.Unlock()
-		for _, group := range g.combiner.gathering {
-			last := group.calls[len(group.calls)-1]
-			isNew, known[last] = isNew || !known[last], true
-		}
-		return isNew
+	queued := func() int {
+		s.mutex.Lock()
+		defer s.mutex.Unlock()
+		return len(s.queue)
 	}
-	hasNewCall()
 	for _, call := range calls {
+		before := queued()
 		o := inBackground(call)
-		for !hasNewCall() && len(o) == 0 {
+		for queued() == before && len(o) == 0 && !s.isEnding.Load() {
 			time.Sleep(100 * time.Microsecond)
 		}
 		outcomes = append(outcomes, o)
@@ -113,20 +121,26 @@ func allSucceed(outcomes []outcome) {
 	}
 }
 
-// mock answers single calls at once, and hands each combined request to the test.
+// mock answers single calls at once, and hands the requests of its streams to the test.
 type mock struct {
 	pb.UnimplementedKvServer
+	pb.UnimplementedCallsServer
+	pb.UnimplementedTransactionsServer
 	healthpb.UnimplementedHealthServer
-	server   *grpc.Server
-	requests chan *mockRequest
-	singles  atomic.Int64
+	server           *grpc.Server
+	requests         chan *mockRequest
+	singles, tickets atomic.Int64
+	// If set, it replaces the opening of a stream.
+	refusal atomic.Pointer[func(context.Context) error]
 	// A health check waits while it is locked.
 	health sync.RWMutex
 }
 
 type mockRequest struct {
-	*pb.CombineRequest
-	stream pb.Kv_CombineServer
+	*pb.CallsRequest
+	// The number of its first call.
+	first  uint64
+	stream pb.Calls_ExchangeServer
 	// It takes the status of the stream.
 	end chan error
 }
@@ -134,6 +148,8 @@ type mockRequest struct {
 func newMock(t *testing.T, config Config) (*mock, *gatherer) {
 	m := &mock{server: grpc.NewServer(), requests: make(chan *mockRequest, 16)}
 	pb.RegisterKvServer(m.server, m)
+	pb.RegisterCallsServer(m.server, m)
+	pb.RegisterTransactionsServer(m.server, m)
 	healthpb.RegisterHealthServer(m.server, m)
 	listener := must(net.Listen("tcp", subnet+".254:0"))
 	go m.server.Serve(listener)
@@ -148,8 +164,10 @@ func (m *mock) Check(context.Context, *healthpb.HealthCheckRequest) (*healthpb.H
 	return &healthpb.HealthCheckResponse{Status: healthpb.HealthCheckResponse_SERVING}, nil
 }
 
-func (m *mock) Put(context.Context, *pb.PutRequest) (*pb.PutResponse, error) {
+func (m *mock) Put(ctx context.Context, _ *pb.PutRequest) (*pb.PutResponse, error) {
+	headers, _ := metadata.FromIncomingContext(ctx)
 	m.singles.Add(1)
+	m.tickets.Add(int64(len(headers.Get(ticketHeader))))
 	return &pb.PutResponse{}, nil
 }
 
@@ -158,11 +176,31 @@ func (m *mock) Get(context.Context, *pb.GetRequest) (*pb.GetResponse, error) {
 	return &pb.GetResponse{}, nil
 }
 
-func (m *mock) Combine(request *pb.CombineRequest, stream pb.Kv_CombineServer) error {
-	r := &mockRequest{request, stream, make(chan error, 1)}
-	m.requests <- r
+func (m *mock) Point(context.Context, *pb.PointRequest) (*pb.CommitPoint, error) {
+	return &pb.CommitPoint{Point: []byte("point"), LifetimeMilliseconds: 60_000}, nil
+}
+
+func (m *mock) Exchange(stream pb.Calls_ExchangeServer) error {
+	if opening, err := stream.Recv(); err != nil || len(opening.Calls) > 0 {
+		return status.Error(codes.Internal, "the stream does not begin with an empty request")
+	}
+	if refusal := m.refusal.Load(); refusal != nil {
+		return (*refusal)(stream.Context())
+	}
+	end := make(chan error, 1)
+	_ = stream.Send(&pb.CallsResponse{})
+	go func() {
+		for number := uint64(0); ; {
+			request, err := stream.Recv()
+			if err != nil {
+				return
+			}
+			m.requests <- &mockRequest{request, number, stream, end}
+			number += uint64(len(request.Calls))
+		}
+	}()
 	select {
-	case err := <-r.end:
+	case err := <-end:
 		return err
 	case <-stream.Context().Done():
 		return nil
@@ -175,29 +213,34 @@ func (m *mock) hasGot(t *testing.T, singles int) {
 	equal(t, []int{int(m.singles.Load()), len(m.requests)}, []int{singles, 0})
 }
 
-func written(indexes ...uint32) *pb.CombineResponse {
-	response := &pb.CombineResponse{}
-	for _, index := range indexes {
-		result := &pb.OperationResult{Kind: &pb.OperationResult_Put{Put: &pb.PutResponse{Version: uint64(index)}}}
-		response.Results = append(response.Results, &pb.CombinedResult{Index: index, Result: result})
-	}
-	return response
+func (r *mockRequest) send(results ...*pb.CallResult) {
+	ok(r.stream.Send(&pb.CallsResponse{Results: results}))
 }
 
-func (r *mockRequest) send(response *pb.CombineResponse) { ok(r.stream.Send(response)) }
+// write answers calls as puts. A call's version is its position in the request.
+func (r *mockRequest) write(positions ...uint64) {
+	for _, position := range positions {
+		r.send(resultOf(r.first+position, &pb.PutResponse{Version: position}, nil))
+	}
+}
 
 // writeAll answers each call as a put, and returns the keys.
 func (r *mockRequest) writeAll() (keys []string) {
-	var indexes []uint32
 	for i, call := range r.Calls {
-		indexes, keys = append(indexes, uint32(i)), append(keys, call.Operation.GetPut().GetKey())
+		put := &pb.PutRequest{}
+		ok(proto.Unmarshal(call.Request, put))
+		r.write(uint64(i))
+		keys = append(keys, put.Key)
 	}
-	r.send(written(indexes...))
-	r.end <- nil
 	return keys
 }
 
-func TestNoCombinedCallWaitsForAnotherCallOrRequest(t *testing.T) {
+func (r *mockRequest) header(name string) []string {
+	headers, _ := metadata.FromIncomingContext(r.stream.Context())
+	return headers.Get(name)
+}
+
+func TestNoCallWaitsForAnotherCallOrRequest(t *testing.T) {
 	m, kv := newMock(t, Config{})
 	var version uint64
 	first := kv.together(kv.put(ctx, "slow", 1), func() (err error) {
@@ -205,19 +248,31 @@ func TestNoCombinedCallWaitsForAnotherCallOrRequest(t *testing.T) {
 		return err
 	})
 	r := <-m.requests
-	r.send(written(1))
+	r.write(1)
 	ok(<-first[1])
 	equal(t, version, uint64(1))
 
 	second := kv.together(kv.put(ctx, "a", 1), kv.put(ctx, "b", 1))
-	equal(t, (<-m.requests).writeAll(), []string{"a", "b"})
+	next := <-m.requests
+	equal(t, []any{next.writeAll(), next.first}, []any{[]string{"a", "b"}, uint64(2)})
 	allSucceed(second)
 	equal(t, len(first[0]), 0)
-	r.send(written(0))
+	r.write(0)
 	ok(<-first[0])
 	m.hasGot(t, 0)
-	// The client closes a stream that the node leaves open.
-	<-r.stream.Context().Done()
+}
+
+func TestAResponseInPartsLetsOthersPass(t *testing.T) {
+	m, kv := newMock(t, Config{})
+	var value string
+	outcomes := kv.together(func() error { return kv.Get(ctx, "large", &value) }, kv.put(ctx, "small", 1))
+	r, whole := <-m.requests, must(proto.Marshal(&pb.GetResponse{Value: must(encode("in three parts"))}))
+	r.send(&pb.CallResult{Response: whole[:3], HasMore: true}, &pb.CallResult{Response: whole[3:5], HasMore: true})
+	r.write(1)
+	ok(<-outcomes[1])
+	r.send(&pb.CallResult{Response: whole[5:]})
+	ok(<-outcomes[0])
+	equal(t, value, "in three parts")
 }
 
 func nestedValue(levels int) *pb.Value {
@@ -228,177 +283,141 @@ func nestedValue(levels int) *pb.Value {
 	return value
 }
 
-func TestLoneLargeTracedAndInvalidCallsAreSentSingly(t *testing.T) {
+func TestAWriteThatIsLargeOrHasMetadataGetsAStreamOfItsOwn(t *testing.T) {
 	m, kv := newMock(t, Config{})
-	// A lone call does not even yield.
-	kv.gate.Lock()
-	must(kv.Put(ctx, "lone", 1))
-	kv.gate.Unlock()
-	allSucceed(kv.together(kv.put(ctx, "the only write", 1), kv.get("the only read")))
-	m.hasGot(t, 3)
-
-	outcomes := kv.together(
-		kv.put(ctx, "\xff", 1),
-		kv.put(ctx, "a", 1),
-		kv.put(ctx, "large", make([]byte, combinedCallBytesMax)),
-		kv.put(metadata.AppendToOutgoingContext(ctx, "traceparent", "any"), "traced", 1),
-		func() error {
-			return errorOf(pb.NewKvClient(kv.Conn()).Put(ctx, &pb.PutRequest{Value: nestedValue(depthMax + 1)}))
-		},
-		kv.put(ctx, "b", 1),
-	)
-	equal(t, (<-m.requests).writeAll(), []string{"a", "b"})
+	outcomes := kv.together(kv.put(ctx, "\xff", 1), kv.put(metadata.AppendToOutgoingContext(ctx, "traceparent", "any"), "traced", 1))
+	shared := <-m.requests
+	equal(t, []any{shared.writeAll(), shared.Calls[0].Traceparent}, []any{[]string{"traced"}, "any"})
 	fails(t, <-outcomes[0], codeRequestMalformed, ErrNotApplied)
-	allSucceed(outcomes[1:])
-	m.hasGot(t, 6)
+	ok(<-outcomes[1])
 
-	m, kv = newMock(t, Config{DisableCombining: true})
-	allSucceed(kv.together(kv.puts(3, 1)...))
-	m.hasGot(t, 3)
-}
-
-func TestCallsWithDifferentTokensShareNoRequest(t *testing.T) {
-	m, kv := newMock(t, Config{Token: "old"})
-	renewed := func() error {
-		id := kv.transport.pool.identity
-		id.mutex.Lock()
-		id.login.token = "new"
-		id.mutex.Unlock()
-		return kv.put(ctx, "new", 1)()
-	}
-	outcomes := kv.together(kv.put(ctx, "old", 1), kv.put(ctx, "old", 1), renewed, renewed)
-	for i := 0; i < 2; i++ {
+	tagged := metadata.AppendToOutgoingContext(ctx, "tenant", "a")
+	for tags, put := range []func() error{kv.put(ctx, "own", make([]byte, sharedCallBytesMax)), kv.put(tagged, "own", 1)} {
+		o := inBackground(put)
 		r := <-m.requests
-		headers, _ := metadata.FromIncomingContext(r.stream.Context())
-		token := strings.TrimPrefix(headers.Get("authorization")[0], "Bearer ")
-		equal(t, r.writeAll(), []string{token, token})
+		equal(t, []any{r.writeAll(), r.first, len(r.header("tenant"))}, []any{[]string{"own"}, uint64(0), tags})
+		ok(<-o)
+		// The client ends a stream that the node leaves open.
+		<-r.stream.Context().Done()
 	}
-	allSucceed(outcomes)
+	ok(kv.Get(tagged, "read singly", new(any)))
+	m.hasGot(t, 1)
 }
 
-func TestACombinedRequestKeepsTheNodesLimits(t *testing.T) {
+func TestAnotherTokenGetsAnotherStream(t *testing.T) {
+	m, kv := newMock(t, Config{Token: "old"})
+	old := kv.together(kv.put(ctx, "a", 1))
+	first, id := <-m.requests, kv.transport.pool.identity
+	id.mutex.Lock()
+	id.login.token = "new"
+	id.mutex.Unlock()
+	renewed := inBackground(kv.put(ctx, "b", 1))
+	second := <-m.requests
+	equal(t, [][]string{first.header("authorization"), second.header("authorization")}, [][]string{{"Bearer old"}, {"Bearer new"}})
+	first.writeAll()
+	second.writeAll()
+	allSucceed(append(old, renewed))
+}
+
+func TestARequestKeepsTheNodesLimit(t *testing.T) {
 	m, kv := newMock(t, Config{})
-	for count, valueBytes := range map[int]int{combinedCallsMax + 2: 1, 20: 4000} {
-		outcomes := kv.together(kv.puts(count, make([]byte, valueBytes))...)
-		for _, r := range []*mockRequest{<-m.requests, <-m.requests} {
-			equal(t, len(r.Calls) <= 256 && proto.Size(r.CombineRequest) <= 64<<10, true)
-			count -= len(r.writeAll())
-		}
-		equal(t, count, 0)
-		allSucceed(outcomes)
-	}
+	outcomes := kv.together(kv.puts(20, make([]byte, 4000))...)
+	first, second := <-m.requests, <-m.requests
+	equal(t, []any{proto.Size(first.CallsRequest) <= 64<<10, len(first.writeAll()) + len(second.writeAll())}, []any{true, 20})
+	allSucceed(outcomes)
 	m.hasGot(t, 0)
 }
 
-func TestEachCombinedCallKeepsItsDeadlineAndItsCancellation(t *testing.T) {
+func TestEachCallKeepsItsDeadlineAndItsCancellation(t *testing.T) {
 	m, kv := newMock(t, Config{})
-	must(kv.Put(ctx, "connected", 1))
 	unsent, cancelUnsent := context.WithCancel(ctx)
 	sent, cancelSent := context.WithCancel(within(t, time.Hour))
+	kv.stream()
 	outcomes := kv.gather(kv.put(within(t, 3*time.Second), "short", 1), kv.put(unsent, "unsent", 1), kv.put(sent, "sent", 1))
 	cancelUnsent()
 	kv.gate.Unlock()
-	fails(t, <-outcomes[1], "", ErrNotApplied, context.Canceled)
+	fails(t, <-outcomes[1], codeCannotConnect, ErrNotApplied, context.Canceled)
 
 	r := <-m.requests
 	short, long := r.Calls[0].TimeoutMilliseconds, r.Calls[1].TimeoutMilliseconds
 	equal(t, []any{len(r.Calls), short > 0 && short <= 3000, long > 3_000_000 && long <= 3_600_000}, []any{2, true, true})
 	fails(t, <-outcomes[0], codeTimedOut, ErrOutcomeUnknown, context.DeadlineExceeded)
-	ok(r.stream.Context().Err())
 	cancelSent()
 	fails(t, <-outcomes[2], codeTimedOut, ErrOutcomeUnknown, context.Canceled)
-	<-r.stream.Context().Done()
-	m.hasGot(t, 1)
+
+	// The results of abandoned calls do not harm the stream.
+	r.writeAll()
+	later := inBackground(kv.put(ctx, "later", 1))
+	r = <-m.requests
+	equal(t, []any{r.writeAll(), r.first}, []any{[]string{"later"}, uint64(2)})
+	ok(<-later)
+	m.hasGot(t, 0)
 }
 
-func TestCallsThatEndBeforeTheirRequestIsSentAreNotApplied(t *testing.T) {
+func TestWritesThatEndBeforeTheyAreSentAreNotApplied(t *testing.T) {
 	m, kv := newMock(t, Config{})
-	// The first writes wait for a health check.
+	// The first write waits for a health check.
 	m.health.Lock()
-	early, cancel := context.WithCancel(ctx)
-	outcomes := kv.together(kv.put(early, "a", 1), kv.put(early, "b", 1))
-	until(t, "the request has started", func() bool {
-		kv.combiner.mutex.Lock()
-		defer kv.combiner.mutex.Unlock()
-		for _, g := range kv.combiner.gathering {
-			return g.cancel != nil
-		}
-		return false
-	})
-	cancel()
-	for _, o := range outcomes {
-		fails(t, <-o, codeCannotConnect, ErrNotApplied, context.Canceled)
-	}
+	fails(t, kv.put(within(t, 100*time.Millisecond), "a", 1)(), codeCannotConnect, ErrNotApplied, context.DeadlineExceeded)
 	m.health.Unlock()
-	// The abandoned group takes no later call along.
-	outcomes = kv.together(kv.put(ctx, "c", 1), kv.put(ctx, "d", 1))
-	equal(t, (<-m.requests).writeAll(), []string{"c", "d"})
-	allSucceed(outcomes)
-	m.hasGot(t, 0)
-
-	// A group of one is sent singly, unless its call has ended meanwhile.
-	early, cancel = context.WithCancel(ctx)
-	outcomes = kv.gather(kv.put(early, "e", 1))
-	cancel()
-	kv.gate.Unlock()
-	fails(t, <-outcomes[0], codeCannotConnect, ErrNotApplied, context.Canceled)
 	m.hasGot(t, 0)
 
 	m, kv = newMock(t, Config{Timeout: time.Second})
 	m.server.Stop()
-	for _, o := range kv.together(kv.puts(2, 1)...) {
-		fails(t, <-o, codeCannotConnect, ErrNotApplied, ErrUnavailable)
-	}
+	fails(t, kv.put(ctx, "b", 1)(), codeCannotConnect, ErrNotApplied, ErrUnavailable)
 }
 
-func TestAnErrorBeforeTheFirstResponseIsThatOfEachCall(t *testing.T) {
-	m, kv := newMock(t, Config{})
-	outcomes := kv.together(kv.puts(2, 1)...)
-	(<-m.requests).end <- nodeError(codes.InvalidArgument, "KV-REQ-001", "not_done")
-	first, second := <-outcomes[0], <-outcomes[1]
-	fails(t, first, "KV-REQ-001", ErrNotApplied)
-	equal(t, first, second)
-	first.(*Error).Facts["changed"] = "by its caller"
-	equal(t, len(second.(*Error).Facts), 0)
-
-	outcomes = kv.together(kv.puts(2, 1)...)
-	(<-m.requests).end <- status.Error(codes.Unavailable, "a proxy has lost the node")
-	for _, o := range outcomes {
-		fails(t, <-o, codeConnectionLost, ErrOutcomeUnknown)
-	}
-
-	outcomes = kv.together(kv.puts(2, 1)...)
-	(<-m.requests).end <- status.Error(codes.ResourceExhausted, "a proxy has dropped the response")
-	for _, o := range outcomes {
-		fails(t, <-o, codeConnectionLost, ErrOutcomeUnknown)
-	}
-	m.hasGot(t, 0)
-}
-
-func TestCallsAreSentSinglyAfterARefusalThatTheyWouldNotMeet(t *testing.T) {
-	for _, refusal := range []error{
-		status.Error(codes.Unimplemented, "an older node"),
-		status.Error(codes.PermissionDenied, "a proxy"),
-		nodeError(codes.ResourceExhausted, codeRequestsFull, "not_done"),
+func TestWithoutAStreamCallsAreSentSinglyAndWritesHaveTickets(t *testing.T) {
+	refuse := func(err error) func(context.Context) error { return func(context.Context) error { return err } }
+	for name, refusal := range map[string]func(context.Context) error{
+		"older node":      refuse(status.Error(codes.Unimplemented, "")),
+		"strict proxy":    refuse(status.Error(codes.PermissionDenied, "")),
+		"short of memory": refuse(nodeError(codes.ResourceExhausted, codeRequestsFull, "not_done")),
+		"buffering proxy": func(ctx context.Context) error {
+			<-ctx.Done()
+			return nil
+		},
 	} {
-		m, kv := newMock(t, Config{})
-		outcomes := kv.together(kv.puts(2, 1)...)
-		(<-m.requests).end <- refusal
-		allSucceed(outcomes)
-		m.hasGot(t, 2)
+		refusal, isLasting := refusal, name != "short of memory"
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m, kv := newMock(t, Config{})
+			m.refusal.Store(&refusal)
+			ok(kv.put(ctx, "a", 1)())
+			ok(kv.get("a")())
+			m.hasGot(t, 2)
+			equal(t, m.tickets.Load(), int64(1))
+			until(t, "the client has given up", func() bool { return kv.pausedFor() > -patience })
+			equal(t, kv.pausedFor() > singlyAfterRefusal, isLasting)
+		})
 	}
+	m, kv := newMock(t, Config{DisableCombining: true})
+	ok(kv.put(ctx, "a", 1)())
+	equal(t, []any{m.tickets.Load(), kv.combiner.shared}, []any{int64(1), (*callStream)(nil)})
 }
 
 func TestARefusedCallIsRetriedAlone(t *testing.T) {
 	m, kv := newMock(t, Config{})
-	outcomes := kv.together(kv.puts(2, 1)...)
-	response := written(0, 1)
-	response.Results[1].Result.Kind = &pb.OperationResult_Error{Error: &pb.OperationError{
-		Code: int32(codes.Unavailable), Metadata: map[string]string{"code": codeNoQuorum, "outcome": "not_done"},
-	}}
-	(<-m.requests).send(response)
+	outcomes := kv.together(kv.put(ctx, "a", 1), kv.put(ctx, "b", 1))
+	r := <-m.requests
+	r.write(0)
+	r.send(resultOf(1, nil, nodeError(codes.Unavailable, codeNoQuorum, "not_done")))
+	equal(t, (<-m.requests).writeAll(), []string{"b"})
 	allSucceed(outcomes)
-	m.hasGot(t, 1)
+	m.hasGot(t, 0)
+}
+
+func TestCallsThatTheNodeHasNotTakenMoveToTheNextStream(t *testing.T) {
+	m, kv := newMock(t, Config{})
+	outcomes := kv.together(kv.put(ctx, "taken", 1), kv.put(ctx, "late", 1))
+	old := <-m.requests
+	ok(old.stream.Send(&pb.CallsResponse{Taken: proto.Uint64(1)}))
+	next := <-m.requests
+	equal(t, []any{next.writeAll(), next.first}, []any{[]string{"late"}, uint64(0)})
+	ok(<-outcomes[1])
+	old.write(0)
+	ok(<-outcomes[0])
+	m.hasGot(t, 0)
 }
 
 func TestAnUnansweredWriteIsUnknownHoweverItsStreamEnds(t *testing.T) {
@@ -410,37 +429,31 @@ func TestAnUnansweredWriteIsUnknownHoweverItsStreamEnds(t *testing.T) {
 			r.stream.SetTrailer(metadata.Pairs(ringHeader, "other"))
 			r.end <- status.Error(codes.Unavailable, "late")
 		},
-		"success":           func(_ *mock, r *mockRequest) { r.end <- nil },
-		"lost connection":   func(m *mock, _ *mockRequest) { m.server.Stop() },
-		"index too large":   func(_ *mock, r *mockRequest) { r.send(written(1, 2)) },
-		"index repeated":    func(_ *mock, r *mockRequest) { r.send(written(0)) },
-		"declined too late": func(_ *mock, r *mockRequest) { r.send(&pb.CombineResponse{Declined: []uint32{1, 0}}) },
-		"done and declined": func(_ *mock, r *mockRequest) {
-			r.send(&pb.CombineResponse{Results: written(1).Results, Declined: []uint32{1}})
+		"success":          func(_ *mock, r *mockRequest) { r.end <- nil },
+		"lost connection":  func(m *mock, _ *mockRequest) { m.server.Stop() },
+		"number too large": func(_ *mock, r *mockRequest) { r.write(2) },
+		"number repeated":  func(_ *mock, r *mockRequest) { r.write(0) },
+		"taken": func(_ *mock, r *mockRequest) {
+			ok(r.stream.Send(&pb.CallsResponse{Taken: proto.Uint64(2)}))
+			r.end <- nil
 		},
-		"no result": func(_ *mock, r *mockRequest) { r.send(&pb.CombineResponse{Results: []*pb.CombinedResult{{Index: 1}}}) },
-		"wrong kind": func(_ *mock, r *mockRequest) {
-			response := written(1)
-			response.Results[0].Result.Kind = &pb.OperationResult_Get{Get: &pb.GetResponse{}}
-			r.send(response)
+		"cut short": func(_ *mock, r *mockRequest) {
+			r.send(&pb.CallResult{Call: 1, HasMore: true})
+			r.end <- nil
 		},
-		"empty error": func(_ *mock, r *mockRequest) {
-			response := written(1)
-			response.Results[0].Result.Kind = &pb.OperationResult_Error{Error: &pb.OperationError{}}
-			r.send(response)
-		},
+		"malformed":   func(_ *mock, r *mockRequest) { r.send(&pb.CallResult{Call: 1, Response: []byte{0xff}}) },
+		"empty error": func(_ *mock, r *mockRequest) { r.send(&pb.CallResult{Call: 1, Error: &pb.CallError{}}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			m, kv := newMock(t, Config{})
 			outcomes := kv.together(kv.puts(2, 1)...)
 			r := <-m.requests
-			r.send(written(0))
+			r.write(0)
 			ok(<-outcomes[0])
 			end(m, r)
 			err := <-outcomes[1]
 			fails(t, err, "", ErrOutcomeUnknown)
 			equal(t, errors.Is(err, context.DeadlineExceeded), false)
-			<-r.stream.Context().Done()
 			m.hasGot(t, 0)
 		})
 	}
@@ -448,48 +461,32 @@ func TestAnUnansweredWriteIsUnknownHoweverItsStreamEnds(t *testing.T) {
 
 func TestAnUnansweredReadIsRepeated(t *testing.T) {
 	m, kv := newMock(t, Config{})
-	outcomes := kv.together(kv.get("a"), kv.get("b"))
-	r := <-m.requests
-	r.send(written(0))
-	ok(<-outcomes[0])
-	r.end <- status.Error(codes.Internal, "broken")
-	ok(<-outcomes[1])
-	m.hasGot(t, 2)
+	outcomes := kv.together(kv.get("a"))
+	(<-m.requests).end <- status.Error(codes.Internal, "broken")
+	// It does not wait for the next stream, but may find it open.
+	select {
+	case r := <-m.requests:
+		r.send(resultOf(0, &pb.GetResponse{}, nil))
+		ok(<-outcomes[0])
+	case err := <-outcomes[0]:
+		ok(err)
+		m.hasGot(t, 1)
+	}
 }
 
-func TestDeclinedCallsAreSentSinglyAndManyOfThemPauseCombining(t *testing.T) {
-	m, kv := newMock(t, Config{})
-	outcomes := kv.together(kv.puts(4, 1)...)
-	r := <-m.requests
-	r.send(&pb.CombineResponse{Declined: []uint32{0}})
-	ok(<-outcomes[0])
-	equal(t, kv.combiner.singlyUntil.IsZero(), true)
-	r.send(&pb.CombineResponse{Results: written(2, 3).Results, Declined: []uint32{1}})
-	allSucceed(outcomes[1:])
-	equal(t, kv.pausedFor() > -patience && kv.pausedFor() <= time.Second, true)
-	m.hasGot(t, 2)
-
-	until(t, "the pause has ended", func() bool { return !kv.combiner.isPaused() })
-	outcomes = kv.together(kv.puts(2, 1)...)
-	(<-m.requests).writeAll()
-	allSucceed(outcomes)
-}
-
-func TestCloseEndsCombinedCallsAndTheirGoroutines(t *testing.T) {
+func TestCloseEndsTheCallsOfAStreamAndItsGoroutines(t *testing.T) {
 	m, kv := newMock(t, Config{})
 	sent := kv.together(kv.puts(2, 1)...)
 	r := <-m.requests
-	unsent := kv.gather(kv.puts(2, 1)...)
+	unsent, stream := kv.gather(kv.puts(2, 1)...), fmt.Sprintf("%p", kv.combiner.shared)
 	kv.Close()
-	kv.gate.Unlock()
 	for i := range sent {
 		fails(t, <-sent[i], "", ErrOutcomeUnknown)
 		fails(t, <-unsent[i], codeCannotConnect, ErrNotApplied)
 	}
+	kv.gate.Unlock()
 	<-r.stream.Context().Done()
 	stacks := make([]byte, 4<<20)
-	until(t, "no goroutine is left", func() bool {
-		return !strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "(*combiner)")
-	})
+	until(t, "no goroutine is left", func() bool { return !strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), stream) })
 	m.hasGot(t, 0)
 }

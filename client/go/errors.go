@@ -135,6 +135,10 @@ func malformed(cause, fix string) *Error {
 	return notApplied(nil, codeRequestMalformed, "the request is malformed", cause, fix)
 }
 
+func unencodable(err error) *Error {
+	return malformed(err.Error(), "use UTF-8 in keys and strings, and a []byte for other data")
+}
+
 func clientClosed() *Error {
 	return notApplied(nil, codeCannotConnect, "the call was not sent", "the client is closed", "create a new client")
 }

@@ -48,7 +48,9 @@ type attempt struct {
 	method   string
 	request  proto.Message
 	isStream bool
+	isWrite  bool
 	token    string
+	ticket   string
 	// How long the connection may take.
 	connectTimeout time.Duration
 	// A write cannot move to another node once it is sent, so these check the node before that.
@@ -66,6 +68,8 @@ type exchange struct {
 	leftBecause atomic.Pointer[string]
 	// The ring of a node that has refused it for naming another one.
 	otherRing string
+	// Whether the node has marked its error as that of the sending which has used the ticket.
+	hasUsedTicket bool
 }
 
 func (n *node) avoid() {
@@ -105,6 +109,7 @@ func (n *node) replace(l *link) {
 	if l != nil && n.link == l {
 		n.link = nil
 		go func() {
+			n.combiner.close(l)
 			l.users.Wait()
 			l.conn.Close()
 		}()
@@ -148,43 +153,60 @@ func (n *node) begin(ctx context.Context, a attempt) (*exchange, *Error) {
 	if err != nil {
 		return nil, n.cannotConnect(err)
 	}
-	if a.token != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+a.token)
-	}
-	if n.ring != "" {
-		ctx = metadata.AppendToOutgoingContext(ctx, ringHeader, n.ring)
-	}
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancel(n.withHeaders(ctx, a))
 	e := &exchange{node: n, close: cancel}
-	go n.supervise(ctx, l, e, a.mayLeave)
-
-	if e.stream, err = n.open(ctx, cancel, l, a); err != nil {
-		cancel()
-		l.mutex.Lock()
-		defer l.mutex.Unlock()
-		if refusal := tlsRefusal(n.address, l.handshakeErr); refusal != nil {
-			return nil, refusal
+	go func() {
+		defer l.users.Done()
+		if reason := n.monitor(ctx, nil, l, a.mayLeave); reason != "" {
+			e.leftBecause.Store(&reason)
+			cancel()
 		}
-		return nil, n.cannotConnect(err)
+	}()
+
+	if err = n.confirm(ctx, l, a); err == nil {
+		e.stream, err = n.newStream(ctx, cancel, l, &grpc.StreamDesc{ServerStreams: a.isStream}, a.method, a.connectTimeout)
+	}
+	if err != nil {
+		cancel()
+		return nil, n.cannotOpen(l, err)
 	}
 	return e, nil
 }
 
-// open starts a call without sending its request. Unlike with Invoke, a failure then proves that nothing was applied.
-func (n *node) open(ctx context.Context, cancel context.CancelFunc, l *link, a attempt) (grpc.ClientStream, error) {
-	if _, isConfirmed := l.state(); a.needsNewCheck || a.needsConfirmation && !isConfirmed {
-		c := l.check(0)
-		if err := n.await(ctx, l, c); err != nil {
-			return nil, err
-		}
-		if c.health == unready {
-			return nil, errors.New("it is not ready")
-		}
+func (n *node) withHeaders(ctx context.Context, a attempt) context.Context {
+	if a.token != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+a.token)
 	}
-	connecting := time.AfterFunc(a.connectTimeout, cancel)
-	stream, err := l.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: a.isStream}, a.method)
+	if a.ticket != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, ticketHeader, a.ticket)
+	}
+	if n.ring != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, ringHeader, n.ring)
+	}
+	return ctx
+}
+
+// confirm checks the node's health, if the attempt needs that.
+func (n *node) confirm(ctx context.Context, l *link, a attempt) error {
+	if _, isConfirmed := l.state(); !a.needsNewCheck && (isConfirmed || !a.needsConfirmation) {
+		return nil
+	}
+	c := l.check(0)
+	err := n.await(ctx, nil, l, c)
+	if err == nil && c.health == unready {
+		return errors.New("it is not ready")
+	}
+	return err
+}
+
+// newStream starts a call without sending its request. Unlike with Invoke, a failure then proves that nothing was applied.
+func (n *node) newStream(
+	ctx context.Context, cancel context.CancelFunc, l *link, kind *grpc.StreamDesc, method string, timeout time.Duration,
+) (grpc.ClientStream, error) {
+	connecting := time.AfterFunc(timeout, cancel)
+	stream, err := l.conn.NewStream(ctx, kind, method)
 	if !connecting.Stop() {
-		return nil, errors.New("no connection within " + a.connectTimeout.String())
+		return nil, errors.New("no connection within " + timeout.String())
 	}
 	if err != nil && ctx.Err() == nil {
 		// gRPC would repeat this error until its own backoff has passed.
@@ -193,11 +215,13 @@ func (n *node) open(ctx context.Context, cancel context.CancelFunc, l *link, a a
 	return stream, err
 }
 
-// await waits for a health check. It returns an error if the node did not answer.
-func (n *node) await(ctx context.Context, l *link, c *check) error {
+// await waits for a health check, unless done is closed first. It returns an error if the node did not answer.
+func (n *node) await(ctx context.Context, done <-chan struct{}, l *link, c *check) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
+	case <-done:
+		return nil
 	case <-c.done:
 	}
 	if c.health != ready {
@@ -210,13 +234,8 @@ func (n *node) await(ctx context.Context, l *link, c *check) error {
 	return c.err
 }
 
-// supervise checks the node's health for as long as an exchange lasts, and then releases its link.
-func (n *node) supervise(ctx context.Context, l *link, e *exchange, mayLeave bool) {
-	defer l.users.Done()
-	leave := func(reason string) {
-		e.leftBecause.Store(&reason)
-		e.close()
-	}
+// monitor checks the node's health until ctx ends or done is closed. It returns earlier with a reason to abandon the call.
+func (n *node) monitor(ctx context.Context, done <-chan struct{}, l *link, mayLeave bool) (reason string) {
 	// Only the change counts, because a node that is not ready may still serve some keys.
 	wasUnready, _ := l.state()
 	ticker := time.NewTicker(checkInterval)
@@ -224,23 +243,34 @@ func (n *node) supervise(ctx context.Context, l *link, e *exchange, mayLeave boo
 	for {
 		select {
 		case <-ctx.Done():
-			return
+			return ""
+		case <-done:
+			return ""
 		case <-n.closed:
-			leave("the client was closed")
-			return
+			return "the client was closed"
 		case <-ticker.C:
 		}
 		c := l.check(checkInterval)
-		switch err := n.await(ctx, l, c); {
-		case ctx.Err() != nil || !mayLeave:
+		switch err := n.await(ctx, done, l, c); {
+		case ctx.Err() != nil || isClosed(done) || !mayLeave:
 		case c.health == silent:
-			leave("it does not answer its health check")
+			return "it does not answer its health check"
 		case c.health == unready && !wasUnready:
-			leave("it is no longer ready")
+			return "it is no longer ready"
 		case err == nil:
 			wasUnready = c.health == unready
 		}
 	}
+}
+
+// cannotOpen returns the failure of an attempt that has got no stream.
+func (n *node) cannotOpen(l *link, err error) *Error {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if refusal := tlsRefusal(n.address, l.handshakeErr); refusal != nil {
+		return refusal
+	}
+	return n.cannotConnect(err)
 }
 
 func (n *node) cannotConnect(err error) *Error {
@@ -257,7 +287,7 @@ func (e *exchange) send(request proto.Message) *Error {
 	}
 	e.close()
 	if _, invalid := proto.Marshal(request); invalid != nil {
-		return malformed(invalid.Error(), "use UTF-8 in keys and strings, and a []byte for other data")
+		return unencodable(invalid)
 	}
 	return afterSending(e.node.address, err)
 }
@@ -278,6 +308,9 @@ func (e *exchange) failed(err error) *Error {
 		e.node.hasOtherRing.Store(true)
 		return e.node.cannotConnect(errors.New("its address has passed to another ring"))
 	}
+	// A proxy may send the node's headers apart from the status.
+	headers, _ := e.stream.Header()
+	e.hasUsedTicket = len(headers.Get(ticketUsedHeader))+len(e.stream.Trailer().Get(ticketUsedHeader)) > 0
 	failure := afterSending(e.node.address, err)
 	if reason := e.leftBecause.Load(); reason != nil && failure.isUnknown {
 		failure.Cause = e.node.address + ": " + *reason

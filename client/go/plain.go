@@ -146,7 +146,7 @@ func (k KeySpace) doPlain(ctx context.Context, op Op) (Result, error) {
 	return plainResult(op.key, response), nil
 }
 
-// entryWithoutTTL reads a plain key with a call that can be combined.
+// entryWithoutTTL reads a plain key with the call that costs the node least.
 func (k KeySpace) entryWithoutTTL(ctx context.Context, key string) (Entry, error) {
 	response, err := pb.NewKvClient(k.transport).Get(ctx, &pb.GetRequest{Key: key})
 	return plainResult(key, response).Entry, err

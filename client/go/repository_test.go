@@ -47,9 +47,6 @@ func TestItsMethodsAndErrorCodesExist(t *testing.T) {
 		name := protoreflect.FullName("kvnode.v1." + strings.Replace(method, "/", ".", 1))
 		must(protoregistry.GlobalFiles.FindDescriptorByName(name))
 	}
-	for method := range combinable {
-		must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(strings.Replace(method[1:], "/", ".", 1))))
-	}
 	reference := readText("../../docs/reference/errors.md")
 	for _, code := range regexp.MustCompile(`KV-[A-Z]+-\d+`).FindAllString(readText("errors.go"), -1) {
 		if !strings.Contains(reference, code) {

@@ -7,7 +7,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -23,9 +22,13 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/runtime/protoimpl"
 	"google.golang.org/protobuf/types/known/emptypb"
+
+	pb "kvnode/v1"
 )
 
 // The limit on anything that should happen soon. No test measures how long it takes.
@@ -291,12 +294,13 @@ func loseResponse(forward func()) bool {
 	return false
 }
 
-// proxy forwards calls to a node, and merges the responses of a stream into one. It loses a call by closing its connections.
+// proxy forwards unary calls to a node, including those of a stream. It loses a call by closing its connections.
 type proxy struct {
 	net.Listener
-	upstream *grpc.ClientConn
-	// Whether it passes only the methods that it knows, of which Combine is none.
-	refusesCombine atomic.Bool
+	upstream       *grpc.ClientConn
+	refusesStreams atomic.Bool
+	// The streams of calls that clients have asked for, and their other requests.
+	streams, singles atomic.Int64
 
 	mutex       sync.Mutex
 	connections []net.Conn
@@ -336,7 +340,7 @@ func (p *proxy) inject(method string, faults ...fault) {
 	p.faults[method], p.calls[method], p.statuses[method], p.requests[method] = faults, 0, nil, nil
 }
 
-// answer replaces the calls since inject with error statuses. A nil status leaves a call to its fault.
+// answer replaces the responses since inject with error statuses, except for nil. Only a fault forwards such a call.
 func (p *proxy) answer(method string, statuses ...error) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
@@ -387,9 +391,6 @@ func (p *proxy) nextFault(method string, request proto.Message) (next fault, ans
 	if statuses := p.statuses[method]; p.calls[method] < len(statuses) {
 		answer = statuses[p.calls[method]]
 	}
-	if p.refusesCombine.Load() && method == "Kv/Combine" {
-		answer = status.Error(codes.Unimplemented, method)
-	}
 	p.calls[method]++
 	p.requests[method] = append(p.requests[method], must(proto.Marshal(request)))
 	return next, answer
@@ -398,49 +399,84 @@ func (p *proxy) nextFault(method string, request proto.Message) (next fault, ans
 func (p *proxy) handle(_ any, stream grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(stream)
 	// An empty message keeps all fields as unknown ones.
-	request, response := &emptypb.Empty{}, &emptypb.Empty{}
+	request := &emptypb.Empty{}
 	if err := stream.RecvMsg(request); err != nil {
 		return err
 	}
-	// A fault may forward the call after this function has returned.
-	var err error
-	forward := func() { err = p.invoke(method, proto.Clone(request), response) }
-	if fault, answer := p.nextFault(method, request); answer != nil {
-		return answer
-	} else if fault == nil {
-		forward()
-	} else if !fault(forward) {
-		p.mutex.Lock()
-		defer p.mutex.Unlock()
-		for _, connection := range p.connections {
-			connection.Close()
-		}
-		return errors.New("lost")
+	if method == exchangeMethod {
+		return p.exchange(stream)
 	}
-	if err != nil {
+	p.singles.Add(1)
+	received, _ := metadata.FromIncomingContext(stream.Context())
+	response, trailer, err := p.pass(method, request, metadata.MD{ticketHeader: received.Get(ticketHeader)})
+	if stream.SetTrailer(metadata.MD{ticketUsedHeader: trailer.Get(ticketUsedHeader)}); err != nil {
 		return err
 	}
 	return stream.SendMsg(response)
 }
 
-func (p *proxy) invoke(method string, request, response proto.Message) error {
-	if method != combineMethod {
-		return p.upstream.Invoke(ctx, method, request, response)
+// exchange passes each call of a stream on its own, so that it can meet a fault.
+func (p *proxy) exchange(stream grpc.ServerStream) error {
+	if p.streams.Add(1); p.refusesStreams.Load() {
+		return status.Error(codes.Unimplemented, exchangeMethod)
 	}
-	proto.Reset(response)
-	stream, err := p.upstream.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
+	var sending sync.Mutex
+	var running sync.WaitGroup
+	defer running.Wait()
+	_ = stream.SendMsg(&pb.CallsResponse{})
+	for number := uint64(0); ; {
+		packed := &pb.CallsRequest{}
+		if stream.RecvMsg(packed) != nil {
+			return nil
+		}
+		for _, call := range packed.Calls {
+			running.Add(1)
+			go func(number uint64, call *pb.Call) {
+				defer running.Done()
+				request := &emptypb.Empty{}
+				ok(proto.Unmarshal(call.Request, request))
+				response, _, err := p.pass(call.Method, request, nil)
+				sending.Lock()
+				defer sending.Unlock()
+				_ = stream.SendMsg(&pb.CallsResponse{Results: []*pb.CallResult{resultOf(number, response, err)}})
+			}(number, call)
+			number++
+		}
+	}
+}
+
+func resultOf(number uint64, response proto.Message, err error) *pb.CallResult {
 	if err == nil {
-		err = stream.SendMsg(request)
+		return &pb.CallResult{Call: number, Response: must(proto.Marshal(response))}
 	}
-	for err == nil {
-		part := &emptypb.Empty{}
-		err = stream.RecvMsg(part)
-		proto.Merge(response, part)
+	s := status.Convert(err)
+	details := must(proto.Marshal(protoimpl.X.ProtoMessageV2Of(s.Proto())))
+	return &pb.CallResult{Call: number, Error: &pb.CallError{Code: int32(s.Code()), Message: s.Message(), Details: details}}
+}
+
+// pass forwards a call as its fault says.
+func (p *proxy) pass(method string, request proto.Message, headers metadata.MD) (proto.Message, metadata.MD, error) {
+	// A fault may forward the call after this function has returned.
+	var err error
+	response, trailer := &emptypb.Empty{}, metadata.MD{}
+	forward := func() {
+		err = p.upstream.Invoke(metadata.NewOutgoingContext(ctx, headers), method, proto.Clone(request), response, grpc.Trailer(&trailer))
 	}
-	if err == io.EOF {
-		return nil
+	fault, answer := p.nextFault(method, request)
+	if fault == nil && answer == nil {
+		forward()
+	} else if fault != nil && !fault(forward) {
+		p.mutex.Lock()
+		defer p.mutex.Unlock()
+		for _, connection := range p.connections {
+			connection.Close()
+		}
+		return nil, nil, errors.New("lost")
 	}
-	return err
+	if answer != nil {
+		return nil, nil, answer
+	}
+	return response, trailer, err
 }
 
 // newSlowLink forwards connections to a node with a delay in each direction, and returns its endpoint.

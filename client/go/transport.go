@@ -66,7 +66,7 @@ var newMethods = map[string]bool{
 //
 // Invariants:
 //  1. A write is sent again only if every earlier attempt was refused or was not sent, or if the ring deduplicates it.
-//  2. A write is reported as not applied only if every attempt was.
+//  2. A write is reported as not applied only if every attempt was, and every repetition that a proxy may have made.
 //  3. A read is never reported as possibly applied.
 type transport struct {
 	pool        *pool
@@ -185,6 +185,7 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 		method:         r.method,
 		request:        r.request,
 		isStream:       r.isStream,
+		isWrite:        r.isWrite(),
 		token:          t.pool.identity.current(tokenFileAgeMax).token,
 		connectTimeout: r.grown(checkTimeout),
 		// After all nodes have failed, they may only be slow, or unready but with a quorum for this key.
@@ -196,10 +197,13 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 	if r.lifetime != nil {
 		ctx = r.lifetime
 	}
-	if t.isCombining && combinable[r.method] != nil {
-		failure = n.combiner.call(ctx, a, r.response)
-	} else {
-		e, failure = n.call(ctx, a, r.response)
+	isDone := false
+	// A write that a proxy may have repeated must keep its ticket, and a stream carries none.
+	if t.isCombining && r.lifetime == nil && r.doubtful == nil && isCombinable(r.method) {
+		failure, isDone = n.combiner.call(ctx, a, r.response)
+	}
+	if !isDone {
+		e, failure = t.callSingly(ctx, n, a, r)
 	}
 	switch {
 	case failure == nil:
@@ -273,6 +277,7 @@ func keyInside(wrapper proto.Message) (key string) {
 // retries is the state of one call.
 type retries struct {
 	call
+	sendings
 	// How often every node has failed.
 	round int
 	// The most telling failure so far.
@@ -333,6 +338,7 @@ func (r *retries) failure(ctx context.Context) error {
 	if r.effect == read {
 		r.reported = r.reported.ofRead()
 	}
+	r.reported = r.outcome(r.reported)
 	r.reported.wrapped = ended(ctx)
 	return r.reported
 }

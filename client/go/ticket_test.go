@@ -1,0 +1,85 @@
+package kvnode
+
+// Writes and commits behind a proxy that passes no stream, and repeats requests.
+
+import (
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+)
+
+func repeat(forward func()) bool {
+	forward()
+	forward()
+	return true
+}
+
+func forwardOnce(forward func()) bool {
+	forward()
+	return true
+}
+
+func withoutStreams(t *testing.T) *proxy {
+	p := newProxy(t, sharedRing(t))
+	p.refusesStreams.Store(true)
+	return p
+}
+
+func TestNoSingleWriteIsAppliedTwiceOrDeniedByItsOwnRepetition(t *testing.T) {
+	p, key := withoutStreams(t), t.Name()
+	kv := p.client(t)
+	keys := kv.Collection(key)
+	for _, c := range []struct {
+		method string
+		write  func() error
+		in     KeySpace
+		want   int64
+	}{
+		{"Kv/Put", func() error { return errorOf(kv.Put(ctx, key, 1, IfAbsent())) }, kv.KeySpace, 1},
+		{"Kv/AddOnNumber", func() error { return errorOf(kv.Add(ctx, key, 1)) }, kv.KeySpace, 2},
+		{"Kv/AddOnNumberFor", func() error { return errorOf(kv.Add(ctx, key, 1, WithTTL(time.Hour))) }, kv.KeySpace, 3},
+		{"Kv/TestAndSet", func() error { return errorOf(kv.CompareAndSwap(ctx, key, 3, 4)) }, kv.KeySpace, 4},
+		{"Kv/Batch", func() error { return errorOf(kv.Batch(ctx, OpAdd(key, 1))) }, kv.KeySpace, 5},
+		{executeCall, func() error { return errorOf(keys.Add(ctx, key, 1, WithTTL(time.Hour))) }, keys.KeySpace, 1},
+	} {
+		p.inject(c.method, repeat)
+		fails(t, c.write(), codeCommitUnknown, ErrOutcomeUnknown)
+		equal(t, valueOf(c.in, key), c.want)
+	}
+}
+
+func TestARefusedSingleWriteKeepsItsTicketUntilANodeHasUsedIt(t *testing.T) {
+	p, key := withoutStreams(t), t.Name()
+	kv, noQuorum := p.client(t), nodeError(codes.Unavailable, codeNoQuorum, "not_done")
+	p.inject("Kv/AddOnNumber")
+	p.answer("Kv/AddOnNumber", noQuorum, noQuorum)
+	equal(t, must(kv.Add(ctx, key, 1)).Value, int64(1))
+
+	p.inject("Kv/AddOnNumber", forwardOnce)
+	p.answer("Kv/AddOnNumber", noQuorum)
+	fails(t, errorOf(kv.Add(ctx, key, 1)), codeCommitUnknown, ErrOutcomeUnknown)
+	equal(t, valueOf(kv.KeySpace, key), int64(2))
+
+	// The response that has used the ticket holds for the earlier sendings too.
+	p.inject("Kv/Put")
+	p.answer("Kv/Put", noQuorum)
+	fails(t, errorOf(kv.Put(ctx, key, 1, IfAbsent())), codeKeyExists, ErrNotApplied)
+}
+
+func TestAnOutageAfterARepetitionIsNeverReportedAsNotApplied(t *testing.T) {
+	t.Parallel()
+	p, key, outage := withoutStreams(t), t.Name(), make([]error, 1000)
+	kv := p.client(t)
+	for i := range outage {
+		outage[i] = nodeError(codes.Unavailable, codeNoQuorum, "not_done")
+	}
+	must(kv.Commit(ctx, OpPut(key, 0)))
+	p.inject("Kv/AddOnNumber", forwardOnce)
+	p.answer("Kv/AddOnNumber", outage...)
+	fails(t, errorOf(kv.Add(within(t, 3*time.Second), key, 1)), codeTimedOut, ErrOutcomeUnknown)
+	p.inject(commitCall, forwardOnce)
+	p.answer(commitCall, outage...)
+	fails(t, errorOf(kv.Commit(within(t, 3*time.Second), OpAdd(key, 1))), codeTimedOut, ErrOutcomeUnknown)
+	equal(t, valueOf(kv.KeySpace, key), int64(2))
+}
