@@ -112,4 +112,4 @@ func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Loc
 // Conn returns a connection for the generated clients of the package kvnode/v1, which have the remaining calls, such as
 // history and indexes. They get this client's login, routing, failover and errors, so each call may reach
 // any node. The connection has no streams, and ignores call options.
-func (c *Client) Conn() grpc.ClientConnInterface { return c.transport }
+func (c *Client) Conn() grpc.ClientConnInterface { return treeConn{c.transport} }

@@ -174,6 +174,7 @@ func (n *node) begin(ctx context.Context, a attempt) (*exchange, *Error) {
 }
 
 func (n *node) withHeaders(ctx context.Context, a attempt) context.Context {
+	ctx = metadata.AppendToOutgoingContext(ctx, valuesHeader, "encoded")
 	if a.token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+a.token)
 	}

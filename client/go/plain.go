@@ -34,7 +34,7 @@ func (op Op) plain() (*pb.Operation, error) {
 		wire.Kind = &pb.Operation_AddOnNumber{AddOnNumber: &pb.AddOnNumberRequest{Key: op.key, By: op.value}}
 	case opPatch:
 		wire.Patch = &pb.PatchRequest{Key: op.key, Condition: op.condition}
-		if op.value.GetListValue() != nil {
+		if isList(op.value) {
 			wire.Patch.Format = &pb.PatchRequest_JsonPatch{JsonPatch: op.value}
 		} else {
 			wire.Patch.Format = &pb.PatchRequest_MergePatch{MergePatch: op.value}

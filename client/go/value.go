@@ -2,19 +2,28 @@ package kvnode
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"math/big"
 	"reflect"
 	"strings"
 	"time"
 
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protopath"
+	"google.golang.org/protobuf/reflect/protorange"
+	"google.golang.org/protobuf/reflect/protoreflect"
+
 	pb "kvnode/v1"
 )
 
 // Nodes return a value that is nested more deeply as an [Encoded].
 const depthMax = 30
+
+// With this header, nodes from release 0.9 on return values as they store them.
+const valuesHeader = "x-kvnode-values"
 
 // Entry is a key with its value.
 type Entry struct {
@@ -65,113 +74,140 @@ func isText(t reflect.Type) bool {
 }
 
 func encode(value any) (*pb.Value, error) {
-	return explained(encodeAt(value, 0))
+	return explained(generic(value))
 }
 
 // encodeParameter keeps a program's own type of bytes in base64, so that it equals a struct's field of that type.
 func encodeParameter(value any) (*pb.Value, error) {
 	_, isPlain := value.([]byte)
 	if _, isBytes := underlying(value).([]byte); isBytes && !isPlain {
-		return explained(encodeAsJSON(value, 0))
+		return explained(throughJSON(value))
 	}
 	return encode(value)
 }
 
-func explained(encoded *pb.Value, err error) (*pb.Value, error) {
+// explained encodes a result of [generic], and gives any error its code.
+func explained(value any, err error) (*pb.Value, error) {
+	switch value.(type) {
+	case []any, map[string]any:
+		var encoding []byte
+		encoding, err = appendStored(nil, value, 0)
+		value = Encoded(encoding)
+	}
 	if err != nil {
 		return nil, notApplied(nil, codeValueMalformed, "the value cannot be stored", err.Error(),
 			"pass a value that encoding/json can marshal, with UTF-8 in its strings")
 	}
-	return encoded, nil
+	return treeOf(value), nil
 }
 
-func encodeAt(value any, depth int) (*pb.Value, error) {
+// generic converts the top level of a value to one of the types of [Entry.Value].
+func generic(value any) (any, error) {
+	switch value.(type) {
+	case nil, bool, int64, float64, string, []any, map[string]any:
+		return value, nil
+	}
 	switch v := underlying(value).(type) {
-	case nil:
-		return &pb.Value{Kind: &pb.Value_NullValue{}}, nil
-	case bool:
-		return &pb.Value{Kind: &pb.Value_BoolValue{BoolValue: v}}, nil
 	case int:
-		return encodeAt(int64(v), depth)
-	case int64:
-		return &pb.Value{Kind: &pb.Value_IntegerValue{IntegerValue: v}}, nil
-	case float64:
-		return &pb.Value{Kind: &pb.Value_DoubleValue{DoubleValue: v}}, nil
-	case string:
-		return &pb.Value{Kind: &pb.Value_StringValue{StringValue: v}}, nil
-	case []byte:
-		return &pb.Value{Kind: &pb.Value_BytesValue{BytesValue: append([]byte{}, v...)}}, nil
-	case Encoded:
-		return &pb.Value{Kind: &pb.Value_EncodedValue{EncodedValue: append([]byte{}, v...)}}, nil
+		return int64(v), nil
+	case []byte, Encoded, []any, map[string]any:
+		return v, nil
 	case json.Number:
-		return encodeNumber(v)
-	case []any, map[string]any:
-		return encodeContainer(v, depth)
+		return parseNumber(v)
 	case big.Int:
 		// Only the pointer has MarshalJSON.
-		return encodeAsJSON(&v, depth)
+		return throughJSON(&v)
 	}
-	return encodeAsJSON(value, depth)
+	return throughJSON(value)
 }
 
-func encodeAsJSON(value any, depth int) (*pb.Value, error) {
+func throughJSON(value any) (any, error) {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return nil, err
 	}
 	if bytes.Contains(text, []byte(`\ufffd`)) && hasInvalidText(reflect.ValueOf(value), 0) {
-		return nil, errors.New("it has a string that is not UTF-8")
+		return nil, errNotUTF8
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()
-	var generic any
-	if err := decoder.Decode(&generic); err != nil {
+	var decoded any
+	if err := decoder.Decode(&decoded); err != nil {
 		return nil, err
 	}
-	return encodeAt(generic, depth)
+	return generic(decoded)
 }
 
-func encodeContainer(container any, depth int) (encoded *pb.Value, err error) {
-	if depth == depthMax {
-		return nil, fmt.Errorf("it contains itself, or is nested more than %d levels deep", depthMax)
-	}
-	if elements, isList := container.([]any); isList {
-		list := &pb.ListValue{Values: make([]*pb.Value, len(elements))}
-		for i, element := range elements {
-			if list.Values[i], err = encodeAt(element, depth+1); err != nil {
-				return nil, err
-			}
-		}
-		return &pb.Value{Kind: &pb.Value_ListValue{ListValue: list}}, nil
-	}
-	object := &pb.ObjectValue{Fields: map[string]*pb.Value{}}
-	for name, member := range container.(map[string]any) {
-		if object.Fields[name], err = encodeAt(member, depth+1); err != nil {
-			return nil, err
-		}
-	}
-	return &pb.Value{Kind: &pb.Value_ObjectValue{ObjectValue: object}}, nil
-}
-
-func encodeNumber(number json.Number) (*pb.Value, error) {
+func parseNumber(number json.Number) (any, error) {
 	if strings.ContainsAny(string(number), ".eE") || number == "-0" {
-		float, err := number.Float64()
-		return &pb.Value{Kind: &pb.Value_DoubleValue{DoubleValue: float}}, err
+		return number.Float64()
+	}
+	if n, err := number.Int64(); err == nil {
+		return n, nil
 	}
 	n, ok := new(big.Int).SetString(string(number), 10)
 	if !ok {
 		return nil, fmt.Errorf("%q is not a number", number)
 	}
-	if n.IsInt64() {
-		return encodeAt(n.Int64(), 0)
-	}
-	complement := make([]byte, n.BitLen()/8+1)
-	n.Mod(n, powerOfTwo(8*len(complement))).FillBytes(complement)
-	return &pb.Value{Kind: &pb.Value_BigIntegerValue{BigIntegerValue: complement}}, nil
+	return n, nil
 }
 
-func powerOfTwo(exponent int) *big.Int {
-	return new(big.Int).Lsh(big.NewInt(1), uint(exponent))
+// treeOf returns the message for a value that has only the types of [Entry.Value]. They share no memory.
+func treeOf(value any) *pb.Value {
+	switch v := value.(type) {
+	case bool:
+		return &pb.Value{Kind: &pb.Value_BoolValue{BoolValue: v}}
+	case int64:
+		return &pb.Value{Kind: &pb.Value_IntegerValue{IntegerValue: v}}
+	case *big.Int:
+		return &pb.Value{Kind: &pb.Value_BigIntegerValue{BigIntegerValue: complementOf(v)}}
+	case float64:
+		return &pb.Value{Kind: &pb.Value_DoubleValue{DoubleValue: v}}
+	case string:
+		return &pb.Value{Kind: &pb.Value_StringValue{StringValue: v}}
+	case []byte:
+		return &pb.Value{Kind: &pb.Value_BytesValue{BytesValue: append([]byte{}, v...)}}
+	case Encoded:
+		return &pb.Value{Kind: &pb.Value_EncodedValue{EncodedValue: append([]byte{}, v...)}}
+	case []any:
+		list := &pb.ListValue{Values: make([]*pb.Value, len(v))}
+		for i, element := range v {
+			list.Values[i] = treeOf(element)
+		}
+		return &pb.Value{Kind: &pb.Value_ListValue{ListValue: list}}
+	case map[string]any:
+		object := &pb.ObjectValue{Fields: make(map[string]*pb.Value, len(v))}
+		for name, member := range v {
+			object.Fields[name] = treeOf(member)
+		}
+		return &pb.Value{Kind: &pb.Value_ObjectValue{ObjectValue: object}}
+	}
+	return &pb.Value{Kind: &pb.Value_NullValue{}}
+}
+
+// isList reports whether a result of [encode] is a list.
+func isList(value *pb.Value) bool {
+	return bytes.HasPrefix(value.GetEncodedValue(), []byte{storedList})
+}
+
+// treeConn gives a program's own calls the values that nodes would send without [valuesHeader].
+type treeConn struct{ grpc.ClientConnInterface }
+
+func (c treeConn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
+	err := c.ClientConnInterface.Invoke(ctx, method, request, response, options...)
+	if message, isMessage := response.(proto.Message); isMessage && err == nil {
+		err = protorange.Range(message.ProtoReflect(), func(path protopath.Values) error {
+			part, isMessage := path.Index(-1).Value.Interface().(protoreflect.Message)
+			if !isMessage {
+				return nil
+			}
+			if value, isValue := part.Interface().(*pb.Value); isValue && value.GetEncodedValue() != nil {
+				value.Kind = treeOf(decode(value)).Kind
+			}
+			return nil
+		})
+	}
+	return err
 }
 
 // decode returns a value that shares no memory with the message.
@@ -182,11 +218,7 @@ func decode(value *pb.Value) any {
 	case *pb.Value_IntegerValue:
 		return v.IntegerValue
 	case *pb.Value_BigIntegerValue:
-		n := new(big.Int).SetBytes(v.BigIntegerValue)
-		if bits := 8 * len(v.BigIntegerValue); bits > 0 && n.BitLen() == bits {
-			n.Sub(n, powerOfTwo(bits))
-		}
-		return n
+		return integerOf(v.BigIntegerValue)
 	case *pb.Value_DoubleValue:
 		return v.DoubleValue
 	case *pb.Value_StringValue:
@@ -194,6 +226,9 @@ func decode(value *pb.Value) any {
 	case *pb.Value_BytesValue:
 		return append([]byte{}, v.BytesValue...)
 	case *pb.Value_EncodedValue:
+		if decoded, ok := readStored(v.EncodedValue, 0); ok {
+			return decoded
+		}
 		return append(Encoded{}, v.EncodedValue...)
 	case *pb.Value_ListValue:
 		list := make([]any, len(v.ListValue.Values))

@@ -10,8 +10,13 @@ import (
 	"math/rand"
 	"net"
 	"reflect"
+	"strings"
 	"testing"
 	"testing/quick"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "kvnode/v1"
 )
 
 type (
@@ -71,7 +76,7 @@ func TestANameOrAPointerDoesNotChangeHowAValueIsStored(t *testing.T) {
 	} {
 		equal(t, stored(pair[0]), pair[1])
 	}
-	deep := Encoded{1}
+	deep := Encoded(must(appendChild([]byte{storedList}, nested(depthMax), -1)))
 	equal(t, stored(&deep), deep)
 	equal(t, math.Signbit(stored([]float64{math.Copysign(0, -1)}).([]any)[0].(float64)), true)
 	equal(t, readBack(stored(*big.NewInt(7)), new(big.Int)), big.NewInt(7))
@@ -83,7 +88,10 @@ func TestTextThatIsNotUTF8IsRefusedInsteadOfReplaced(t *testing.T) {
 		Skipped string `json:"-"`
 		private string
 	}
-	for _, value := range []any{label("\xff"), &record{Name: "\xff"}, []string{"\xff"}, map[string]int{"\xff": 1}} {
+	for _, value := range []any{
+		label("\xff"), &record{Name: "\xff"}, []string{"\xff"}, map[string]int{"\xff": 1},
+		[]any{"\xff"}, map[string]any{"\xff": 1},
+	} {
 		fails(t, errorOf(encode(value)), codeValueMalformed, ErrNotApplied)
 	}
 	equal(t, stored(hidden{`\ufffd` + "\ufffd", "\xff", "\xff"}), map[string]any{"Shown": `\ufffd` + "\ufffd"})
@@ -103,4 +111,23 @@ func TestAParameterMatchesTheFieldOfAStructThatHasItsType(t *testing.T) {
 	must(kv.Put(ctx, key, record{Sum: digest("hello")}))
 	query := Query{Prefix: key, Where: "Sum == $sum", Params: map[string]any{"sum": digest("hello")}, KeysOnly: true}
 	equal(t, len(listed(kv, query)), 1)
+}
+
+func TestTheClientEncodesADocumentAsANodeDoes(t *testing.T) {
+	kv, key := sharedClient(t), t.Name()
+	numbers := []any{1.5, math.Inf(-1), powerOfTwo(63), powerOfTwo(70), new(big.Int).Neg(powerOfTwo(71))}
+	for shift := 0; shift < 63; shift++ {
+		n := int64(1) << shift
+		numbers = append(numbers, n, n-1, -n, -n-1)
+	}
+	long := []any{strings.Repeat("é", 100), make([]byte, 20_000)}
+	document := map[string]any{"numbers": numbers, "long": long, "": []any{nil, true, false, []any{}, map[string]any{}}}
+	stub := pb.NewKvClient(kv.Conn())
+	must(stub.Put(ctx, &pb.PutRequest{Key: key, Value: treeOf(document)}))
+	equal(t, valueOf(kv.KeySpace, key), document)
+	must(kv.CompareAndSwap(ctx, key, document, []any{math.NaN()}))
+	must(kv.Put(ctx, key, document))
+	// A program's own calls get trees.
+	object := must(stub.Get(ctx, &pb.GetRequest{Key: key})).Value.GetObjectValue()
+	equal(t, proto.Equal(object.GetFields()["long"], treeOf(long)), true)
 }
