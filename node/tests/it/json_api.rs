@@ -344,7 +344,7 @@ async fn a_watch_that_is_not_read_buffers_little_and_misses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_transcoder_gets_the_stored_form_of_a_document() {
+async fn a_grpc_call_gets_the_stored_form_of_a_document_only_if_it_asks_for_it() {
     use client::v1::{GetRequest, kv_client::KvClient, value::Kind};
     let node = launch::node();
     let addr = node.client_addr();
@@ -363,7 +363,18 @@ async fn only_the_transcoder_gets_the_stored_form_of_a_document() {
     }
 
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
-    let described = KvClient::new(channel).describe(GetRequest { key: "k".to_owned(), stale: None }).await;
+    let (mut kv, get) = (KvClient::new(channel), GetRequest { key: "k".to_owned(), stale: None });
+    let asking = || {
+        let mut request = tonic::Request::new(get.clone());
+        request.metadata_mut().insert("x-kvnode-values", "encoded".parse().unwrap());
+        request
+    };
+    let stored = Some(Kind::EncodedValue(
+        formats::json::parse(&document.to_string()).unwrap().as_bytes().to_vec().into(),
+    ));
+    assert_eq!(kv.get(asking()).await.unwrap().into_inner().value.unwrap().kind, stored);
+    assert_eq!(kv.describe(asking()).await.unwrap().into_inner().value.unwrap().kind, stored);
+    let described = kv.describe(get.clone()).await;
     let kind = described.unwrap().into_inner().value.unwrap().kind;
     assert!(matches!(kind, Some(Kind::ObjectValue(_))), "{kind:?}");
 }

@@ -87,6 +87,8 @@ impl GrpcService {
 
 struct GrpcEndpoint {
     api: GrpcApi,
+    /// The same for the calls that ask for stored values.
+    api_for_stored: GrpcApi,
     services: Vec<GrpcService>,
     json: LazyLock<JsonMethods>,
 }
@@ -145,12 +147,20 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     // Built now, so that no call waits for it.
     Schema::get();
     let api = GrpcApi(setup.api.on_behalf_of(Caller::UNAUTHENTICATED), ValueForm::Tree);
-    Ok(Box::new(GrpcEndpoint { api, services, json }))
+    let api_for_stored = GrpcApi(api.0.clone(), ValueForm::Stored);
+    Ok(Box::new(GrpcEndpoint { api, api_for_stored, services, json }))
 }
 
 impl GrpcEndpoint {
     fn service(&self, path: &str) -> Option<&GrpcService> {
         self.services.iter().find(|service| path.starts_with(service.prefix))
+    }
+
+    fn api_for(&self, headers: &http::HeaderMap) -> &GrpcApi {
+        match ValueForm::of(headers) {
+            ValueForm::Tree => &self.api,
+            ValueForm::Stored => &self.api_for_stored,
+        }
     }
 
     fn grpc_route(&self, path: &str) -> Option<Route> {
@@ -195,7 +205,8 @@ impl Protocol for GrpcEndpoint {
         let Some(service) = self.service(request.uri().path()) else {
             return Box::pin(core::future::ready(Ok(unknown_method(request.uri().path()))));
         };
-        service.call(GrpcApi(api, ValueForm::Tree), request.map(|body| Body::new(GrpcRequestBody::new(body))))
+        let api = GrpcApi(api, ValueForm::of(request.headers()));
+        service.call(api, request.map(|body| Body::new(GrpcRequestBody::new(body))))
     }
 
     fn error_response(&self, path: &str, report: &Diagnostic) -> Response<Body> {
@@ -221,7 +232,7 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn serve_unary(&self, call: FastCall<'_, Bytes>) {
-        self.api.serve_single(call);
+        self.api_for(call.request.headers()).serve_single(call);
     }
 
     fn packing(&self, path: &str, message: Option<&[u8]>) -> Packing {
@@ -236,7 +247,7 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn serve_packed(&self, call: PackedCall<'_>) {
-        self.api.serve_fast_path(call);
+        self.api_for(call.headers).serve_fast_path(call);
     }
 }
 

@@ -15,6 +15,7 @@ use http_server::unary::{FastCall, Responder};
 use messages::api::TxRequest;
 use messages::{Reply, Request};
 use prost::Message;
+use proto::client_api::ValueForm;
 use proto::codec;
 use proto::error::ApiError;
 use proto::scan::SCANNED_BYTES_MIN;
@@ -108,6 +109,7 @@ impl GrpcApi {
             Ok(caller) => self.serve_fast_path(PackedCall {
                 core,
                 path: request.uri().path(),
+                headers: request.headers(),
                 caller,
                 message,
                 responder,
@@ -118,7 +120,7 @@ impl GrpcApi {
 
     /// Submits the request to the core, and sends the result to the client.
     pub(crate) fn serve_fast_path(&self, call: PackedCall<'_>) {
-        let PackedCall { core, path, caller, message, responder } = call;
+        let PackedCall { core, path, caller, message, responder, .. } = call;
         let Some(serve) = method(path) else { return responder.send_status(Status::unimplemented(path)) };
         if message.len() > Class::Requests.free_bytes() {
             responder.account().charge_to_plain_keys();
@@ -156,6 +158,7 @@ impl KvCall<'_> {
             Ok(prepared) => prepared,
             Err(error) => return responder.send_status(error.into()),
         };
+        let form = api.value_form();
         responder.submit(core, request, move |reply, responder| {
             let is_expensive = offload::is_expensive(&reply);
             if let Reply::Value { value: Some(value), version } = reply.without_age() {
@@ -163,19 +166,19 @@ impl KvCall<'_> {
                     if let Reply::Stale { age, .. } = reply { Some(Staleness::of(age)) } else { None };
                 let tail = GetResponse { value: None, version: *version, stale };
                 if offload::is_large(value.as_bytes().len())
-                    && let Some(parts) = encode_shared(value, &tail)
+                    && let Some(parts) = encode_shared(value, form, &tail)
                 {
                     return responder.send_parts(parts);
                 }
                 let value = value.clone();
-                if is_expensive {
+                if is_expensive && form == ValueForm::Tree {
                     return responder.encode_and_send(value_bytes(&reply), move |grant| {
-                        Ok(encode_copied(&value, tail, |bytes| grant.resize(bytes))
+                        Ok(encode_copied(&value, form, tail, |bytes| grant.resize(bytes))
                             .map_err(ApiError::from)?)
                     });
                 }
                 return responder.frame_and_send(false, value_bytes(&reply), move || {
-                    encode_copied(&value, tail, |_| Ok(()))
+                    encode_copied(&value, form, tail, |_| Ok(()))
                 });
             }
             responder.build_and_send(is_expensive, value_bytes(&reply), move || finish.respond(reply));

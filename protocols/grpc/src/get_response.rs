@@ -1,4 +1,4 @@
-//! Encodes the response to a get without building a protobuf tree. Large strings and bytes are sent
+//! Encodes the response to a get without building a protobuf tree. Large strings, bytes and encoded values are sent
 //! without a copy, and all other values are encoded directly from their stored form.
 //!
 //! Source: the Protocol Buffers encoding, and `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use proto::client_api::{INLINE_DEPTH_MAX, value_to_wire, view_to_wire};
+use proto::client_api::{ValueForm, view_to_wire};
 use proto::framing::{PREFIX_BYTES, framed, put_prefix};
 use proto::v1::GetResponse;
 use store::Value;
@@ -15,23 +15,25 @@ use store::value::{Elements, ObjectMembers, View};
 /// The length of the type tag at the start of a stored value.
 const TYPE_BYTES: usize = 1;
 
-struct SharedValue(Value);
+/// A value's encoding from a position on.
+struct SharedValue(Value, usize);
 
 impl AsRef<[u8]> for SharedValue {
     fn as_ref(&self) -> &[u8] {
-        self.0.as_bytes().get(TYPE_BYTES..).unwrap_or_default()
+        self.0.as_bytes().get(self.1..).unwrap_or_default()
     }
 }
 
 /// A framed `GetResponse` in three buffers, of which the second is the stored value. `tail` has its other
-/// fields. Returns `None` unless the value is a string or bytes.
-pub(super) fn encode_shared(value: &Value, tail: &GetResponse) -> Option<[Bytes; 3]> {
-    let kind = match value.type_name() {
-        "string" => 1,
-        "bytes" => 2,
+/// fields. Returns `None` if the value has to be converted.
+pub(super) fn encode_shared(value: &Value, form: ValueForm, tail: &GetResponse) -> Option<[Bytes; 3]> {
+    let (kind, start) = match value.type_name() {
+        "string" => (1, TYPE_BYTES),
+        "bytes" => (2, TYPE_BYTES),
+        _ if form == ValueForm::Stored => (10, 0),
         _ => return None,
     };
-    let content = Bytes::from_owner(SharedValue(value.clone()));
+    let content = Bytes::from_owner(SharedValue(value.clone(), start));
     let length = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     let (mut wrapped, mut head, tail) = (BytesMut::new(), BytesMut::new(), tail.encode_to_vec());
     encode_key(kind, WireType::LengthDelimited, &mut wrapped);
@@ -48,12 +50,13 @@ pub(super) fn encode_shared(value: &Value, tail: &GetResponse) -> Option<[Bytes;
 /// A `GetResponse` with any other value, and what `reserve` returned for its length before it was allocated.
 pub(super) fn encode_copied<E>(
     value: &Value,
+    form: ValueForm,
     tail: GetResponse,
     reserve: impl FnOnce(usize) -> Result<(), E>,
 ) -> Result<Bytes, E> {
-    if value.shape().depth > INLINE_DEPTH_MAX {
+    if form.encodes(value) {
         reserve(value.as_bytes().len())?;
-        return Ok(framed(&GetResponse { value: Some(value_to_wire(value)), ..tail }));
+        return Ok(framed(&GetResponse { value: Some(ValueForm::Stored.convert(value)), ..tail }));
     }
     let (mut counted, view) = (Count(0), value.view());
     counted.put_delimited(1, &view);
@@ -193,8 +196,10 @@ mod tests {
         fn copied_values_are_encoded_as_prost_encodes_them(data in any_data(), version in 0u64..300) {
             let value = Value::encode(&data);
             let tail = GetResponse { version, ..GetResponse::default() };
-            let message = encode_copied(&value, tail, |_| Ok::<_, ()>(())).expect("the reservation succeeds");
-            prop_assert_eq!(message, framed(&GetResponse { value: Some(value_to_wire(&value)), version, stale: None }));
+            for form in [ValueForm::Tree, ValueForm::Stored] {
+                let message = encode_copied(&value, form, tail.clone(), |_| Ok::<_, ()>(())).expect("there is room");
+                prop_assert_eq!(message, framed(&GetResponse { value: Some(form.convert(&value)), version, stale: None }));
+            }
         }
 
         #[test]
@@ -202,11 +207,14 @@ mod tests {
             for (value, version) in [(Value::string(&text), version), (Value::bytes(&bytes), 0)] {
                 let stale = (version % 2 == 1).then_some(proto::v1::Staleness { age_milliseconds: Some(version) });
                 let tail = GetResponse { value: None, version, stale };
-                let parts = encode_shared(&value, &tail).expect("a string or bytes");
-                let answer = GetResponse { value: Some(value_to_wire(&value)), ..tail };
+                let parts = encode_shared(&value, ValueForm::Tree, &tail).expect("a string or bytes");
+                let answer = GetResponse { value: Some(ValueForm::Tree.convert(&value)), ..tail };
                 prop_assert_eq!(parts.concat(), framed(&answer));
             }
-            prop_assert!(encode_shared(&Value::int(5), &GetResponse::default()).is_none());
+            let (five, tail) = (Value::int(5), GetResponse::default());
+            prop_assert!(encode_shared(&five, ValueForm::Tree, &tail).is_none());
+            let parts = encode_shared(&five, ValueForm::Stored, &tail).expect("any value can be shared");
+            prop_assert_eq!(parts.concat(), framed(&GetResponse { value: Some(ValueForm::Stored.convert(&five)), ..tail }));
         }
     }
 }

@@ -246,7 +246,8 @@ impl CallStream {
                     responder.parent = parent_from_text(call.traceparent);
                 }
                 let (core, path, message) = (&self.core, call.method, message.slice_ref(call.request));
-                protocol.serve_packed(PackedCall { core, path, caller, message, responder });
+                let headers = self.head.headers();
+                protocol.serve_packed(PackedCall { core, path, headers, caller, message, responder });
             }
             Packing::Slow => self.relay(call, 0, RequestStream::ended(&account), account, slot),
             Packing::Unsupported => slot.send_status(&unsupported(call.method)),

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use core::convert::Infallible;
 use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use runtime::budget::{Account, Connection};
 use runtime::event_loop::CoreHandle;
 use service::Api;
@@ -167,6 +167,8 @@ pub struct PackedCall<'a> {
     pub core: &'a CoreHandle,
     /// The path of its method.
     pub path: &'a str,
+    /// The headers of its request, or of its stream.
+    pub headers: &'a HeaderMap,
     /// Who has made it.
     pub caller: Caller,
     /// The encoded request.
