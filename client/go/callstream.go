@@ -24,6 +24,8 @@ const (
 	// A node's limit on a request with several calls, and what a call's tags, lengths and timeout add to it at most.
 	requestBytesMax   = 64 << 10
 	callOverheadBytes = 24
+	// By default, nginx resets a request whose body exceeds 1 MiB, even if that is a stream.
+	proxiedBytesMax = 1_000_000
 	// An opening that gets no answer in this time is given up.
 	openingTimeout = 5 * time.Second
 )
@@ -74,7 +76,9 @@ type callStream struct {
 
 	mutex  sync.Mutex
 	isOpen bool
-	queue  []*streamedCall
+	// How much more it may send.
+	bytesLeft int64
+	queue     []*streamedCall
 	// The calls without a result by their numbers, and the next number.
 	sent map[uint64]*streamedCall
 	next uint64
@@ -135,6 +139,11 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 	}
 	if err != nil || isUnanswered {
 		return nil
+	}
+	s.bytesLeft = math.MaxInt64
+	// A node does not name itself, but such a proxy does.
+	if headers, _ := stream.Header(); len(headers.Get("server")) > 0 {
+		s.bytesLeft = proxiedBytesMax
 	}
 	return stream
 }
@@ -261,10 +270,14 @@ func (s *callStream) take() (request *pb.CallsRequest, isLast bool) {
 		if call.hasEnded {
 			continue
 		}
-		bytes += len(call.method) + len(call.request) + len(call.traceparent) + callOverheadBytes
-		if bytes > requestBytesMax && len(request.Calls) > 0 {
+		callBytes := len(call.method) + len(call.request) + len(call.traceparent) + callOverheadBytes
+		if bytes += callBytes; bytes > requestBytesMax && len(request.Calls) > 0 {
 			s.wake()
 			return request, false
+		}
+		if s.bytesLeft -= int64(callBytes); s.bytesLeft < 0 && s.next > 0 {
+			s.stopSending()
+			break
 		}
 		wire := &pb.Call{Method: call.method, Request: call.request, Traceparent: call.traceparent}
 		deadline, hasDeadline := call.ctx.Deadline()

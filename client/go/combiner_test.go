@@ -132,6 +132,8 @@ type mock struct {
 	singles, tickets atomic.Int64
 	// If set, it replaces the opening of a stream.
 	refusal atomic.Pointer[func(context.Context) error]
+	// Whether it names a server in its responses, as a proxy does.
+	isProxy atomic.Bool
 	// A health check waits while it is locked.
 	health sync.RWMutex
 }
@@ -186,6 +188,9 @@ func (m *mock) Exchange(stream pb.Calls_ExchangeServer) error {
 	}
 	if refusal := m.refusal.Load(); refusal != nil {
 		return (*refusal)(stream.Context())
+	}
+	if m.isProxy.Load() {
+		ok(stream.SetHeader(metadata.Pairs("server", "nginx")))
 	}
 	end := make(chan error, 1)
 	_ = stream.Send(&pb.CallsResponse{})
@@ -325,6 +330,22 @@ func TestARequestKeepsTheNodesLimit(t *testing.T) {
 	first, second := <-m.requests, <-m.requests
 	equal(t, []any{proto.Size(first.CallsRequest) <= 64<<10, len(first.writeAll()) + len(second.writeAll())}, []any{true, 20})
 	allSucceed(outcomes)
+	m.hasGot(t, 0)
+}
+
+func TestAStreamThroughAProxyStaysBelowOneMebibyte(t *testing.T) {
+	m, kv := newMock(t, Config{})
+	m.isProxy.Store(true)
+	const calls = 100
+	outcomes, bytes := kv.together(kv.puts(calls, make([]byte, 15_000))...), map[pb.Calls_ExchangeServer]int{}
+	for written := 0; written < calls; {
+		r := <-m.requests
+		bytes[r.stream] += proto.Size(r.CallsRequest)
+		equal(t, bytes[r.stream] < 1<<20, true)
+		written += len(r.writeAll())
+	}
+	allSucceed(outcomes)
+	equal(t, len(bytes), 2)
 	m.hasGot(t, 0)
 }
 
