@@ -12,6 +12,7 @@ mod holding_proxy;
 pub(crate) mod late_commits;
 mod load;
 mod lossy_proxy;
+mod reloading_proxy;
 mod retrying_proxy;
 mod rust_driver;
 pub(crate) mod site;
@@ -27,6 +28,7 @@ use harness::release::previous_program;
 use harness::ring::NODES;
 use load::{Client, LOCK_TTL, Load, Write};
 use lossy_proxy::{Loss, LossyProxy};
+use reloading_proxy::{Kind, ReloadingProxy};
 use site::{Site, TIMEOUT};
 use std::collections::HashMap;
 use std::thread::sleep;
@@ -40,8 +42,12 @@ const MEMBERS_LEARNT: Duration = Duration::from_secs(8);
 const FILE_RELOADED: Duration = Duration::from_secs(4);
 
 /// Through the faults, each client keeps its lock, misses no change, and sees no error but that of a single write in flight.
-fn survives(site: &mut Site, endpoints: &str, faults: impl FnOnce(&mut Site, &Load) -> Res<()>) -> Res<()> {
-    let mut clients = Client::all(site, |_| endpoints.to_owned())?;
+fn survives(
+    site: &mut Site,
+    endpoints: impl Fn(Language) -> String,
+    faults: impl FnOnce(&mut Site, &Load) -> Res<()>,
+) -> Res<()> {
+    let mut clients = Client::all(site, endpoints)?;
     load::each(&mut clients, Client::watch_and_lock)?;
     load::during(&mut clients, &Write::all(), |load| load.advance(site).and_then(|()| faults(site, load)))?;
     load::each(&mut clients, |client| {
@@ -54,43 +60,55 @@ fn survives(site: &mut Site, endpoints: &str, faults: impl FnOnce(&mut Site, &Lo
 pub(crate) fn killed() -> Res<()> {
     let mut site = Site::start(&[])?;
     let endpoints = site.endpoints();
-    survives(&mut site, &endpoints, |site, load| {
-        (0..NODES).try_for_each(|index| {
-            site.kill(index)?;
-            load.advance(site)?;
-            site.restart(index)
-        })
-    })
+    survives(
+        &mut site,
+        |_| endpoints.clone(),
+        |site, load| {
+            (0..NODES).try_for_each(|index| {
+                site.kill(index)?;
+                load.advance(site)?;
+                site.restart(index)
+            })
+        },
+    )
 }
 
 pub(crate) fn silent() -> Res<()> {
     let mut site = Site::start(&[])?;
     let endpoints = site.endpoints();
-    survives(&mut site, &endpoints, |site, load| {
-        (0..NODES).try_for_each(|index| {
-            site.pause(index)?;
-            load.advance(site)?;
-            if index == 0 {
-                sleep(LOCK_TTL);
-            }
-            site.resume(index)?;
-            site.wait_healthy()
-        })
-    })
+    survives(
+        &mut site,
+        |_| endpoints.clone(),
+        |site, load| {
+            (0..NODES).try_for_each(|index| {
+                site.pause(index)?;
+                load.advance(site)?;
+                if index == 0 {
+                    sleep(LOCK_TTL);
+                }
+                site.resume(index)?;
+                site.wait_healthy()
+            })
+        },
+    )
 }
 
 /// The clients know one address, and in the end no node has the address that it had.
 pub(crate) fn moved() -> Res<()> {
     let mut site = Site::start(&[])?;
     let endpoint = site.node(0)?.endpoint();
-    survives(&mut site, &endpoint, |site, load| {
-        (0..NODES).zip(20..).try_for_each(|(index, octet)| {
-            sleep(MEMBERS_LEARNT);
-            site.kill(index)?;
-            site.restart_at(index, loopback(octet))?;
-            load.advance(site)
-        })
-    })
+    survives(
+        &mut site,
+        |_| endpoint.clone(),
+        |site, load| {
+            (0..NODES).zip(20..).try_for_each(|(index, octet)| {
+                sleep(MEMBERS_LEARNT);
+                site.kill(index)?;
+                site.restart_at(index, loopback(octet))?;
+                load.advance(site)
+            })
+        },
+    )
 }
 
 /// Nodes of the previous release are killed and paused, and then upgraded one by one.
@@ -124,28 +142,33 @@ pub(crate) fn older_nodes() -> Res<()> {
 pub(crate) fn rotated_credential() -> Res<()> {
     let mut site = Site::start_secured(&[])?;
     let endpoints = site.endpoints();
-    survives(&mut site, &endpoints, |site, load| {
-        let first_word =
-            |text: &str, line| Some(text.lines().nth(line)?.split_whitespace().next()?.to_owned());
-        let old_token = first_word(&site.run(&["user", "tokens", "app"])?, 1).ok_or("there is no token")?;
-        site.replace_credential(&site.run(&["user", "token", "app", "--credential"])?)?;
-        sleep(FILE_RELOADED);
-        site.run(&["user", "revoke-token", "app", &old_token])?;
-        load.advance(site)?;
-
-        let old_secret = first_word(&site.run(&["secret", "list"])?, 0).ok_or("there is no secret")?;
-        let new_secret = site.run(&["secret", "add"])?;
-        site.run(&["secret", "credential", &site.path(site::CREDENTIAL)])?;
-        for step in [["secret", "promote", &new_secret], ["secret", "retire", &old_secret]] {
+    survives(
+        &mut site,
+        |_| endpoints.clone(),
+        |site, load| {
+            let first_word =
+                |text: &str, line| Some(text.lines().nth(line)?.split_whitespace().next()?.to_owned());
+            let old_token =
+                first_word(&site.run(&["user", "tokens", "app"])?, 1).ok_or("there is no token")?;
+            site.replace_credential(&site.run(&["user", "token", "app", "--credential"])?)?;
             sleep(FILE_RELOADED);
-            site.run(&step)?;
-        }
-        (0..NODES).try_for_each(|index| {
-            site.kill(index)?;
-            site.restart(index)?;
-            load.advance(site)
-        })
-    })
+            site.run(&["user", "revoke-token", "app", &old_token])?;
+            load.advance(site)?;
+
+            let old_secret = first_word(&site.run(&["secret", "list"])?, 0).ok_or("there is no secret")?;
+            let new_secret = site.run(&["secret", "add"])?;
+            site.run(&["secret", "credential", &site.path(site::CREDENTIAL)])?;
+            for step in [["secret", "promote", &new_secret], ["secret", "retire", &old_secret]] {
+                sleep(FILE_RELOADED);
+                site.run(&step)?;
+            }
+            (0..NODES).try_for_each(|index| {
+                site.kill(index)?;
+                site.restart(index)?;
+                load.advance(site)
+            })
+        },
+    )
 }
 
 /// Each request of each call is lost in turn, and then each response.
@@ -157,6 +180,7 @@ pub(crate) fn lost_messages() -> Res<()> {
     let mut clients = Client::all(&site, |language| proxies[&language].endpoint())?;
     load::each(&mut clients, |client| {
         let proxy = &proxies[&client.driver.language];
+        let mut losses = 0;
         for loss in [Loss::Request, Loss::Response] {
             proxy.arm(loss, "missing", 0);
             client.driver.expect("get missing", "0")?;
@@ -169,18 +193,25 @@ pub(crate) fn lost_messages() -> Res<()> {
                         ensure(passed > 0, || format!("{write:?} has lost nothing"))?;
                         break;
                     }
+                    losses += 1;
                     let is_right = matches!(reply, Reply::Unknown(_)) == write.is_single();
                     ensure(is_right, || format!("{write:?} without {loss:?} {passed} gave {reply:?}"))?;
                 }
             }
         }
+        // A read does not wait for a stream to open.
+        let streamed = proxy.streamed_losses();
+        let has_streams = matches!(client.driver.language, Language::Rust | Language::Go);
+        ensure(!has_streams || 2 * streamed > losses, || {
+            format!("only {streamed} of {losses} losses hit a stream")
+        })?;
         client.check_only_single_writes_failed()
     })?;
     load::check_ledgers(&site, &clients)?;
     site.wait_for_no_lock()
 }
 
-/// Only transactions go through the proxy, because it could apply other writes twice.
+/// The proxy repeats single writes and commits, also to a node that is about to fail.
 pub(crate) fn retrying_proxy() -> Res<()> {
     const FAULT_TIME: Duration = Duration::from_secs(3);
     let mut site = Site::start(BEHIND_NAT)?;
@@ -189,7 +220,7 @@ pub(crate) fn retrying_proxy() -> Res<()> {
     for client in &mut clients {
         "shared".clone_into(&mut client.source);
     }
-    load::during(&mut clients, &Write::counted_and(&[Write::Transfer, Write::Commit]), |load| {
+    load::during(&mut clients, &Write::all(), |load| {
         (0..NODES).try_for_each(|index| {
             load.advance(&site)?;
             site.kill(index)?;
@@ -203,6 +234,50 @@ pub(crate) fn retrying_proxy() -> Res<()> {
     })?;
     load::check_ledgers(&site, &clients)?;
     retrying_proxy::check_repeated(&proxy)
+}
+
+fn reloads(kind: Kind) -> Res<()> {
+    const RELOADS: usize = 5;
+    let mut site = Site::start(BEHIND_NAT)?;
+    let proxy = ReloadingProxy::start(kind, &site)?;
+    survives(&mut site, retrying_proxy::endpoint, |site, load| {
+        (0..RELOADS).try_for_each(|_| proxy.reload().and_then(|()| load.advance(site)))?;
+        site.kill(0)?;
+        proxy.reload()?;
+        load.advance(site)?;
+        site.restart(0)?;
+        // A stream is logged when it has ended.
+        until("the streams are logged", TIMEOUT, || load.advance(site).and_then(|()| proxy.check_streams(2)))
+    })
+}
+
+pub(crate) fn reloading_nginx() -> Res<()> {
+    reloads(Kind::Nginx)
+}
+
+pub(crate) fn reloading_haproxy() -> Res<()> {
+    reloads(Kind::Haproxy)
+}
+
+/// The libraries of the previous release use nodes of this one, which are killed in turn.
+pub(crate) fn older_clients() -> Res<()> {
+    let mut site = Site::start(&[])?;
+    let start = |language| Driver::start(language, &site.endpoints(), None).map(Client::new);
+    let mut clients = Language::OF_PREVIOUS_RELEASE.into_iter().map(start).collect::<Res<Vec<_>>>()?;
+    load::each(&mut clients, Client::watch_and_lock)?;
+    load::during(&mut clients, &[Write::Single, Write::Burst, Write::Transfer, Write::Commit], |load| {
+        load.advance(&site)?;
+        (0..NODES).try_for_each(|index| {
+            site.kill(index)?;
+            load.advance(&site)?;
+            site.restart(index)
+        })
+    })?;
+    load::each(&mut clients, |client| {
+        client.driver.expect("held", "true")?;
+        client.check_only_single_writes_failed()
+    })?;
+    load::check_ledgers(&site, &clients)
 }
 
 /// A new ring at the same addresses gets a backup. The clients carry on, and learn what has not survived.

@@ -93,6 +93,8 @@ enum Need {
     Network,
     /// A private network, HAProxy, Go and Python.
     Haproxy,
+    /// The same with nginx.
+    Nginx,
     /// Private mounts, and loop devices with each file system.
     FileSystems,
     /// A network with faults.
@@ -183,6 +185,7 @@ impl Need {
             self,
             Need::Network
                 | Need::Haproxy
+                | Need::Nginx
                 | Need::Stubs
                 | Need::FileSystems
                 | Need::Faults
@@ -361,9 +364,20 @@ const CASES: &[Case] = &[
     ),
     concurrent("client_faults::a_forked_child_shares_nothing_with_its_parent", client_faults::fork, Need::Go),
     case(
-        "client_faults::a_retrying_proxy_applies_no_transfer_twice",
+        "client_faults::a_retrying_proxy_applies_no_write_twice",
         client_faults::retrying_proxy,
         Need::Haproxy,
+    ),
+    case(
+        "client_faults::streams_pass_haproxy_while_it_reloads",
+        client_faults::reloading_haproxy,
+        Need::Haproxy,
+    ),
+    case("client_faults::streams_pass_nginx_while_it_reloads", client_faults::reloading_nginx, Need::Nginx),
+    concurrent(
+        "client_faults::the_previous_releases_clients_work_with_this_one",
+        client_faults::older_clients,
+        Need::GoAndPrevious,
     ),
     concurrent("stubs::python_fails_over_with_the_service_configuration", stubs::python, Need::Stubs),
     concurrent("stubs::pythons_channel_follows_a_name_and_repeats_calls", stubs::python_channel, Need::Stubs),
@@ -720,6 +734,9 @@ fn unmet(need: Need) -> Option<String> {
         Need::Network => machines::network_missing(),
         Need::Haproxy => {
             etcd::missing("haproxy", "-v").or_else(machines::network_missing).or_else(languages::go_missing)
+        }
+        Need::Nginx => {
+            etcd::missing("nginx", "-v").or_else(machines::network_missing).or_else(languages::go_missing)
         }
         Need::FileSystems => file_systems::missing(),
         Need::Faults => network::missing(),

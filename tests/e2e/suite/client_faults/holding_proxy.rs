@@ -1,6 +1,7 @@
 //! An HTTP proxy for JSON and gRPC that keeps a copy of each commit, and delivers it again whenever it is told to.
 //!
 //! It can also lose the first sending of each call, and make the others wait. It passes all other requests at once.
+//! It refuses streams of calls, on which a proxy could repeat nothing.
 
 use super::effects::KEY_PATTERN;
 use super::lossy_proxy::Loss;
@@ -170,7 +171,13 @@ impl Shared {
 
     /// A failure closes a connection of HTTP/1, and resets a stream of HTTP/2.
     async fn pass(self: Arc<Shared>, request: Request<Incoming>) -> Result<Response<Incoming>, Failure> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if head.uri.path().ends_with("Calls/Exchange") {
+            // The node answers UNIMPLEMENTED.
+            head.uri = format!("{}Not", head.uri).parse()?;
+            let node = self.state().node;
+            return send(Request::from_parts(head, Bytes::new()), node).await;
+        }
         let request = Request::from_parts(head, body.collect().await?.to_bytes());
         if let Some(key) = self.key_of(&request) {
             match self.record(key, &request) {

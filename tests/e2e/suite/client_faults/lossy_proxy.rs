@@ -1,10 +1,10 @@
-//! A TCP proxy that loses one request or its response, and closes that connection. It knows no protocol.
+//! A TCP proxy that loses one request or its response, and closes that connection. It parses no protocol.
 
 use harness::Res;
 use harness::address::loopback;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{sleep, spawn};
 use std::time::Duration;
@@ -30,6 +30,7 @@ pub(super) struct LossyProxy {
     address: SocketAddr,
     trap: Arc<Mutex<Option<Trap>>>,
     route: Arc<Mutex<Route>>,
+    streamed_losses: Arc<AtomicUsize>,
 }
 
 struct Route {
@@ -47,8 +48,8 @@ impl LossyProxy {
         let failed = |e: io::Error| format!("cannot start a proxy: {e}");
         let listener = TcpListener::bind(address).map_err(failed)?;
         let route = Arc::new(Mutex::new(Route { node, clients: Vec::new() }));
-        let proxy =
-            LossyProxy { address: listener.local_addr().map_err(failed)?, trap: Arc::default(), route };
+        let (address, (trap, streamed_losses)) = (listener.local_addr().map_err(failed)?, Default::default());
+        let proxy = LossyProxy { address, trap, route, streamed_losses };
         let shared = proxy.clone();
         spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
@@ -98,14 +99,22 @@ impl LossyProxy {
         self.trap().take().is_none()
     }
 
+    /// How many losses have hit a call on a stream. Only there is a method's path not compressed.
+    pub(super) fn streamed_losses(&self) -> usize {
+        self.streamed_losses.load(SeqCst)
+    }
+
     fn loss_of(&self, request: &[u8]) -> Option<Loss> {
+        let contains = |text: &str| request.windows(text.len()).any(|bytes| bytes == text.as_bytes());
         let is_hit = |trap: &mut Trap| {
-            let has_marker = request.windows(trap.marker.len()).any(|bytes| bytes == trap.marker.as_bytes());
+            let has_marker = contains(&trap.marker);
             let is_hit = has_marker && trap.passing == 0;
             trap.passing = trap.passing.saturating_sub(usize::from(has_marker));
             is_hit
         };
-        self.trap().take_if(is_hit).map(|trap| trap.loss)
+        let trap = self.trap().take_if(is_hit)?;
+        self.streamed_losses.fetch_add(usize::from(contains("/kvnode.v1.")), SeqCst);
+        Some(trap.loss)
     }
 
     fn serve(&self, client: &TcpStream, node: &TcpStream) -> io::Result<()> {

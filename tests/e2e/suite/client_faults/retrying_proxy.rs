@@ -1,4 +1,4 @@
-//! An HAProxy that sends a request again to another node.
+//! An HAProxy that sends a request again to another node. It buffers each request for that, and so passes no stream of calls.
 
 use super::driver::Language;
 use super::site::{Site, TIMEOUT};
@@ -27,30 +27,37 @@ defaults
   retry-on conn-failure empty-response response-timeout
 "#;
 /// The name, the port and the protocol's option of each listener.
-const JSON: (&str, u16, &str) = ("json", 8080, "");
-const GRPC: (&str, u16, &str) = ("grpc", 8081, "proto h2");
+pub(super) const JSON: (&str, u16, &str) = ("json", 8080, "");
+pub(super) const GRPC: (&str, u16, &str) = ("grpc", 8081, "proto h2");
 
 pub(super) fn endpoint(language: Language) -> String {
     let (_, port, _) = if matches!(language, Language::Python | Language::Asyncio) { JSON } else { GRPC };
     format!("127.0.0.1:{port}")
 }
 
-/// It needs a private network.
-pub(super) fn start(site: &Site) -> Res<Daemon> {
-    let mut lines = vec![DEFAULTS.to_owned()];
+/// The sections for both protocols, each with these rules.
+pub(super) fn listeners(site: &Site, rules: &str) -> Res<String> {
+    let mut lines = Vec::new();
     for (name, port, protocol) in [JSON, GRPC] {
-        lines.push(format!("listen {name}\n  bind 127.0.0.1:{port} {protocol}\n"));
+        lines.push(format!("listen {name}\n  bind 127.0.0.1:{port} {protocol}\n{rules}"));
         for index in 0..NODES {
             lines.push(format!("  server node{index} {} {protocol}\n", site.node(index)?.endpoint()));
         }
     }
+    Ok(lines.concat())
+}
+
+pub(super) fn await_serving() -> Res<()> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, JSON.1));
+    until("the proxy serves", TIMEOUT, || http::get(address, "/readyz")).map(drop)
+}
+
+/// It needs a private network.
+pub(super) fn start(site: &Site) -> Res<Daemon> {
     let config = site.path("haproxy.cfg");
-    std::fs::write(&config, lines.concat()).map_err(|e| e.to_string())?;
+    std::fs::write(&config, DEFAULTS.to_owned() + &listeners(site, "")?).map_err(|e| e.to_string())?;
     let haproxy = Daemon::start("haproxy", Command::new("haproxy").args(["-db", "-f", &config]))?;
-    until("HAProxy serves", TIMEOUT, || {
-        http::get(SocketAddr::from((Ipv4Addr::LOCALHOST, JSON.1)), "/readyz")
-    })?;
-    Ok(haproxy)
+    await_serving().map(|()| haproxy)
 }
 
 pub(super) fn check_repeated(haproxy: &Daemon) -> Res<()> {
