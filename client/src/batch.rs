@@ -2,11 +2,13 @@
 
 use crate::attempts::Effect;
 use crate::calls::{kv, patch_request, set_ttl_request, ttl_milliseconds};
+use crate::channel::Channel;
 use crate::error::Error;
 use crate::hedge::Retry;
 use crate::lease_ref::LeaseRef;
 use crate::route::Target;
 use crate::stale::HEDGE_DELAY;
+use crate::unary::BATCH;
 use crate::{Client, Condition, Entry, Patch, Stale, Value};
 use proto::client_api::{condition_to_wire, value_for_request, value_from_wire};
 use proto::operations::OperationKind as Op;
@@ -177,14 +179,17 @@ impl Client {
                 "run the operations with Client::commit",
             ));
         }
-        let effect = if operations.iter().all(Operation::is_get) { Effect::Read } else { Effect::Write };
-        let target = Target::of(operations.first().map(Operation::key));
-        let call = |c| {
-            let operations = operations.iter().map(|o| o.kind.clone().into()).collect();
-            async move { kv(c).batch(v1::BatchRequest { operations }).await }
+        let request =
+            &v1::BatchRequest { operations: operations.iter().map(|o| o.kind.clone().into()).collect() };
+        let (answer, node): (v1::BatchResponse, _) = match operations.iter().find(|o| !o.is_get()) {
+            Some(first) => self.write(self.key_write(first.key(), BATCH, request)).await?,
+            None => {
+                let target = Target::of(operations.first().map(Operation::key));
+                let call = |channel: Channel| channel.unary(BATCH, request);
+                self.run_within(self.0.config.deadline, target, Effect::Read, call).await?
+            }
         };
-        let (answer, node) = self.run_within(self.0.config.deadline, target, effect, call).await?;
-        decode_results(answer.into_inner().results, operations.len(), &node.address)
+        decode_results(answer.results, operations.len(), &node.address)
     }
 
     /// Reads plain keys in one call. The result is `None`, or ends early, where a key must be read on its own.

@@ -1,83 +1,101 @@
-//! A gRPC channel that adds the `Authorization` header to each call, and for an agent or a discovered member the ID of its ring.
+//! What one attempt of a call gets: a connection to a node, and the stream of calls on it.
 
-use crate::authorization::Authorization;
-use crate::combiner::{Combiner, Connection};
+use crate::call_stream::{CallStreams, Encode};
+use crate::transport::Transport;
+use bytes::Bytes;
 use core::task::{Context, Poll};
-use http::header::AUTHORIZATION;
+use futures_util::future::BoxFuture;
+use http::uri::PathAndQuery;
 use http::{Request, Response};
-use ring::RingId;
+use prost::Message;
+use proto::codec::{Codec, Encoded};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tonic::Status;
 use tonic::body::Body;
+use tonic::client::Grpc;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Error;
+use tonic::transport::channel::ResponseFuture;
 use tower_service::Service;
-
-/// The only ring that may serve a client's calls, if there is one. No ring has the ID 0.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PinnedRing(Arc<AtomicU64>);
-
-/// Stands for a ring whose ID is not known. Every node refuses its calls.
-pub(crate) const UNKNOWN_RING: RingId = RingId(u64::MAX);
-
-/// The ring of a node that has refused a call for naming another one.
-pub(crate) fn refusing_ring(status: &Status) -> Option<RingId> {
-    status.metadata().get(proto::RING_HEADER)?.to_str().ok()?.parse().ok()
-}
-
-impl PinnedRing {
-    pub(crate) fn get(&self) -> Option<RingId> {
-        Some(RingId(self.0.load(Ordering::Relaxed))).filter(|ring| ring.0 != 0)
-    }
-
-    pub(crate) fn set(&self, ring: RingId) {
-        self.0.store(ring.0, Ordering::Relaxed);
-    }
-}
 
 /// A connection to a node, with the credentials for its calls.
 #[derive(Clone, Debug)]
 pub struct Channel {
-    inner: tonic::transport::Channel,
-    authorization: Option<Authorization>,
-    ring: PinnedRing,
-    combiner: Option<Arc<Combiner>>,
+    streams: Arc<CallStreams>,
+    /// For requests of their own. A call on the stream does not pay for this clone.
+    transport: Option<Box<Transport>>,
+}
+
+/// Decodes a response. The error has no details, so the outcome of a write counts as unknown.
+pub(crate) fn decode<T: Message + Default>(response: Bytes) -> Result<T, Status> {
+    T::decode(response).map_err(|error| Status::internal(format!("the response is malformed: {error}")))
 }
 
 impl Channel {
-    pub(crate) fn new(
-        inner: tonic::transport::Channel,
-        authorization: Option<Authorization>,
-        ring: PinnedRing,
-        combiner: Option<Arc<Combiner>>,
-    ) -> Channel {
-        Channel { inner, authorization, ring, combiner }
+    /// It must be created in the runtime of its connection.
+    pub(crate) fn new(transport: Transport, combines_calls: bool) -> Channel {
+        Channel { streams: Arc::new(CallStreams::new(transport, combines_calls)), transport: None }
     }
 
-    /// What combines the calls to its node, unless that is turned off.
-    pub(crate) fn combiner(&self) -> Option<&Arc<Combiner>> {
-        self.combiner.as_ref()
+    pub(crate) fn streams(&self) -> &Arc<CallStreams> {
+        &self.streams
+    }
+
+    /// Makes a unary call that is safe to repeat: on the stream if that is open, and otherwise on its own.
+    pub(crate) async fn unary<T: Message + Default>(
+        self,
+        path: &'static str,
+        request: &dyn Encode,
+    ) -> Result<T, Status> {
+        decode(self.unary_encoded(path, request).await?)
+    }
+
+    pub(crate) async fn unary_encoded(
+        self,
+        path: &'static str,
+        request: &dyn Encode,
+    ) -> Result<Bytes, Status> {
+        match self.streams.call(path, request, false).await? {
+            Some(response) => Ok(response),
+            None => self.call_singly(path, request, MetadataMap::new()).await,
+        }
+    }
+
+    /// Makes a unary call in a request of its own. Its state is large, and calls on the stream never need it.
+    pub(crate) fn call_singly(
+        &self,
+        path: &'static str,
+        request: &dyn Encode,
+        metadata: MetadataMap,
+    ) -> BoxFuture<'static, Result<Bytes, Status>> {
+        let mut message = Vec::with_capacity(request.size_bytes());
+        request.write_to(&mut message);
+        let request = tonic::Request::from_parts(metadata, Default::default(), Encoded(message.into()));
+        let mut grpc = Grpc::new(self.streams.transport().clone()).max_decoding_message_size(usize::MAX);
+        Box::pin(async move {
+            grpc.ready()
+                .await
+                .map_err(|error| Status::unknown(format!("the connection has failed: {error}")))?;
+            let codec = Codec::<Encoded, Encoded>::default();
+            Ok(grpc.unary(request, PathAndQuery::from_static(path), codec).await?.into_inner().0)
+        })
+    }
+
+    fn own_transport(&mut self) -> &mut Transport {
+        self.transport.get_or_insert_with(|| Box::new(self.streams.transport().clone()))
     }
 }
-
-impl Connection for Channel {}
 
 impl Service<Request<Body>> for Channel {
     type Response = Response<Body>;
     type Error = Error;
-    type Future = <tonic::transport::Channel as Service<Request<Body>>>::Future;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        self.inner.poll_ready(context)
+        self.own_transport().poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        if let Some(authorization) = &self.authorization {
-            request.headers_mut().insert(AUTHORIZATION, authorization.header());
-        }
-        if let Some(ring) = self.ring.get().and_then(|ring| ring.to_string().parse().ok()) {
-            request.headers_mut().insert(proto::RING_HEADER, ring);
-        }
-        self.inner.call(request)
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
+        self.own_transport().call(request)
     }
 }

@@ -18,6 +18,7 @@ pub use revisions::{RevisionSummary, Revisions};
 pub use watch::{Event, Revision, Watch};
 
 use crate::attempts::Effect;
+use crate::call_stream::Encode;
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::find::{Filter, Find, FindPage};
@@ -26,7 +27,9 @@ use crate::lease_ref::LeaseRef;
 use crate::pool::Node;
 use crate::route::Target;
 use crate::stale::{self, Stale};
+use crate::unary::{GRANT, decoded};
 use crate::{Client, Condition, Operation, Patch, Value};
+use prost::Message;
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use std::sync::Arc;
@@ -35,20 +38,6 @@ use tonic::Status;
 
 /// The page size of [`Collection::list`].
 const PAGE_KEYS: u64 = 1000;
-
-/// Makes a call of `kvnode.v1.Collections`.
-macro_rules! call {
-    ($collection:expr, $is_read:expr, $method:ident, $request:expr) => {{
-        let request = $request;
-        let call = |channel| {
-            let request = request.clone();
-            async move {
-                CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).$method(request).await
-            }
-        };
-        $collection.run($is_read, call).await.map(|(answer, node)| (answer.into_inner(), node))
-    }};
-}
 
 /// A named collection of keys, with its own key space.
 ///
@@ -187,12 +176,8 @@ impl Collection {
 
     async fn read_page(&self, range: Range, stale: Option<v1::StaleRead>) -> Result<Stale<Page>, Error> {
         let request = v1::RangeRequest { collection: self.name.to_string(), stale, ..range.0 };
-        let call = |channel| {
-            let request = request.clone();
-            async move {
-                CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).range(request).await
-            }
-        };
+        let call =
+            |channel: Channel| channel.unary::<v1::RangeResponse>("/kvnode.v1.Collections/Range", &request);
         let (answer, node) = match stale {
             Some(_) => {
                 self.client
@@ -207,7 +192,6 @@ impl Collection {
             }
             None => self.run_as(Effect::Read, call).await?,
         };
-        let answer = answer.into_inner();
         let staleness = answer.stale;
         Ok(Stale::of(Page::of(answer, &node.address)?, staleness))
     }
@@ -235,11 +219,9 @@ impl Collection {
 
     async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
         let request = &v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
-        let call = |channel| async move {
-            CollectionsClient::new(channel).max_decoding_message_size(usize::MAX).edit(request.clone()).await
-        };
-        let (answer, node) = self.run_as(effect, call).await.map_err(Error::of_item_call)?;
-        Edited::of(answer.into_inner(), &node.address)
+        let (answer, node) =
+            self.call("/kvnode.v1.Collections/Edit", request, effect).await.map_err(Error::of_item_call)?;
+        Edited::of(answer, &node.address)
     }
 
     /// Watches `span` from revision `from`, which may be in the past, or from now if it is `None`. The watch is
@@ -267,7 +249,9 @@ impl Collection {
     /// Discards the history before `revision`.
     pub async fn compact(&self, revision: u64) -> Result<(), Error> {
         let request = v1::CompactRequest { collection: self.name.to_string(), revision };
-        call!(self, false, compact, request).map(|_| ())
+        self.call::<v1::CompactResponse>("/kvnode.v1.Collections/Compact", &request, Effect::Write)
+            .await
+            .map(drop)
     }
 
     /// Grants a lease that is not renewed, and returns its ID. Its keys are deleted after `ttl` (at least one
@@ -292,7 +276,22 @@ impl Collection {
         let request =
             v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, lease: 0, ends_with_keys };
         // Safe to retry: a surplus lease expires.
-        Ok(call!(self, true, grant, request)?.0.lease)
+        Ok(self.call::<v1::GrantResponse>(GRANT, &request, Effect::Idempotent).await?.0.lease)
+    }
+
+    /// Makes a unary call that may share a stream.
+    pub(crate) async fn call<T: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &dyn Encode,
+        effect: Effect,
+    ) -> Result<(T, Arc<Node>), Error> {
+        if effect == Effect::Write {
+            return self.client.write(self.client.collection_write(&self.name, path, request)).await;
+        }
+        let (response, node) =
+            self.run_as(effect, |channel: Channel| channel.unary_encoded(path, request)).await?;
+        Ok((decoded(response, &node)?, node))
     }
 
     async fn run<T, F, A>(&self, is_idempotent: bool, call: F) -> Result<(T, Arc<Node>), Error>
@@ -316,7 +315,10 @@ impl Collection {
 
     async fn revoke(&self, lease: i64) -> Result<(), Error> {
         let request = v1::RevokeRequest { collection: self.name.to_string(), lease };
-        match call!(self, true, revoke, request) {
+        match self
+            .call::<v1::RevokeResponse>("/kvnode.v1.Collections/Revoke", &request, Effect::Idempotent)
+            .await
+        {
             // A lease that has already ended counts as revoked.
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(e) => Err(e),

@@ -2,6 +2,7 @@
 
 use crate::attempts::Effect;
 use crate::route::Target;
+use crate::unary::Write;
 use crate::{Client, Collection, Detail, Error};
 use errors::Diagnostic;
 use proto::v1;
@@ -72,12 +73,14 @@ impl Client {
     /// Deletes a collection with its keys, leases, history and quota, and returns the revision of the deletion. Fails with
     /// [`Error::NotFound`] if it does not exist.
     pub async fn delete_collection(&self, collection: &str) -> Result<u64, Error> {
-        let call = |c| async move {
-            let request = v1::DeleteCollectionRequest { collection: collection.to_owned() };
-            CollectionsClient::new(c).delete_collection(request).await
-        };
+        let request = &v1::DeleteCollectionRequest { collection: collection.to_owned() };
         // A repeated call would delete what clients have written since the first.
-        Ok(self.run_as(Target::Endpoint, Effect::Write, call).await?.0.into_inner().revision)
+        let write = self.collection_write(collection, "/kvnode.v1.Collections/DeleteCollection", request);
+        Ok(self
+            .write::<v1::DeleteCollectionResponse>(Write { target: Target::Endpoint, ..write })
+            .await?
+            .0
+            .revision)
     }
 }
 
@@ -92,7 +95,6 @@ impl Collection {
             from: from.to_owned(),
             to: to.to_owned(),
         };
-        let call = |c| async move { CollectionsClient::new(c).move_prefix(request.clone()).await };
-        Ok(self.client.run_as(Target::Leader(self.name()), Effect::Write, call).await?.0.into_inner())
+        Ok(self.call("/kvnode.v1.Collections/MovePrefix", request, Effect::Write).await?.0)
     }
 }

@@ -1,9 +1,9 @@
 //! Opens the connections to a node: the lookup, TCP, and TLS with an optional fallback to plaintext.
 
 use crate::authorization::Authorization;
-use crate::channel::PinnedRing;
 use crate::link::Link;
 use crate::provider::Provider;
+use crate::transport::PinnedRing;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use hyper_util::rt::TokioIo;

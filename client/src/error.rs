@@ -218,6 +218,19 @@ impl Error {
         }))
     }
 
+    /// The error of a write that was refused, if a proxy may have sent it before.
+    pub(crate) fn of_one_sending(self) -> Error {
+        Error::Unknown(Box::new(Detail {
+            code: errors::OUTCOME_UNKNOWN.code.into(),
+            message: "the write was refused, but a proxy may have sent it before".into(),
+            cause: self.detail().map_or_else(|| self.to_string(), |d| format!("{}: {}", d.code, d.cause)),
+            fix: "read the key before retrying; a proxy that passes gRPC streams avoids this doubt".into(),
+            metadata: BTreeMap::new(),
+            status: Code::Unknown,
+            endpoint: self.detail().map_or(THE_CLIENT, |detail| &detail.endpoint).to_owned(),
+        }))
+    }
+
     /// The deadline passed without a response on an established connection.
     pub(crate) fn timed_out(endpoint: &str, waited: core::time::Duration) -> Error {
         Error::Unknown(Box::new(Detail {
@@ -403,9 +416,14 @@ fn conflict(status: &Status) -> Option<v1::Conflict> {
     prost::Message::decode(any.value.as_slice()).ok()
 }
 
+/// Whether a node has written this status, and neither a proxy nor the client's own library.
+pub(crate) fn is_from_node(status: &Status) -> bool {
+    status.get_details_error_info().is_some_and(|info| info.domain == ERROR_DOMAIN)
+}
+
 /// Whether the server certainly did nothing: connecting failed, the connection closed before the request was
 /// sent, or the server's GOAWAY (as in a graceful shutdown) says that it did not process the request.
-fn is_never_sent(status: &Status) -> bool {
+pub(crate) fn is_never_sent(status: &Status) -> bool {
     let mut next = status.source();
     while let Some(e) = next {
         let is_canceled = e.downcast_ref().is_some_and(hyper::Error::is_canceled);

@@ -24,12 +24,12 @@ mod attempts;
 mod authorization;
 mod backup;
 mod batch;
+mod call_stream;
 mod calls;
 mod change_watch;
 mod channel;
 mod collection;
 mod collection_admin;
-mod combiner;
 mod connector;
 mod discovery;
 mod endpoints;
@@ -50,11 +50,14 @@ mod raw;
 mod retries;
 mod route;
 mod single_key;
+mod single_writes;
 mod snapshot;
 mod stale;
 mod stream;
 pub mod testing;
 mod transaction;
+mod transport;
+mod unary;
 mod users;
 
 pub use backup::Backup;
@@ -130,7 +133,8 @@ pub struct Builder {
     connections: usize,
     is_routing: bool,
     combines_calls: bool,
-    ring: channel::PinnedRing,
+    expects_proxies: bool,
+    ring: transport::PinnedRing,
     pub(crate) security: ClientTlsOptions,
     token: Option<Token>,
     token_file: Option<PathBuf>,
@@ -221,11 +225,17 @@ impl Builder {
         self
     }
 
-    /// Whether small concurrent calls on plain keys share a request when they go to the same node. Each call keeps its own
-    /// deadline, retries and result, and none waits for another. Default: true.
+    /// Whether the calls to a node share one stream. Each call keeps its own deadline, retries and result, and none waits for
+    /// another. Without it, a write takes one more log entry, which keeps a proxy from repeating it. Default: true.
     pub fn combine_calls(mut self, combines: bool) -> Builder {
         self.combines_calls = combines;
         self
+    }
+
+    /// Sends each call as a plain gRPC stub does: on its own, and without a ticket. For benchmarks, and not a stable interface.
+    #[doc(hidden)]
+    pub fn plain_calls(self, is_plain: bool) -> Builder {
+        Builder { combines_calls: !is_plain, expects_proxies: !is_plain, ..self }
     }
 
     /// Sets the CA certificate (PEM) used to verify servers. Endpoints without a scheme then use TLS, like those
@@ -349,7 +359,8 @@ impl Client {
             connections: 1,
             is_routing: true,
             combines_calls: true,
-            ring: channel::PinnedRing::default(),
+            expects_proxies: true,
+            ring: transport::PinnedRing::default(),
             token: None,
             token_file: None,
             token_provider: None,

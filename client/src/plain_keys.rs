@@ -2,9 +2,11 @@
 
 use crate::attempts::Effect;
 use crate::calls::kv;
+use crate::channel::Channel;
 use crate::hedge::Retry;
 use crate::route::Target;
 use crate::stale::{self, Stale};
+use crate::unary::DESCRIBE;
 use crate::{Client, Error, Value};
 use proto::client_api::value_from_wire;
 use proto::v1;
@@ -117,10 +119,10 @@ fn first_keys(prefix: &str, after: Option<&str>, limit: u32) -> v1::ListKeysRequ
 impl Client {
     /// Like [`Client::get`], with the key's remaining TTL.
     pub async fn describe(&self, key: &str) -> Result<Option<Description>, Error> {
-        let call =
-            |c| async move { kv(c).describe(v1::GetRequest { key: key.to_owned(), stale: None }).await };
+        let request = &v1::GetRequest { key: key.to_owned(), stale: None };
+        let call = |channel: Channel| channel.unary::<v1::DescribeResponse>(DESCRIBE, request);
         match self.run(Target::Leader(key), true, call).await {
-            Ok((answer, node)) => Description::of(answer.into_inner(), &node.address).map(Some),
+            Ok((answer, node)) => Description::of(answer, &node.address).map(Some),
             Err(Error::NotFound(_)) => Ok(None),
             Err(e) => Err(e),
         }

@@ -4,11 +4,11 @@ pub(crate) mod probe;
 
 use crate::Builder;
 use crate::authorization::Authorization;
-use crate::channel::{Channel, PinnedRing, UNKNOWN_RING, refusing_ring};
-use crate::combiner::Combiner;
+use crate::channel::Channel;
 use crate::connector::{self, Connector, LastTlsError, STEP_TIMEOUT, Scheme};
 use crate::error::{Error, FailedAttempt, failed};
 use crate::link::Link;
+use crate::transport::{PinnedRing, Transport, UNKNOWN_RING, refusing_ring};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use probe::Probe;
@@ -237,6 +237,11 @@ impl Node {
         if self.is_confirmed.load(Ordering::Relaxed) {
             return Ok(channel);
         }
+        // Boxed, because every call would otherwise have its size.
+        Box::pin(self.check_readiness(channel, is_last_resort)).await
+    }
+
+    async fn check_readiness(&self, channel: Channel, is_last_resort: bool) -> Result<Channel, Error> {
         let mut health = HealthClient::new(channel.clone());
         let check = tokio::time::timeout(self.answer_timeout(), health.check(HealthCheckRequest::default()));
         let why = match check.await {
@@ -300,12 +305,11 @@ impl Node {
             Some(problem) => Error::tls_failure(&self.address, &problem),
             None => self.cannot_connect(innermost(&e)),
         };
-        let combiner = self.options.combines_calls.then(|| Arc::new(Combiner::new()));
         let mut opened = Vec::with_capacity(self.options.count);
         for _ in 0..self.options.count {
-            let channel = endpoint.connect_with_connector(connector.clone()).await.map_err(failed)?;
+            let inner = endpoint.connect_with_connector(connector.clone()).await.map_err(failed)?;
             let (authorization, ring) = (self.authorization.clone(), self.connector.ring.clone());
-            opened.push(Channel::new(channel, authorization, ring, combiner.clone()));
+            opened.push(Channel::new(Transport { inner, authorization, ring }, self.options.combines_calls));
         }
         let first = opened.first().cloned().ok_or_else(|| self.cannot_connect("no connection".into()))?;
         let mut channels = self.channels.lock();

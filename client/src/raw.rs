@@ -6,6 +6,7 @@
 use crate::attempts::Effect;
 use crate::error::Error;
 use crate::route::Target;
+use crate::unary::{GRANT, Write};
 use crate::{Channel, Client};
 use proto::etcd::etcdserverpb as etcd;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -46,10 +47,13 @@ impl Client {
         /// Lists the leases of a collection, or describes one.
         leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, Read
     }
-    unary! {
-        /// Grants a lease that is not renewed automatically. [`Error::Conflict`] if its id is taken.
-        grant_lease, CollectionsClient::grant, v1::GrantRequest => v1::GrantResponse, Write
+
+    /// Grants a lease that is not renewed automatically. [`Error::Conflict`] if its id is taken.
+    pub async fn grant_lease(&self, request: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
+        let write = self.collection_write(&request.collection, GRANT, &request);
+        Ok(self.write(Write { target: Target::Endpoint, ..write }).await?.0)
     }
+
     unary! {
         /// Renews a lease once.
         renew_lease, CollectionsClient::renew, v1::RenewRequest => v1::RenewResponse, Idempotent

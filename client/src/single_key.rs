@@ -1,15 +1,17 @@
-//! The operations on one plain key. Each is sent as a call of its own, or combined with others.
+//! The operations on one plain key.
 
 use crate::batch::{Answer, Operation, decode_result};
-use crate::calls::{kv, ttl_milliseconds};
-use crate::channel::Channel;
+use crate::call_stream::Encode;
+use crate::calls::ttl_milliseconds;
+use crate::channel::{Channel, decode};
 use crate::route::Target;
+use crate::unary::GET;
 use crate::{Client, Condition, Deleted, Entry, Error, Patch, Value};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::client_api::{value_for_request, value_from_wire};
 use proto::operations::OperationKind as Op;
 use proto::v1;
-use proto::v1::collections_client::CollectionsClient;
 use proto::v1::operation_result::Kind as Done;
 use std::time::Duration;
 use tonic::Status;
@@ -91,8 +93,8 @@ impl Client {
     ) -> Result<(u64, Option<Value>), Error> {
         let (by, ttl_milliseconds) = (Some(value_for_request(&by)), ttl_milliseconds(ttl));
         let request = &v1::AddOnNumberForRequest { key: key.to_owned(), by, ttl_milliseconds };
-        let call = |c| async move { kv(c).add_on_number_for(request.clone()).await };
-        let answer = self.run(Target::Leader(key), false, call).await?.0.into_inner();
+        let write = self.key_write(key, "/kvnode.v1.Kv/AddOnNumberFor", request);
+        let (answer, _) = self.write::<v1::AddOnNumberResponse>(write).await?;
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }
 
@@ -118,44 +120,66 @@ impl Client {
     pub(crate) fn run_operation(&self, operation: Operation) -> BoxFuture<'_, Result<Answer, Error>> {
         // An `async fn` would be compiled again in each crate that awaits it.
         Box::pin(async move {
-            let call = |channel| attempt(channel, &operation.kind);
-            let (done, node) = self.run(Target::Leader(operation.key()), operation.is_get(), call).await?;
-            if operation.is_get() != matches!(done, Done::Get(_)) {
-                return Err(Error::malformed_response(&node.address, "the result is of another operation"));
-            }
+            let (key, mut wrapped) = (operation.key(), None);
+            let Method { path, request, read } = Method::of(&operation.kind, &mut wrapped);
+            let (response, node) = if operation.is_get() {
+                self.run(Target::Leader(key), true, |channel: Channel| channel.unary_encoded(path, request))
+                    .await?
+            } else {
+                self.write_encoded(self.key_write(key, path, request)).await?
+            };
+            let done = read(response)
+                .map_err(|status| Error::malformed_response(&node.address, status.message()))?;
             decode_result(Some(done), &node.address)
         })
     }
 }
 
-async fn attempt(channel: Channel, operation: &Op) -> Result<Done, Status> {
-    // The state of a gRPC call is large, and a combined call never needs it.
-    let single = async { Box::pin(call_singly(channel.clone(), operation.clone())).await };
-    match channel.combiner() {
-        Some(combiner) => combiner.call(&channel, operation, single).await,
-        None => single.await,
-    }
+/// The call that runs an operation.
+struct Method<'a> {
+    path: &'static str,
+    request: &'a dyn Encode,
+    /// Gives the response the form that it has in a batch.
+    read: fn(Bytes) -> Result<Done, Status>,
 }
 
-/// Calls the operation's own method, and gives its response the form that it has in a batch.
-async fn call_singly(channel: Channel, operation: Op) -> Result<Done, Status> {
-    Ok(match operation {
-        Op::Get(r) => Done::Get(kv(channel).get(r).await?.into_inner()),
-        Op::Put(r) => Done::Put(kv(channel).put(r).await?.into_inner()),
-        Op::Delete(r) => Done::Delete(kv(channel).delete(r).await?.into_inner()),
-        Op::TestAndSet(r) => Done::TestAndSet(kv(channel).test_and_set(r).await?.into_inner()),
-        Op::AddOnNumber(r) => Done::AddOnNumber(kv(channel).add_on_number(r).await?.into_inner()),
-        Op::AddDelOnList(r) => Done::AddDelOnList(kv(channel).add_del_on_list(r).await?.into_inner()),
-        Op::SetTtl(r) => Done::Put(kv(channel).set_ttl(r).await?.into_inner()),
-        Op::Patch(r) => Done::Put(v1::PutResponse { version: kv(channel).patch(r).await?.get_ref().version }),
-        Op::PutFor(v1::PutForOperation { put, ttl_milliseconds }) => {
-            let request = v1::PutForRequest { put, ttl_milliseconds };
-            Done::Put(CollectionsClient::new(channel).put_for(request).await?.into_inner())
+impl<'a> Method<'a> {
+    /// `wrapped` keeps a request that the operation does not contain.
+    fn of(operation: &'a Op, wrapped: &'a mut Option<Box<dyn Encode + Send>>) -> Method<'a> {
+        let method =
+            |path: &'static str, request: &'a dyn Encode, read: fn(Bytes) -> Result<Done, Status>| Method {
+                path,
+                request,
+                read,
+            };
+        match operation {
+            Op::Get(r) => method(GET, r, |b| decode(b).map(Done::Get)),
+            Op::Put(r) => method("/kvnode.v1.Kv/Put", r, |b| decode(b).map(Done::Put)),
+            Op::Delete(r) => method("/kvnode.v1.Kv/Delete", r, |b| decode(b).map(Done::Delete)),
+            Op::TestAndSet(r) => method("/kvnode.v1.Kv/TestAndSet", r, |b| decode(b).map(Done::TestAndSet)),
+            Op::AddOnNumber(r) => {
+                method("/kvnode.v1.Kv/AddOnNumber", r, |b| decode(b).map(Done::AddOnNumber))
+            }
+            Op::AddDelOnList(r) => {
+                method("/kvnode.v1.Kv/AddDelOnList", r, |b| decode(b).map(Done::AddDelOnList))
+            }
+            Op::SetTtl(r) => method("/kvnode.v1.Kv/SetTtl", r, |b| decode(b).map(Done::Put)),
+            Op::Patch(r) => method("/kvnode.v1.Kv/Patch", r, |b| {
+                Ok(Done::Put(v1::PutResponse { version: decode::<v1::PatchResponse>(b)?.version }))
+            }),
+            Op::PutFor(r) => {
+                let request = v1::PutForRequest { put: r.put.clone(), ttl_milliseconds: r.ttl_milliseconds };
+                let request: &'a (dyn Encode + Send) = &**wrapped.insert(Box::new(request));
+                method("/kvnode.v1.Collections/PutFor", request, |b| decode(b).map(Done::Put))
+            }
+            Op::KeepTtl(write) => {
+                let request = v1::KeepTtlRequest { write: Some(write.clone()) };
+                let request: &'a (dyn Encode + Send) = &**wrapped.insert(Box::new(request));
+                method("/kvnode.v1.Kv/KeepTtl", request, |b| {
+                    let v1::KeepTtlResponse { version, value } = decode(b)?;
+                    Ok(Done::AddOnNumber(v1::AddOnNumberResponse { version, value }))
+                })
+            }
         }
-        Op::KeepTtl(write) => {
-            let request = v1::KeepTtlRequest { write: Some(write) };
-            let v1::KeepTtlResponse { version, value } = kv(channel).keep_ttl(request).await?.into_inner();
-            Done::AddOnNumber(v1::AddOnNumberResponse { version, value })
-        }
-    })
+    }
 }

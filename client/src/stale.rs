@@ -1,9 +1,10 @@
 //! Stale reads, which any reachable replica answers without a quorum.
 
 use crate::attempts::Effect;
-use crate::calls::kv;
+use crate::channel::Channel;
 use crate::hedge::Retry;
 use crate::route::Target;
+use crate::unary::GET;
 use crate::{Client, Detail, Entry, Error};
 use proto::client_api::value_from_wire;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
@@ -64,13 +65,10 @@ impl Client {
         age_max: Option<Duration>,
     ) -> Result<Stale<Option<Entry>>, Error> {
         let request = v1::GetRequest { key: key.to_owned(), stale: Some(v1::StaleRead::within(age_max)) };
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).get(request).await }
-        };
+        let call = |channel: Channel| channel.unary::<v1::GetResponse>(GET, &request);
         match self.hedge(HEDGE_DELAY, Retry::UntilResponse, Target::Leader(key), Effect::Read, call).await {
             Ok((answer, node)) => {
-                let v1::GetResponse { value, version, stale } = answer.into_inner();
+                let v1::GetResponse { value, version, stale } = answer;
                 let value = value_from_wire(value);
                 let value = value.map_err(|e| Error::malformed_response(&node.address, &e.to_string()))?;
                 Ok(Stale::of(Some(Entry { value, version }), stale))

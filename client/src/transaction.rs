@@ -21,7 +21,7 @@ pub use handle::Transaction;
 pub use holding::Holding;
 /// The name of [`Holding`] in release 0.8.
 pub use holding::Holding as Fenced;
-pub(crate) use points::Points;
+pub(crate) use points::{Decider, Points};
 
 use crate::batch::{Answers, Operation};
 use crate::collection::Collection;

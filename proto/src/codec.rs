@@ -5,7 +5,7 @@
 //! code) instead of INTERNAL.
 
 use crate::error::ApiError;
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use core::marker::PhantomData;
 use errors::Diagnostic;
 use prost::{EncodeError, Message};
@@ -60,7 +60,14 @@ impl<M: Message + Default> Incoming for M {
 
 /// The undecoded bytes of a message.
 #[derive(Clone, Debug)]
-pub struct Encoded(pub(crate) Bytes);
+pub struct Encoded(pub Bytes);
+
+impl Outgoing for Encoded {
+    fn write(&self, buf: &mut EncodeBuf<'_>) -> Result<(), EncodeError> {
+        buf.put_slice(&self.0);
+        Ok(())
+    }
+}
 
 impl Incoming for Encoded {
     fn read(buf: &mut DecodeBuf<'_>) -> Result<Encoded, Status> {

@@ -5,7 +5,6 @@
 use crate::client_api::WireError;
 use crate::v1::keep_ttl_request::Write;
 use crate::v1::{self, operation::Kind};
-use prost::Message;
 
 /// The most calls in a `CombineRequest`.
 pub const COMBINED_CALLS_MAX: usize = 256;
@@ -27,22 +26,6 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    /// The encoded size of the request inside it.
-    pub fn request_bytes(&self) -> usize {
-        match self {
-            OperationKind::Get(r) => r.encoded_len(),
-            OperationKind::Put(r) => r.encoded_len(),
-            OperationKind::Delete(r) => r.encoded_len(),
-            OperationKind::TestAndSet(r) => r.encoded_len(),
-            OperationKind::AddOnNumber(r) => r.encoded_len(),
-            OperationKind::AddDelOnList(r) => r.encoded_len(),
-            OperationKind::Patch(r) => r.encoded_len(),
-            OperationKind::PutFor(r) => r.encoded_len(),
-            OperationKind::SetTtl(r) => r.encoded_len(),
-            OperationKind::KeepTtl(write) => write.encoded_len(),
-        }
-    }
-
     /// The same write, but one that leaves the key's TTL running. A read, a deletion and a write that sets a TTL stay as they are.
     pub fn keeping_ttl(self) -> OperationKind {
         OperationKind::KeepTtl(match self {

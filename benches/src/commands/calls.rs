@@ -154,7 +154,7 @@ fn measure_rates(settings: &Settings) -> Res<Report> {
         closed_loop::preload(KEYS, shape, &servers).await?;
         let mut clients = Vec::new();
         for (name, combines) in [(COMBINED, true), (SINGLE, false)] {
-            let client = ring.client(0..ring.size()).combine_calls(combines).connect().await;
+            let client = ring.client(0..ring.size()).plain_calls(!combines).connect().await;
             let client = client.map_err(|e| e.to_string())?;
             // The client learns the leaders meanwhile.
             routed::run(BenchWorkload::Write, shape, &client, settings.time()).await;

@@ -99,7 +99,7 @@ impl Subject<'_> {
     /// A client of the first node, which sends each call on its own.
     fn client(&self, routes: bool) -> Res<Client> {
         self.runtime
-            .block_on(self.ring.client([0]).route_to_leader(routes).combine_calls(false).connect())
+            .block_on(self.ring.client([0]).route_to_leader(routes).plain_calls(true).connect())
             .map_err(text)
     }
 

@@ -99,7 +99,7 @@ impl Bench {
                 .client([endpoint].into_iter().chain(others).cloned())
                 .connections(self.connections)
                 .route_to_leader(self.route)
-                .combine_calls(!self.single_calls);
+                .plain_calls(self.single_calls);
             clients.push(builder.connect().await.map_err(diagnose)?);
         }
         Ok(clients)

@@ -1,9 +1,9 @@
 //! The history of a key, and the undo of revisions.
 
 use super::{Collection, Item};
+use crate::attempts::Effect;
 use crate::error::Error;
 use crate::find::documents;
-use crate::route::Target;
 use proto::v1;
 use std::ops::RangeInclusive;
 
@@ -54,7 +54,7 @@ impl Collection {
         let (collection, key, before) = (self.name.to_string(), key.to_owned(), before.unwrap_or(0));
         let request = &v1::KeyHistoryRequest { collection, key, before, limit };
         let call = |channel| async move { documents(channel).history(request.clone()).await };
-        let (answer, node) = self.run_as(crate::attempts::Effect::Read, call).await?;
+        let (answer, node) = self.run_as(Effect::Read, call).await?;
         let v1::KeyHistoryResponse { versions, is_more, compacted, .. } = answer.into_inner();
         Ok(History { versions: Item::all(versions, &node.address)?, is_more, compacted })
     }
@@ -108,7 +108,7 @@ impl Collection {
         let UndoOptions { dry_run, skip_changed, partial } = options;
         let request =
             &v1::UndoRequest { collection: self.name.to_string(), dry_run, skip_changed, partial, ..request };
-        let call = |channel| async move { documents(channel).undo(request.clone()).await };
-        Ok(self.client.run(Target::Leader(&self.name), dry_run, call).await?.0.into_inner())
+        let effect = if dry_run { Effect::Read } else { Effect::Write };
+        Ok(self.call("/kvnode.v1.Documents/Undo", request, effect).await?.0)
     }
 }

@@ -4,9 +4,9 @@ use super::Collection;
 use crate::attempts::Effect;
 use crate::batch::{Answers, decode_results};
 use crate::calls::ttl_milliseconds;
+use crate::unary::EXECUTE;
 use crate::{Answer, Error, Operation, Value};
 use proto::v1;
-use proto::v1::transactions_client::TransactionsClient;
 use std::time::Duration;
 
 impl Collection {
@@ -43,14 +43,8 @@ impl Collection {
         effect: Effect,
     ) -> Result<(Answers, v1::ExecuteResponse), Error> {
         let request = &v1::ExecuteRequest { collection: self.name.to_string(), ..request };
-        let call = |channel| async move {
-            TransactionsClient::new(channel)
-                .max_decoding_message_size(usize::MAX)
-                .execute(request.clone())
-                .await
-        };
-        let (response, node) = self.run_as(effect, call).await.map_err(Error::of_item_call)?;
-        let mut response = response.into_inner();
+        let (mut response, node) =
+            self.call::<v1::ExecuteResponse>(EXECUTE, request, effect).await.map_err(Error::of_item_call)?;
         Ok((decode_results(core::mem::take(&mut response.results), results, &node.address)?, response))
     }
 }

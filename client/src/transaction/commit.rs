@@ -13,14 +13,14 @@ use super::guard::Guard;
 use super::log::{Log, check_answers};
 use super::points::{LARGE_COMMIT_BYTES, new_commit_id};
 use crate::Client;
-use crate::attempts::{Effect, jittered};
+use crate::attempts::jittered;
 use crate::batch::{Answers, Operation, decode_results};
 use crate::error::Error;
 use crate::route::Target;
+use crate::unary::{COMMIT, Write};
 use bytes::Bytes;
 use prost::Message;
 use proto::v1;
-use proto::v1::transactions_client::TransactionsClient;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -104,11 +104,9 @@ async fn send(draft: &Draft<'_>, request: &v1::CommitRequest) -> Result<Response
 
 /// Fails over only while the request is refused.
 async fn call(client: &Client, target: Target<'_>, request: &v1::CommitRequest) -> Result<Response, Error> {
-    let call = |channel| async move {
-        TransactionsClient::new(channel).max_decoding_message_size(usize::MAX).commit(request.clone()).await
-    };
-    let (response, node) = client.run_within(client.attempt_timeout(), target, Effect::Write, call).await?;
-    Ok((response.into_inner(), node.address.clone()))
+    let write = Write { path: COMMIT, request, target, decider: None, attempt_max: client.attempt_timeout() };
+    let (response, node) = client.write(write).await?;
+    Ok((response, node.address.clone()))
 }
 
 fn without_verdict(draft: &Draft<'_>, error: Error) -> Failure {

@@ -4,11 +4,12 @@ use super::retries::Retry;
 use crate::Client;
 use crate::attempts::Effect;
 use crate::batch::{Answer, Answers, Operation, decode_results};
+use crate::channel::Channel;
 use crate::error::Error;
 use crate::route::Target;
+use crate::unary::EXECUTE;
 use bytes::Bytes;
 use proto::v1;
-use proto::v1::transactions_client::TransactionsClient;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -96,15 +97,11 @@ impl Log {
     }
 
     async fn call(&self, request: &v1::ExecuteRequest) -> Result<Response, Error> {
-        let call = |channel| {
-            let mut service = TransactionsClient::new(channel).max_decoding_message_size(usize::MAX);
-            let request = request.clone();
-            async move { service.execute(request).await }
-        };
+        let call = |channel: Channel| channel.unary::<v1::ExecuteResponse>(EXECUTE, request);
         let target = Target::of(self.first_key.get().map(String::as_str));
         let sent = self.client.run_within(self.client.attempt_timeout(), target, Effect::Read, call).await;
         let (response, node) = sent?;
-        Ok((response.into_inner(), node.address.clone()))
+        Ok((response, node.address.clone()))
     }
 
     async fn extend(&mut self, operations: &[Operation], only_reads: bool) -> Result<Answers, Error> {

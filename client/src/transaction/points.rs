@@ -7,13 +7,14 @@
 use super::retries::Retry;
 use crate::Client;
 use crate::attempts::Effect;
+use crate::channel::Channel;
 use crate::error::Error;
 use crate::route::Target;
+use crate::unary::COMMIT;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proto::v1;
 use proto::v1::point_request::Decider as WireDecider;
-use proto::v1::transactions_client::TransactionsClient;
 use ring::PartitionId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -57,17 +58,17 @@ impl Points {
     }
 
     /// Forgets all points, because the ring may have been restored.
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         self.0.lock().clear();
     }
 }
 
 /// The collection or plain key whose partition decides a commit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Decider<'a> {
-    pub(super) client: &'a Client,
-    pub(super) name: &'a str,
-    pub(super) is_collection: bool,
+pub(crate) struct Decider<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) name: &'a str,
+    pub(crate) is_collection: bool,
 }
 
 impl<'a> Decider<'a> {
@@ -91,7 +92,7 @@ impl<'a> Decider<'a> {
     }
 
     /// Returns a point for a commit of this size.
-    pub(super) async fn point(self, size_bytes: usize) -> Result<Bytes, Error> {
+    pub(crate) async fn point(self, size_bytes: usize) -> Result<Bytes, Error> {
         let is_small = size_bytes < LARGE_COMMIT_BYTES;
         if is_small && let Some(point) = self.client.0.points.get(&self.sharing()) {
             return Ok(point);
@@ -131,7 +132,7 @@ impl<'a> Decider<'a> {
     pub(super) async fn release(self, reservation: Reservation) {
         let request =
             &v1::CommitRequest { commit_id: new_commit_id(), point: reservation.point, ..Default::default() };
-        let call = |channel| async move { TransactionsClient::new(channel).commit(request.clone()).await };
+        let call = |channel: Channel| channel.unary_encoded(COMMIT, request);
         // As a write, it is not repeated after a lost response.
         _ = timeout(RELEASE_TIMEOUT, self.client.run_as(self.target(), Effect::Write, call)).await;
     }
@@ -144,8 +145,9 @@ impl<'a> Decider<'a> {
 
     async fn read(self, request: v1::PointRequest) -> Result<v1::CommitPoint, Error> {
         let request = &request;
-        let call = |channel| async move { TransactionsClient::new(channel).point(request.clone()).await };
-        Ok(self.client.run_as(self.target(), Effect::Read, call).await?.0.into_inner())
+        let call =
+            |channel: Channel| channel.unary::<v1::CommitPoint>("/kvnode.v1.Transactions/Point", request);
+        Ok(self.client.run_as(self.target(), Effect::Read, call).await?.0)
     }
 }
 

@@ -69,7 +69,7 @@ impl FilledRing {
         preload(shape.keys, shape, &servers).await?;
         let filled_bytes = resident_bytes(&pids)?;
         let client = Client::builder(nodes.iter().map(Node::endpoint))
-            .combine_calls(false)
+            .plain_calls(true)
             .connections(shape.connections.div_ceil(nodes.len()))
             .files(tls.cloned().unwrap_or_default());
         let client = client.connect().await.map_err(|e| e.to_string())?;

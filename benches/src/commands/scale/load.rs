@@ -160,8 +160,7 @@ impl Load {
         let addrs = cluster.addrs();
         let callers = match cluster.system {
             System::Kvnode => {
-                let builder =
-                    Client::builder(addrs.iter().map(SocketAddr::to_string)).combine_calls(combines);
+                let builder = Client::builder(addrs.iter().map(SocketAddr::to_string)).plain_calls(!combines);
                 vec![Caller::Kvnode(builder.connect().await.map_err(|e| e.to_string())?)]
             }
             System::Etcd(_) => {

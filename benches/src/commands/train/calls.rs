@@ -66,7 +66,7 @@ impl Connections {
         let tls = files.map(secure::config).transpose()?;
         let builder = Client::builder([addr.to_string()]).deadline(DEADLINE).route_to_leader(is_routing);
         let builder = builder.files(files.cloned().unwrap_or_default());
-        let native = builder.clone().combine_calls(false).connect().await?;
+        let native = builder.clone().plain_calls(true).connect().await?;
         let combining = builder.connect().await?;
         let mut watch = native.collection("settings").watch(Span::all(), None).await?;
         tokio::spawn(async move { while watch.next().await.is_ok() {} });

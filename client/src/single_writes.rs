@@ -1,0 +1,103 @@
+//! Writes that go in a request of their own, which a proxy may repeat. Each has a ticket, unless it is a commit.
+//!
+//! Invariants:
+//! 1. A ticket is replaced only after the response of the sending that has used it.
+//! 2. Any other refusal for a node's state or load speaks for one sending, so it leaves the outcome unknown.
+//!
+//! Source: `docs/design/commits.md`.
+
+use crate::Client;
+use crate::attempts::Effect;
+use crate::channel::Channel;
+use crate::error::{Error, Outcome};
+use crate::pool::Node;
+use crate::unary::Write;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use proto::error::ApiError;
+use proto::{TICKET_HEADER, TICKET_USED_HEADER};
+use std::sync::Arc;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Status};
+
+/// What the sendings of a write have in common.
+struct Sendings {
+    id: [u8; 16],
+    /// A refusal may have answered a proxy's repetition of a sending that was applied.
+    may_be_applied: bool,
+}
+
+impl Sendings {
+    fn new() -> Sendings {
+        Sendings { id: rand::random(), may_be_applied: false }
+    }
+
+    fn record(&mut self, failure: &Status) {
+        if failure.metadata().contains_key(TICKET_USED_HEADER) {
+            *self = Sendings::new();
+        } else if matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted) {
+            self.may_be_applied |= ApiError::from_status(failure)
+                .is_some_and(|error| !is_too_large(error.diagnostic().code.code));
+        }
+    }
+}
+
+impl Client {
+    /// Makes a write without a stream, and repeats it while it is refused.
+    pub(crate) fn write_singly<'a>(
+        &'a self,
+        write: Write<'a>,
+    ) -> BoxFuture<'a, Result<(Bytes, Arc<Node>), Error>> {
+        Box::pin(async move {
+            let Write { path, request, target, attempt_max, .. } = write;
+            let (point, sendings) = (&self.ticket_point(write).await?, &Mutex::new(Sendings::new()));
+            let call = |channel: Channel| async move {
+                let mut metadata = MetadataMap::new();
+                if let Some(point) = point {
+                    let ticket = [&sendings.lock().id[..], &point[..]].concat();
+                    metadata.insert_bin(TICKET_HEADER, MetadataValue::from_bytes(&ticket));
+                }
+                let result = channel.call_singly(path, request, metadata).await;
+                // A node that knows no tickets marks no response.
+                if let Err(failure) = &result
+                    && !channel.streams().is_older_node()
+                    && self.0.config.expects_proxies
+                {
+                    sendings.lock().record(failure);
+                }
+                result
+            };
+            let result = self.run_within(attempt_max, target, Effect::Write, call).await;
+            result.map_err(|error| {
+                if error.has_code(errors::COMMIT_UNKNOWN) {
+                    self.0.points.clear();
+                }
+                let is_doubtful = error.outcome() == Outcome::NotDone && sendings.lock().may_be_applied;
+                if is_doubtful { error.of_one_sending() } else { error }
+            })
+        })
+    }
+
+    /// The point for the ticket of a write, if it gets one.
+    async fn ticket_point(&self, write: Write<'_>) -> Result<Option<Bytes>, Error> {
+        let Some(decider) = write.decider.filter(|_| self.0.config.expects_proxies) else { return Ok(None) };
+        match decider.point(write.request.size_bytes()).await {
+            Ok(point) => Ok(Some(point)),
+            // The key or the caller is refused, and the write's own error says that best. Or a proxy allows only some methods.
+            Err(Error::Rejected(detail))
+                if detail.status != Code::ResourceExhausted || is_too_large(&detail.code) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Whether an error is about the size of the request, so that every sending meets it.
+fn is_too_large(code: &str) -> bool {
+    [errors::KEY_TOO_LONG, errors::VALUE_TOO_LONG, errors::TOO_MANY_OPERATIONS]
+        .iter()
+        .any(|entry| entry.code == code)
+}
