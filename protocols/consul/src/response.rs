@@ -2,18 +2,20 @@
 
 use crate::diagnostics::malformed;
 use crate::params::{Consistency, Params};
+use core::cell::Cell;
 use core::time::Duration;
 use errors::{Code, Diagnostic, abbreviate};
 use formats::discovery::records::Id;
 use http::header::{AGE, ALLOW, CONTENT_SECURITY_POLICY, LOCATION, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_server::pages;
+use http_server::text::Text;
 use proto::error::ApiError;
 use runtime::budget::Class;
 use serde::Serialize;
 use service::discovery::{CATALOG_BYTES_MAX, STALE_AFTER};
 use std::borrow::Cow;
-use std::io;
+use std::io::Write;
 use tonic::body::Body;
 
 /// The longest duration of Go, which stands for an unknown age. A larger number would wrap around in the client.
@@ -201,55 +203,25 @@ pub(crate) fn redirect_to_clean_path(uri: &Uri) -> Option<Response<Body>> {
     response.body(Body::empty()).ok()
 }
 
-/// Renders a response, after it has reserved the memory for it: many blocking queries can end at once.
+/// Renders a response, and reserves its memory as it grows: many blocking queries can end at once.
 pub(crate) fn json(value: &impl Serialize, params: &Params) -> Result<Response<Body>, Error> {
-    let mut size = ByteCount::default();
-    let measured = encode(&mut size, value, params);
-    size.refusal.map_or(measured, Err)?;
-    params.account.hold(Class::Responses, size.bytes)?;
-    let mut bytes = Vec::with_capacity(size.bytes);
-    encode(&mut bytes, value, params)?;
-    Ok(with_body("application/json", bytes))
-}
-
-fn encode(mut to: impl io::Write, value: &impl Serialize, params: &Params) -> Result<(), Diagnostic> {
-    let encoded = match params.is_pretty {
-        true => {
-            serde_json::to_writer_pretty(&mut to, value).map_err(io::Error::from).and_then(|()| writeln!(to))
+    let reserved = Cell::new(0);
+    let reserve = |bytes: usize| {
+        if reserved.replace(reserved.get() + bytes) < RESPONSE_BYTES_MAX {
+            return params.account.hold(Class::Responses, bytes);
         }
-        false => serde_json::to_writer(to, value).map_err(io::Error::from),
+        let cause = format!("it has more than {} MiB", RESPONSE_BYTES_MAX >> 20);
+        let fix = "ask for one service, a tag or a longer prefix";
+        Err(Diagnostic::new(errors::VALUE_TOO_LONG, "the response is too large", cause, fix))
     };
-    encoded.map_err(|e| {
-        Diagnostic::new(errors::INTERNAL, "cannot encode the response", e.to_string(), "please report this")
-    })
-}
-
-/// Measures what is written to it, up to [`RESPONSE_BYTES_MAX`].
-#[derive(Default)]
-struct ByteCount {
-    bytes: usize,
-    refusal: Option<Diagnostic>,
-}
-
-impl io::Write for ByteCount {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.bytes += bytes.len();
-        if self.bytes > RESPONSE_BYTES_MAX {
-            let cause = format!("it has more than {} MiB", RESPONSE_BYTES_MAX >> 20);
-            self.refusal = Some(Diagnostic::new(
-                errors::VALUE_TOO_LONG,
-                "the response is too large",
-                cause,
-                "ask for one service, a tag or a longer prefix",
-            ));
-            return Err(io::ErrorKind::FileTooLarge.into());
+    let text = Text::build(&reserve, |text| {
+        if !params.is_pretty {
+            return Ok(serde_json::to_writer(text, value)?);
         }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+        serde_json::to_writer_pretty(&mut *text, value)?;
+        text.write_all(b"\n")
+    })?;
+    Ok(with_body("application/json", Vec::new()).map(|_| Body::new(text)))
 }
 
 /// Adds the headers of a route that can block. Consul's Go client fails without them.

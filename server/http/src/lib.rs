@@ -28,6 +28,7 @@ mod repetition;
 pub mod request_stream;
 mod router;
 pub mod stream;
+pub mod text;
 pub mod transcoder;
 pub mod unary;
 

@@ -11,14 +11,12 @@ mod parse;
 mod read;
 mod response;
 mod response_reader;
-mod text;
 mod write;
 
 pub use parse::Parsed;
 pub use read::InvalidField;
 pub use response::StreamFormat;
 pub use response_reader::ResponseReader;
-pub use text::Pieces;
 
 use prost::Message;
 use prost_reflect::DescriptorPool;

@@ -1,8 +1,8 @@
 //! Converts the response of a gRPC service to a JSON body.
 
+use crate::text::Pieces;
 use crate::transcoder::Transcoder;
 use crate::transcoder::response_reader::ResponseReader;
-use crate::transcoder::text::Pieces;
 use bytes::Bytes;
 use core::cell::Cell;
 use futures_util::stream;

@@ -1,4 +1,5 @@
 use super::*;
+use crate::text::{GROWING_BYTES_MAX, Pieces};
 use bytes::BytesMut;
 use core::cell::Cell;
 use errors::Diagnostic;
@@ -188,7 +189,7 @@ fn a_text_is_complete_on_both_sides_of_the_length_from_which_it_has_several_piec
     let transcoder = native();
     let put = kind(&transcoder, "PutRequest");
     for quarters in 2..=5 {
-        let request = json!({ "key": "k".repeat(text::GROWING_BYTES_MAX / 4 * quarters), "value": "v" });
+        let request = json!({ "key": "k".repeat(GROWING_BYTES_MAX / 4 * quarters), "value": "v" });
         assert_eq!(write(&transcoder, &put, read(&transcoder, &put, request.clone()).unwrap()), request);
     }
 }

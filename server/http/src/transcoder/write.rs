@@ -1,6 +1,6 @@
 //! From protobuf to JSON text.
 
-use crate::transcoder::text::{Pieces, Reserve, Text};
+use crate::text::{Pieces, Reserve, Text};
 use crate::transcoder::{Transcoder, VALUE};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -34,24 +34,11 @@ impl Transcoder {
     ) -> Result<Pieces, Diagnostic> {
         let tally = Schema::get().scan_type(kind.full_name(), &message).unwrap_or_default();
         reserve(message.len() + tally.decoded_bytes)?;
-        let mut text = Text::new(reserve);
-        let write = |text: &mut Text<'_>| {
+        Text::build(reserve, |text| {
             text.write_all(before.as_bytes())?;
             self.write_message(kind, message, text)?;
             text.write_all(after.as_bytes())
-        };
-        write(&mut text).map_err(|e| {
-            e.downcast().unwrap_or_else(|e| {
-                let fix = "please report this with the node's log";
-                Diagnostic::new(
-                    errors::INTERNAL,
-                    "the response cannot be converted to JSON",
-                    e.to_string(),
-                    fix,
-                )
-            })
-        })?;
-        Ok(text.finish())
+        })
     }
 
     fn decode_shallow(&self, kind: &MessageDescriptor, message: Bytes) -> io::Result<DynamicMessage> {

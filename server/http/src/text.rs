@@ -12,10 +12,10 @@ use std::io::{self, Write};
 /// The text grows by at least this much.
 const GROWTH_BYTES_MIN: usize = 512;
 /// Only the first piece grows, and only up to this size.
-pub(super) const GROWING_BYTES_MAX: usize = 1 << 20;
+pub(crate) const GROWING_BYTES_MAX: usize = 1 << 20;
 
 /// Adds to the memory that is reserved for a response.
-pub(super) type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Diagnostic>;
+pub type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Diagnostic>;
 
 /// A finished text. It iterates over its pieces, and is a body of known length.
 #[derive(Debug, Default)]
@@ -57,7 +57,7 @@ impl Body for Pieces {
 }
 
 /// A text that reserves memory before it grows. A refusal is an [`io::Error`] around the diagnostic.
-pub(super) struct Text<'a> {
+pub struct Text<'a> {
     full: Pieces,
     last: Vec<u8>,
     reserved: usize,
@@ -65,13 +65,29 @@ pub(super) struct Text<'a> {
 }
 
 impl<'a> Text<'a> {
-    pub(super) fn new(reserve: Reserve<'a>) -> Text<'a> {
-        Text { full: Pieces::default(), last: Vec::new(), reserved: 0, reserve }
-    }
-
-    pub(super) fn finish(mut self) -> Pieces {
-        self.full.0.push_back(self.last.into());
-        self.full
+    /// The text that `write` produces.
+    ///
+    /// # Errors
+    ///
+    /// The error of `reserve`, which is called before memory is used.
+    pub fn build(
+        reserve: Reserve<'a>,
+        write: impl FnOnce(&mut Text<'a>) -> io::Result<()>,
+    ) -> Result<Pieces, Diagnostic> {
+        let mut text = Text { full: Pieces::default(), last: Vec::new(), reserved: 0, reserve };
+        write(&mut text).map_err(|e| {
+            e.downcast::<Diagnostic>().unwrap_or_else(|e| {
+                let fix = "please report this with the node's log";
+                Diagnostic::new(
+                    errors::INTERNAL,
+                    "the response cannot be converted to JSON",
+                    e.to_string(),
+                    fix,
+                )
+            })
+        })?;
+        text.full.0.push_back(text.last.into());
+        Ok(text.full)
     }
 
     /// Fills the last piece, and then makes room for the rest of the data.
