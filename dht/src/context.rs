@@ -211,7 +211,7 @@ impl Context {
     /// Sends a message with a trace context other than that of the current input.
     #[inline]
     pub(crate) fn send_traced(&mut self, trace: Option<Trace>, to: NodeRef, message: Message) {
-        let trace = trace.filter(|_| message.is_traced());
+        let trace = if trace.is_some() && message.is_traced() { trace } else { None };
         if to.id == self.me.id {
             self.loopback.push_back((message, trace));
         } else if let Some(to) = self.route(to, &message) {
@@ -221,32 +221,47 @@ impl Context {
 
     /// Sends a message to another node once the batch with this number is synced.
     pub(crate) fn send_after_sync(&mut self, batch: u64, to: NodeRef, message: Message) {
-        let Some(to) = self.route(to, &message).filter(|_| !self.is_disk_backlogged()) else { return };
+        // Routing comes first, because it may queue a greeting.
+        let Some(to) = self.route(to, &message) else { return };
+        // The held messages would grow without bound. To the receiver, this one is lost like any other, and it asks again.
+        if self.is_disk_backlogged() {
+            return;
+        }
         let effect = Effect::Send { to, message, trace: None };
-        // Behind a barrier, the message has to keep its place among the other effects.
-        match self.journal.as_mut().filter(|j| !j.next.has_barrier).and_then(|j| j.held_for(batch)) {
-            Some(held) => held.push(effect),
-            None => self.effects.push_back(effect),
+        // Behind a barrier, all effects wait for the sync, and the message has to keep its place among them.
+        if let Some(journal) = &mut self.journal
+            && !journal.next.has_barrier
+            && let Some(held) = journal.held_for(batch)
+        {
+            held.push(effect);
+        } else {
+            self.effects.push_back(effect);
         }
     }
 
     /// The current address of a message's receiver, or `None` if the message is to be dropped.
     #[inline]
     fn route(&mut self, to: NodeRef, message: &Message) -> Option<NodeRef> {
+        // Memory-only nodes never change their addresses, and need no greetings.
         if self.placement.has_durable() { self.route_in_durable_ring(to, message) } else { Some(to) }
     }
 
     fn route_in_durable_ring(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
+        // These are how a node becomes known in the first place.
         if message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
             return Some(to);
         }
-        if let Some(m) = self.members.get(to.id).filter(|_| to.id.is_durable()) {
+        if to.id.is_durable()
+            && let Some(m) = self.members.get(to.id)
+        {
             // Leaders retry for as long as a member is absent, which may be days.
             if m.is_absent() && matches!(message, Message::Log { .. }) {
                 return None;
             }
+            // It may have restarted at another address.
             to = m.info.node;
         }
+        // The greeting comes first, and the sender's retry then gets through.
         if self.is_ungreeted(to.id) {
             if self.peers.to_greet.last() != Some(&to) {
                 self.peers.to_greet.push(to);
@@ -282,17 +297,17 @@ impl Context {
 
     /// Whether the process that opened a client session with this nonce will not use it again.
     pub(crate) fn is_session_abandoned(&self, gateway: NodeId, nonce: u64) -> bool {
+        if self.member(gateway).is_gone() {
+            return true;
+        }
         let incarnation = match self.members.get(gateway) {
             Some(m) => m.info.incarnation,
             None if gateway == self.me.id => self.members.me().incarnation,
-            // A restart forgets the memory-only nodes that were gone by then.
-            None => {
-                return self.member(gateway).is_gone()
-                    || self.placement.has_durable() && self.uptime() >= GONE_AFTER;
-            }
+            // A restart forgets the memory-only nodes that were gone by then. A live one would have been heard of by now.
+            None => return self.placement.has_durable() && self.uptime() >= GONE_AFTER,
         };
-        self.member(gateway).is_gone()
-            || gateway.is_durable() && nonce >> BOOT_SHIFT < incarnation >> BOOT_SHIFT
+        // A durable node keeps its id through a restart. Both numbers have its boot in their high bits.
+        gateway.is_durable() && nonce >> BOOT_SHIFT < incarnation >> BOOT_SHIFT
     }
 
     pub(crate) fn uptime(&self) -> Duration {

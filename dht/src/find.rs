@@ -85,9 +85,13 @@ impl Finds {
 
     /// A late slice makes up for those that were missed, so finds keep a share of a busy node.
     fn slice_bytes(&self, ctx: &Context) -> usize {
-        let intervals = ctx.now.since(self.last_slice_at).as_micros() / SHORT_SLICE_INTERVAL.as_micros();
-        let parts =
-            usize::try_from(intervals).ok().filter(|_| self.is_shared(ctx.now)).unwrap_or(SHORT_SLICES);
+        let parts = if self.is_shared(ctx.now) {
+            let intervals = ctx.now.since(self.last_slice_at).as_micros() / SHORT_SLICE_INTERVAL.as_micros();
+            usize::try_from(intervals).unwrap_or(SHORT_SLICES)
+        } else {
+            // No other operation waits for the event loop, so the slice has its full size.
+            SHORT_SLICES
+        };
         ctx.config.find_slice_bytes().div_ceil(SHORT_SLICES) * parts.clamp(1, SHORT_SLICES)
     }
 
@@ -114,7 +118,10 @@ impl Finds {
         let room = || replicas.index_bytes_max(ctx).saturating_sub(replicas.index_bytes());
         let fits =
             |d: &DroppedIndex| ctx.now.since(d.at) >= DROPPED_FOR && d.bytes.saturating_mul(3) / 2 < room();
-        if let Some(position) = self.dropped.iter().position(fits).filter(|_| self.building.is_empty()) {
+        // The room is known only once the other indexes are complete.
+        if self.building.is_empty()
+            && let Some(position) = self.dropped.iter().position(fits)
+        {
             self.definitions.push(self.dropped.swap_remove(position).definition);
         }
         if !self.definitions.is_empty() {

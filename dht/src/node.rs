@@ -467,7 +467,9 @@ impl DhtNode {
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
         // Sending snapshots delays any node. If that counted, a join would make the old nodes give up all their leaderships.
-        if let Some(due) = self.next_timeout().filter(|_| self.snapshot_sender.count() == 0) {
+        if self.snapshot_sender.count() == 0
+            && let Some(due) = self.next_timeout()
+        {
             self.monitor.record_wakeup(now, due);
         }
         self.begin_input(now);

@@ -190,7 +190,9 @@ impl Replicas {
 
     /// Drops all replicas and fails their pending requests. A node that has stopped for good keeps them on disk.
     pub(crate) fn clear(&mut self, ctx: &mut Context) {
-        if let Some(journal) = ctx.journal.as_mut().filter(|_| ctx.phase != Phase::Left) {
+        if ctx.phase != Phase::Left
+            && let Some(journal) = &mut ctx.journal
+        {
             journal.write_clear();
         }
         for mut p in core::mem::take(&mut self.all).into_values() {
@@ -355,10 +357,11 @@ impl Replicas {
         if !p.log.is_leader() {
             // Name only a live leader. Redirects between members would loop without backoff while there is
             // none.
-            let leader = p.log.leader().filter(|l| ctx.member(l.id).is_live());
+            let mut leader = p.log.leader().filter(|l| ctx.member(l.id).is_live());
             // A learner gets no `Accept`, and waits for as long as the membership cannot change.
-            let is_learner = !p.log.is_member(&ctx.process);
-            let leader = leader.or_else(|| self.hinted_leader(ctx, id).filter(|_| is_learner));
+            if leader.is_none() && !p.log.is_member(&ctx.process) {
+                leader = self.hinted_leader(ctx, id);
+            }
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(leader)));
         }
         if let Some(rejection) = rejection {
@@ -533,8 +536,9 @@ impl Replicas {
     /// Stops a replica that has violated an invariant. A panic would end every member that applies the same command.
     fn stop(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(p) = self.all.get_mut(id) else { return };
-        if let Some(invariant) =
-            p.log.violation(&ctx.process).or(p.records.violation()).filter(|_| !p.is_stopped)
+        // The violation stays, so it is reported only the first time.
+        if !p.is_stopped
+            && let Some(invariant) = p.log.violation(&ctx.process).or(p.records.violation())
         {
             ctx.emit(Event::InvariantViolated(id, invariant));
         }

@@ -128,6 +128,9 @@ impl Verifier {
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         let own = self.comparisons.next_timeout().into_iter().chain(self.requests.next_timeout());
-        own.filter(|_| is_active(ctx)).chain(self.surveys.next_timeout()).min()
+        match own.min() {
+            Some(at) if is_active(ctx) => self.surveys.next_timeout().into_iter().chain([at]).min(),
+            Some(_) | None => self.surveys.next_timeout(),
+        }
     }
 }

@@ -137,7 +137,8 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
 fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_index: Index) -> Index {
     let own = replicas.get(id);
     // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
-    let witnesses = own.into_iter().chain(replicas.iter().filter(|_| own.is_none()));
+    let others = if own.is_none() { Some(replicas.iter()) } else { None };
+    let witnesses = own.into_iter().chain(others.into_iter().flatten());
     let registry = ctx.partition(&Key::new(SERVICE_REGISTRY));
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);

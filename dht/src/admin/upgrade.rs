@@ -42,7 +42,10 @@ impl Upgrade {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        let Some(u) = self.pending.as_mut().filter(|_| self.next_check <= ctx.now) else { return };
+        let Some(u) = &mut self.pending else { return };
+        if ctx.now < self.next_check {
+            return;
+        }
         self.next_check = ctx.now + CHECK_INTERVAL;
         let is_answered =
             ctx.members.iter().all(|m| !m.is_in_ring() || ctx.peers.is_up_to_date(m.info.node.id));

@@ -30,8 +30,11 @@ fn next_position(
     partitions: &BTreeMap<PartitionId, PartitionProgress>,
     repairs: BTreeSet<u64>,
 ) -> Result<ChainPosition, BackupError> {
-    let is_complete = partitions.keys().copied().eq(ctx.partitions.all());
-    let ring = ctx.ring.filter(|_| is_complete).ok_or(BackupError::Lost)?;
+    let ring = ctx.ring.ok_or(BackupError::Lost)?;
+    // A position has a mark for every partition.
+    if !partitions.keys().copied().eq(ctx.partitions.all()) {
+        return Err(BackupError::Lost);
+    }
     if partitions.values().any(|progress| progress.restore.is_closed()) {
         return Err(BackupError::Restoring);
     }

@@ -68,12 +68,13 @@ pub(super) fn split_by_size(entries: Vec<BackupEntry>, bytes_max: usize) -> Vec<
     let (mut batches, mut bytes): (Vec<Vec<BackupEntry>>, usize) = (Vec::new(), 0);
     for entry in entries {
         bytes += entry.size_bytes();
-        match batches.last_mut().filter(|_| bytes <= bytes_max) {
-            Some(batch) => batch.push(entry),
-            None => {
-                bytes = entry.size_bytes();
-                batches.push(vec![entry]);
-            }
+        if bytes <= bytes_max
+            && let Some(batch) = batches.last_mut()
+        {
+            batch.push(entry);
+        } else {
+            bytes = entry.size_bytes();
+            batches.push(vec![entry]);
         }
     }
     batches

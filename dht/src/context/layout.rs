@@ -37,7 +37,9 @@ impl Context {
     /// Takes the layouts of a ring that this node enters.
     pub(crate) fn enter_layout(&mut self, founding: Layout, current: Layout) {
         self.founding_layout = founding;
-        self.members.update_me(self.now, |m| m.layout = Some(current).filter(|_| current != founding));
+        // Every member knows the founding layout, so gossip carries only a later one.
+        let gossiped = if current == founding { None } else { Some(current) };
+        self.members.update_me(self.now, |m| m.layout = gossiped);
     }
 
     /// Follows a layout from now on, if it is higher than the present one.

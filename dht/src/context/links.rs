@@ -256,7 +256,7 @@ impl Context {
             Some(LinkStatus {
                 peer: member.info.node,
                 round_trip: member.round_trip,
-                bytes_per_second: link.throughput.bytes_per_second.filter(|_| is_current).unwrap_or(0),
+                bytes_per_second: if is_current { link.throughput.bytes_per_second.unwrap_or(0) } else { 0 },
                 backlog_bytes: to_u64(link.backlog_bytes.iter().sum()),
                 sent_bytes: link.sent_bytes,
             })

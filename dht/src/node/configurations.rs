@@ -77,12 +77,17 @@ impl ClaimHistory {
     /// The members in a partition's last claim, if one of them is down. The target placement leaves that one out at once, even
     /// if the partition has no quorum to replace it.
     pub(super) fn members_in_outage(&self, ctx: &Context, id: PartitionId) -> Option<Vec<NodeRef>> {
-        let claimed = self.last.get(id.index()).filter(|_| self.ring == ctx.ring)?.0.as_ref()?;
+        // The claims may still be those of a ring that this node has left.
+        if self.ring != ctx.ring {
+            return None;
+        }
+        let claimed = self.last.get(id.index())?.0.as_ref()?;
         if claimed.iter().all(|id| ctx.member(*id).is_live()) {
             return None;
         }
         let node = |id: &NodeId| ctx.members.get(*id).map(|m| m.info.node);
-        Some(claimed.iter().filter_map(node).collect()).filter(|known: &Vec<_>| !known.is_empty())
+        let known: Vec<NodeRef> = claimed.iter().filter_map(node).collect();
+        if known.is_empty() { None } else { Some(known) }
     }
 
     /// Whether this node has joined so recently that reports of a failure may not have reached it.
@@ -172,7 +177,7 @@ impl DhtNode {
             let own = replica.filter(|p| p.log.is_member(&ctx.process));
             let has_leader = claimed.is_some()
                 || own.and_then(|p| p.log.leader()).is_some_and(|n| ctx.member(n.id).is_live());
-            let last = history.last.get(partition.index()).filter(|_| history.ring == ctx.ring);
+            let last = if history.ring == ctx.ring { history.last.get(partition.index()) } else { None };
             let is_overdue = last.is_some_and(|(_, at)| ctx.running_time.since(*at) >= failover_time);
             let known = own
                 .map(local_members)

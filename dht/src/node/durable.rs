@@ -197,7 +197,8 @@ impl DhtNode {
         };
         let is_proof_needed = |id: &NodeId| voters.contains(id) || ctx.members.get(*id).is_some();
         let is_member = matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving);
-        let ring = self.joining.bootstrap.ring_info(ctx).filter(|_| is_member).map(|info| RingRecord {
+        let info = if is_member { self.joining.bootstrap.ring_info(ctx) } else { None };
+        let ring = info.map(|info| RingRecord {
             info,
             position: ctx.members.me().position,
             founders: self.joining.bootstrap.founders().to_vec(),

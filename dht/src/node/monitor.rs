@@ -167,7 +167,9 @@ impl Monitor {
         let now = ctx.running_time;
         let passed = now.since(core::mem::replace(&mut self.checked_at, now));
         let Some(before) = ctx.members.me().fitness() else { return };
-        let distance = distance(ctx).filter(|_| before.distance_ms.is_some() || !ctx.members.is_measuring());
+        // A first distance from only some of the members could be far off.
+        let is_too_early = before.distance_ms.is_none() && ctx.members.is_measuring();
+        let distance = if is_too_early { None } else { distance(ctx) };
         // A busy process delays both its pings and their acks.
         let margin = if self.far.holds { FAR_MARGIN / 2 } else { FAR_MARGIN + self.delay * 4 };
         let is_far = distance.zip(shortest_distance(ctx)).is_some_and(|(own, best)| own > best * 2 + margin);
@@ -279,7 +281,7 @@ impl DhtNode {
         let broken = relayed.iter().filter(|id| !before.contains(id));
         for id in broken.chain(before.iter().filter(|id| !relayed.contains(id))) {
             if let Some(to) = ctx.member_info(*id).map(|m| m.node) {
-                let via = ctx.members.relay_to(*id).filter(|_| relayed.contains(id));
+                let via = if relayed.contains(id) { ctx.members.relay_to(*id) } else { None };
                 ctx.emit(Event::LinkRelayed { to, via });
             }
         }

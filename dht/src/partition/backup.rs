@@ -96,7 +96,11 @@ impl Partition {
 
     /// The state at the cut of a snapshot, if this replica has it.
     pub(crate) fn at_cut(&self, cut: u64) -> Option<CutView<'_>> {
-        self.records.at_cut(cut).filter(|_| !self.is_stopped)
+        // It has violated an invariant, so its records may be wrong.
+        if self.is_stopped {
+            return None;
+        }
+        self.records.at_cut(cut)
     }
 
     /// Drops the expired holds. Without any left, it proposes what has waited.

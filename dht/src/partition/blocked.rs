@@ -37,7 +37,9 @@ impl Partition {
     /// Answers a confirmed read, unless that needs a decision which another partition has.
     pub(super) fn read_key(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let state = self.records.lookup(&read.key);
-        let status = match state.lock.filter(|_| state.is_write_locked()).map(|lock| lock.tx) {
+        // A lock without a write leaves the value as it is, whatever its transaction decides.
+        let writer = if state.is_write_locked() { state.lock.map(|lock| lock.tx) } else { None };
+        let status = match writer {
             Some(tx) if self.is_committing(tx) => TxStatus::Committed,
             Some(tx) if tx.partition != self.id => {
                 ctx.lock_waits.push(self.id);
@@ -58,11 +60,14 @@ impl Partition {
 
     /// The result of a read, given the status of the transaction that has a write intent on the key, if there is one.
     fn read_result(&self, read: &KeyRead, state: &store::KeyView<'_>, status: TxStatus) -> AttemptResult {
-        let (version, value) = match (state.lock.filter(|_| status == TxStatus::Committed), state.record) {
-            (Some(lock), _) if state.is_write_locked() => match lock.intent.value() {
-                Some(value) => (lock.version, Some(value.clone())),
-                None => (state.removed.max(lock.version), None),
-            },
+        let (version, value) = match (state.lock, state.record) {
+            // The write is committed, although it is not installed yet.
+            (Some(lock), _) if status == TxStatus::Committed && state.is_write_locked() => {
+                match lock.intent.value() {
+                    Some(value) => (lock.version, Some(value.clone())),
+                    None => (state.removed.max(lock.version), None),
+                }
+            }
             (_, Some(record)) => (record.version, record.to_value()),
             (_, None) => (state.removed, None),
         };

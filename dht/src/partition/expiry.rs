@@ -323,11 +323,10 @@ impl Partition {
 
     /// The timers that [`Partition::expire_due`] would have to handle now.
     pub(crate) fn due_checks(&self, ctx: &Context) -> usize {
-        self.expiry
-            .timers
-            .as_ref()
-            .filter(|_| !self.expiry.is_checking)
-            .map_or(0, |timers| timers.due_checks(ctx.running_time))
+        if self.expiry.is_checking {
+            return 0;
+        }
+        self.expiry.timers.as_ref().map_or(0, |timers| timers.due_checks(ctx.running_time))
     }
 
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
@@ -455,8 +454,11 @@ impl Partition {
                 return true;
             }
         }
-        let may_log = !self.pending.holds.is_active() && ctx.has_quorum(&self.log, Vote::Presumably);
-        let Some(timers) = self.expiry.timers.as_mut().filter(|_| may_log) else { return true };
+        // A checkpoint would not be decided soon, so the handover does not wait for one.
+        if self.pending.holds.is_active() || !ctx.has_quorum(&self.log, Vote::Presumably) {
+            return true;
+        }
+        let Some(timers) = &mut self.expiry.timers else { return true };
         let commands = timers.checkpoints(now, &self.records, false, round_bytes_max(&ctx.config));
         if commands.is_empty() || !commands.into_iter().all(|command| self.propose_internal(command)) {
             return true;

@@ -265,10 +265,12 @@ impl Partition {
         view: Option<CutView<'_>>,
         item: &CollectionItem,
     ) -> Option<Duration> {
-        match view.filter(|_| !self.records.is_expiring(&item.key, item.mod_revision)) {
-            Some(view) => view.saved_ttl_ms(&item.key).map(Duration::from_millis),
-            None => self.ttl(ctx, &item.key),
+        if let Some(view) = view
+            && !self.records.is_expiring(&item.key, item.mod_revision)
+        {
+            return view.saved_ttl_ms(&item.key).map(Duration::from_millis);
         }
+        self.ttl(ctx, &item.key)
     }
 
     /// Takes the candidates of the index that has the fewest, unless there are too many.

@@ -248,8 +248,12 @@ impl Partition {
         let LockRequest { caller, seq, mut action, .. } = request;
         // The entry tells its replicas and the coordinator the present time, or a request from a faster clock would stay the youngest.
         action.raise_clock(self.pending.locks.clock_us.max(ctx.tx_clock.next_us(ctx.now)));
-        let locks: ProposedLocks =
-            action.locks().filter(|_| action.keeps_locks()).map(|(key, mode)| (key.clone(), mode)).collect();
+        // Other actions release their locks in their own entry, so no later request has to wait for them.
+        let locks: ProposedLocks = if action.keeps_locks() {
+            action.locks().map(|(key, mode)| (key.clone(), mode)).collect()
+        } else {
+            ProposedLocks::new()
+        };
         let effect = self.propose(ctx, caller, Command::Execute { seq, action });
         if effect == AttemptEffect::Proposed && !locks.is_empty() {
             self.pending.locks.proposed.push((ProposalKey::Seq(seq.session, seq.seq), locks));

@@ -57,6 +57,7 @@ pub(crate) struct Room {
 }
 
 impl Room {
+    /// Sets room aside for an offered replica, which may take this node up to `per_mille_max` of its memory.
     pub(super) fn promise(&mut self, now: Time, id: PartitionId, bytes: u64, per_mille_max: u64) {
         self.promises.insert(id, Promise { at: now, bytes, per_mille_max });
     }
@@ -82,6 +83,7 @@ impl Room {
     /// Forgets the promises whose replicas have arrived, or will not.
     pub(super) fn expire_promises(&mut self, ctx: &Context, replicas: &Replicas) {
         self.promises.retain(|id, promise| {
+            // Once the leader has announced the move, this node is a target, and the transfer may take any time.
             let is_expected = ctx.now.since(promise.at) < PROMISE_TIMEOUT
                 || super::is_in(&ctx.target_members(*id), &ctx.me);
             is_expected && replicas.get(*id).is_none()
@@ -89,15 +91,23 @@ impl Room {
     }
 
     /// This node's load as [`has_room`] is to see it, here and at the senders.
+    ///
+    /// Senders know only one rule: a replica fits up to 85 % of the reported limit. No field of a [`Load`] says that the reserve is
+    /// open, so the node scales the limit instead. With 1,000 MB, it reports 1,200 MB, of which 85 % are the 1,020 MB that it takes.
     pub(crate) fn reported(&self, load: Load, overhead_bytes: usize) -> Load {
         if !self.is_reserve_open {
             return load;
         }
+        // See invariant 3.
         let data_bytes = load.data_bytes.saturating_sub(ring::to_u64(overhead_bytes));
-        let limit = u128::from(load.data_bytes_max) * u128::from(RESTORING_ROOM_PER_MILLE)
-            / u128::from(REPLICA_ROOM_PER_MILLE);
-        Load { data_bytes, data_bytes_max: limit.try_into().unwrap_or(u64::MAX), ..load }
+        Load { data_bytes, data_bytes_max: limit_with_reserve(load.data_bytes_max), ..load }
     }
+}
+
+/// The limit whose share for replicas is what a node with the real limit `bytes_max` takes while its reserve is open.
+fn limit_with_reserve(bytes_max: u64) -> u64 {
+    let taken = u128::from(bytes_max) * u128::from(RESTORING_ROOM_PER_MILLE);
+    u64::try_from(taken / u128::from(REPLICA_ROOM_PER_MILLE)).unwrap_or(u64::MAX)
 }
 
 /// Whether a node with this load has room for a replica. One that has not reported its load is assumed to.

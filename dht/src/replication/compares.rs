@@ -99,9 +99,10 @@ pub(super) fn timeout(ctx: &Context, op: &PartitionOp) -> Duration {
 /// Continues the comparisons, unless the node pauses such work. Returns whether they are complete.
 pub(super) fn run_slice(ctx: &Context, p: &Partition, backlog: &mut Backlog, op: &mut PartitionOp) -> bool {
     let slice_bytes = ctx.config.slice_work_bytes;
-    let Some((name, txn)) = txn_of(op).filter(|_| !backlog.is_paused(&ctx.config, slice_bytes)) else {
+    let Some((name, txn)) = txn_of(op) else { return false };
+    if backlog.is_paused(&ctx.config, slice_bytes) {
         return false;
-    };
+    }
     let mut left_bytes = slice_bytes;
     let is_done = p.records.collections().get(name).check_compares(txn, &mut left_bytes);
     backlog.charge(&ctx.config, ctx.now, slice_bytes - left_bytes);

@@ -254,7 +254,10 @@ impl Replicas {
         logs.sort_unstable_by_key(|log| Reverse(*log));
         let mut dropped = 0;
         for (_, id) in logs {
-            let Some(p) = self.all.get_mut(id).filter(|_| self.usage.log_bytes > bytes_max) else { break };
+            if self.usage.log_bytes <= bytes_max {
+                break;
+            }
+            let Some(p) = self.all.get_mut(id) else { break };
             let entries = p.log.retained_entries();
             p.log.truncate_log(0);
             self.usage.recount(p);

@@ -86,7 +86,10 @@ impl FreshnessChecks {
 
     /// Records that a peer's votes end where this node's did when the check began.
     pub(crate) fn on_match(&self, replicas: &mut Replicas, from: NodeId, check_id: u64) {
-        if let Some(peer) = self.peers.get(&from).filter(|_| check_id == self.check_id) {
+        // This node remembers what it has sent only for the current check.
+        if check_id == self.check_id
+            && let Some(peer) = self.peers.get(&from)
+        {
             on_check_reply(replicas, from, check_id, &peer.votes_ends);
         }
     }

@@ -49,7 +49,11 @@ impl Examination {
 
     /// Where the next listing begins, if the examination is under way.
     pub(super) fn next_cursor(&self) -> Option<&Option<Box<DigestCursor>>> {
-        self.slices.front().filter(|_| !self.listers.is_empty()).map(|slice| &slice.from)
+        // The hashes are still being compared.
+        if self.listers.is_empty() {
+            return None;
+        }
+        self.slices.front().map(|slice| &slice.from)
     }
 
     pub(super) fn give_up(&mut self) {

@@ -94,9 +94,13 @@ impl Judge {
         }
     }
 
-    /// Makes the copies in a group that is right count as witnesses from now on. A sole replica has not been compared.
+    /// Makes the copies in a group that is right count as witnesses from now on.
     fn confirm(&mut self, id: PartitionId, round: u64, group: &Group) {
-        for (node, provenance) in group.iter().filter(|_| group.len() > 1) {
+        // A sole replica has not been compared.
+        if group.len() < 2 {
+            return;
+        }
+        for (node, provenance) in group {
             if *provenance != Provenance::Independent {
                 self.confirmations.entry(*node).or_default().push((id, round));
             }

@@ -11,69 +11,88 @@ use rand_core::RngCore;
 use ring::NodeRef;
 use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 
+/// Why a node does not fit this ring, if it does not.
+fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Option<JoinRefusal> {
+    // After a change of the layout, a deployment may have any number that the ring has had, and those are not recorded.
+    let own = ctx.layout().copies.get();
+    if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != own) {
+        return Some(JoinRefusal::ReplicationFactor { ring: own });
+    }
+    // Only a durable node can keep its id at another address.
+    let has_other_address = ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr);
+    if has_other_address && !node.id.is_durable() {
+        return Some(JoinRefusal::IdTaken);
+    }
+    None
+}
+
+/// The answer of a node that admits no other at the moment.
+fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRefusal {
+    let still_has_data = ctx.phase == Phase::Held
+        || ctx.phase == Phase::Leaving && replicas.may_have_data()
+        || node.id.is_durable() && ctx.members.has_data();
+    // `FormerRing` keeps the node from bootstrapping, while `NotReady` tells it that there is no ring here.
+    if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady }
+}
+
 impl Joining {
     /// Handles a join request.
     pub(crate) fn on_join(
         &mut self,
         ctx: &mut Context,
         replicas: &Replicas,
-        mut info: MemberInfo,
+        info: MemberInfo,
         replication_factor: Option<u8>,
         has_ring: bool,
         admits_while_leaving: bool,
     ) {
         let from = info.node;
+        // A retired id is refused for good, whatever the node's release.
         if ctx.peers.retired.contains(&from.id) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
-        } else if !ctx.peers.protocol(from.id).level_max().includes(ctx.peers.feature_level) {
+        }
+        if !ctx.peers.protocol(from.id).level_max().includes(ctx.peers.feature_level) {
             return self.refuse_old_node(ctx, from);
         }
-        let admits = ctx.phase == Phase::Member || admits_while_leaving;
-        // Two lone nodes that admitted each other at the same time would swap their rings.
-        let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
-        if !admits || has_asked || ctx.ring.is_none() {
+        if !self.admits_now(ctx, replicas, admits_while_leaving) {
             self.remember_pending_join(ctx, info, has_ring);
-            // `FormerRing` keeps the node from bootstrapping, while `NotReady` tells it that there is no ring
-            // here.
-            let still_has_data = ctx.phase == Phase::Held
-                || ctx.phase == Phase::Leaving && replicas.may_have_data()
-                || from.id.is_durable() && ctx.members.has_data();
-            let refusal = if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady };
+            return ctx.send(from, Message::JoinDenied(refusal_for_now(ctx, replicas, from)));
+        }
+        if let Some(refusal) = refusal(ctx, from, replication_factor) {
             return ctx.send(from, Message::JoinDenied(refusal));
         }
-        // After a change of the layout, a deployment may have any number that the ring has had, and those are not recorded.
-        let own = ctx.layout().copies.get();
-        if ctx.layout().version == 0 && replication_factor.is_some_and(|r| r != own) {
-            return ctx.send(from, Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: own }));
+        self.admit(ctx, replicas, info, has_ring);
+    }
+
+    /// Whether this node can admit any other at the moment.
+    fn admits_now(&self, ctx: &Context, replicas: &Replicas, admits_while_leaving: bool) -> bool {
+        // Two lone nodes that admitted each other at the same time would swap their rings.
+        let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
+        ctx.ring.is_some() && (ctx.phase == Phase::Member || admits_while_leaving) && !has_asked
+    }
+
+    /// Makes a node a member, of this ring or of a new one.
+    fn admit(&mut self, ctx: &mut Context, replicas: &Replicas, mut info: MemberInfo, has_ring: bool) {
+        let from = info.node;
+        // A retry from a node that was admitted and does not know it yet.
+        if let Some(position) = ctx.members.get(from.id).map(|m| m.info.position) {
+            ctx.members.record_contact(ctx.now, from.id);
+            return self.bootstrap.send_join_accepted(ctx, from, position);
         }
-        let known = ctx.members.get(from.id).map(|m| (m.info.node.addr, m.info.position));
-        let position = match known {
-            // Only a durable node can keep its id at another address.
-            Some((addr, _)) if addr != from.addr && !from.id.is_durable() => {
-                return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
-            }
-            Some((_, end)) => {
-                // A retry from a node that was admitted and does not know it yet.
-                ctx.members.record_contact(ctx.now, from.id);
-                end
-            }
-            None if !self.keeps_ring && may_abandon_ring(ctx, replicas) => {
-                // This ring is empty. As a founder of a new one, the node gets replicas without a transfer.
-                self.bootstrap.add_pending_join(ctx, info, has_ring);
-                return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
-            }
-            None => {
-                self.keeps_ring = false;
-                let jitter = ctx.rng.next_u64();
-                let position =
-                    positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
-                (info.position, info.incarnation, info.state, info.replicas) =
-                    (position, 1, MemberState::Alive, 0);
-                info.layout = ctx.members.me().layout;
-                ctx.members.merge(ctx.now, vec![info]);
-                position
-            }
-        };
+        // This ring is empty. As a founder of a new one, the node gets replicas without a transfer.
+        if !self.keeps_ring && may_abandon_ring(ctx, replicas) {
+            self.bootstrap.add_pending_join(ctx, info, has_ring);
+            return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
+        }
+        self.keeps_ring = false;
+        let jitter = ctx.rng.next_u64();
+        let position = positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
+        info.position = position;
+        info.incarnation = 1;
+        info.state = MemberState::Alive;
+        info.replicas = 0;
+        info.layout = ctx.members.me().layout;
+        ctx.members.merge(ctx.now, vec![info]);
         self.bootstrap.send_join_accepted(ctx, from, position);
     }
 
@@ -106,14 +125,17 @@ impl Joining {
         }
         let id = info.node.id;
         let is_new = self.bootstrap.add_pending_join(ctx, info, has_ring);
-        // Of founders that ask to join each other, the lowest id bootstraps. The others wait until it must
-        // have done so and probed them. If several bootstrapped, each might admit a node and be unable to
-        // merge.
+        // Of founders that ask to join each other, the lowest id bootstraps. If several did, each might admit a node and be
+        // unable to merge. So only the request of a founder with a lower id makes this node wait.
+        if !has_ring || id >= ctx.me.id {
+            return;
+        }
         // The probation is extended while a node waits for its join addresses, and the other founder may be the last to
         // connect to them.
         let is_extended = ctx.me.id.is_durable() || self.seed_states.has_waited;
         let lag = if is_extended { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
-        if (is_new || is_extended) && has_ring && id < ctx.me.id && ctx.now < self.probation_until + lag {
+        if (is_new || is_extended) && ctx.now < self.probation_until + lag {
+            // By then, the other founder must have bootstrapped and probed this node.
             let until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
             self.defer_until = self.defer_until.max(until);
         }
