@@ -1,4 +1,7 @@
 //! What an operator does to a whole collection. `records::admin` applies these steps.
+//!
+//! A backup is too large for one log entry, so the restore of a collection takes several steps. `BeginRestore` creates a *staged
+//! copy* that clients cannot see, `Load` fills it, and `FinishKeepingLocks` puts it in the collection's place in one entry.
 
 use crate::backup::BackupEntry;
 use crate::record::Index;

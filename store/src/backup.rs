@@ -1,4 +1,7 @@
 //! The entries and pages of a backup. `records::backup` produces them.
+//!
+//! A backup first *pins* each partition: the replica then keeps its state of that moment readable, while writes continue. The pinned
+//! state is read in pages of entries.
 
 use crate::collection::{CollectionItem, CollectionQuota, LeaseId};
 use crate::key::Key;
@@ -6,6 +9,9 @@ use crate::record::Index;
 use crate::transaction::TxId;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
+
+/// The most bytes that the tags, lengths and numbers of an entry encode to.
+const FIELDS_BYTES: usize = 32;
 
 /// A key, a lease or a quota in a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,12 +89,13 @@ impl BackupPosition {
 impl BackupEntry {
     /// The entry for the quotas of a collection, if it has any.
     pub fn of_quota(collection: &Key, quota: CollectionQuota) -> Option<BackupEntry> {
-        Some(match quota.keys {
-            Some(quota_keys) => {
-                BackupEntry::KeyQuota { collection: collection.clone(), quota_keys, quota_bytes: quota.bytes }
-            }
-            None => BackupEntry::Quota { quota_bytes: quota.bytes?, collection: collection.clone() },
-        })
+        if let Some(quota_keys) = quota.keys {
+            let quota_bytes = quota.bytes;
+            return Some(BackupEntry::KeyQuota { collection: collection.clone(), quota_keys, quota_bytes });
+        }
+        // Earlier releases can read only this form, so it is used wherever it suffices.
+        let quota_bytes = quota.bytes?;
+        Some(BackupEntry::Quota { collection: collection.clone(), quota_bytes })
     }
 
     /// The quotas that it holds, unless it is a key or a lease.
@@ -104,7 +111,7 @@ impl BackupEntry {
         }
     }
 
-    /// Its name.
+    /// Its place in the order of a partition's pages.
     pub fn position(&self) -> BackupPosition {
         match self {
             BackupEntry::Lease { collection, lease, .. } => BackupPosition::Lease(collection.clone(), *lease),
@@ -131,12 +138,15 @@ impl BackupEntry {
 
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        self.routing_key().as_bytes().len()
-            + match self {
-                BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => 32,
-                BackupEntry::Key { value, .. } => 32 + value.as_bytes().len(),
-                BackupEntry::Item { item, .. } => 16 + item.size_bytes(),
+        let content_bytes = match self {
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => {
+                FIELDS_BYTES
             }
+            BackupEntry::Key { value, .. } => FIELDS_BYTES + value.as_bytes().len(),
+            // An item's size includes most of its numbers.
+            BackupEntry::Item { item, .. } => FIELDS_BYTES / 2 + item.size_bytes(),
+        };
+        self.routing_key().as_bytes().len() + content_bytes
     }
 
     /// The name, the version and the TTL of a plain key that has a TTL.

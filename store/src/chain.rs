@@ -1,5 +1,8 @@
 //! Where a partition stood at a cut of a chain of backups, and how far the reading of a delta has come.
 //!
+//! A *chain* is a full backup followed by *deltas*. Each delta has the changes between two *cuts*, which are consistent states of
+//! the whole ring. A *probe* only asks whether anything has changed since the last cut.
+//!
 //! Source: `docs/design/cuts.md`, "Deltas".
 
 use crate::collection::LeaseId;
@@ -98,6 +101,7 @@ pub struct DeltaPageBuilder {
 impl DeltaPageBuilder {
     /// An empty page that is full at about this size.
     pub fn new(bytes_max: usize) -> DeltaPageBuilder {
+        // A page that began full would never move its cursor.
         DeltaPageBuilder { changes: Vec::new(), bytes_left: bytes_max.max(1) }
     }
 

@@ -2,6 +2,9 @@
 //!
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
+//!
+//! A client's write is an [`Action`], which a [`Command::Execute`] wraps in a client session so that a retry is not applied twice.
+//! The other commands manage those sessions, finish transactions, or come from the leader's timers.
 
 mod locks;
 #[cfg(test)]
@@ -295,9 +298,12 @@ impl CommandResult {
     #[inline]
     pub fn evaluated(&self) -> Option<&Evaluated> {
         if let CommandResult::Concluded(concluded) = self {
-            return Some(&concluded.evaluated);
+            Some(&concluded.evaluated)
+        } else if let CommandResult::Evaluated(evaluated) = self {
+            Some(evaluated)
+        } else {
+            None
         }
-        if let CommandResult::Evaluated(evaluated) = self { Some(evaluated) } else { None }
     }
 
     /// An upper bound of the encoded keys and values in it.
@@ -307,7 +313,7 @@ impl CommandResult {
             CommandResult::Done { value, .. } | CommandResult::Refused { value, .. } => {
                 value.as_ref().map_or(0, |v| v.as_bytes().len())
             }
-            CommandResult::Edited(edited) => edited.as_ref().as_ref().map_or(0, EditResult::size_bytes),
+            CommandResult::Edited(edited) => (**edited).as_ref().map_or(0, EditResult::size_bytes),
             CommandResult::Conflict(keys) => keys.iter().map(|k| 4 + k.as_bytes().len()).sum(),
             CommandResult::Locked(_)
             | CommandResult::Aborted
@@ -328,19 +334,28 @@ impl CommandResult {
     }
 
     fn measure_heap(&self) -> usize {
-        if let CommandResult::Edited(edited) = self {
-            size_of::<EditResult>()
-                + edited.iter().flat_map(|e| &e.txn).map(TxnResult::heap_bytes).sum::<usize>()
-        } else if let CommandResult::Conflict(keys) = self {
-            self.size_bytes() + size_of::<Key>() * keys.capacity()
-        } else if matches!(self, CommandResult::Evaluated(_)) {
-            self.size_bytes() + size_of::<Evaluated>()
-        } else if let CommandResult::Concluded(concluded) = self {
-            let results = concluded.edited().and_then(|edited| edited.txn.as_ref());
-            let results_bytes = results.map_or(0, TxnResult::heap_bytes);
-            size_of::<Concluded>() + self.size_bytes().max(results_bytes + concluded.evaluated.size_bytes())
-        } else {
-            self.size_bytes()
+        match self {
+            CommandResult::Edited(edited) => {
+                let results = (**edited).as_ref().ok().and_then(|edited| edited.txn.as_ref());
+                size_of::<EditResult>() + results.map_or(0, TxnResult::heap_bytes)
+            }
+            CommandResult::Conflict(keys) => self.size_bytes() + size_of::<Key>() * keys.capacity(),
+            CommandResult::Evaluated(_) => self.size_bytes() + size_of::<Evaluated>(),
+            CommandResult::Concluded(concluded) => {
+                let results = concluded.edited().and_then(|edited| edited.txn.as_ref());
+                let results_bytes =
+                    results.map_or(0, TxnResult::heap_bytes) + concluded.evaluated.size_bytes();
+                // A denial that names keys has no results, and only its encoded size counts those keys.
+                size_of::<Concluded>() + self.size_bytes().max(results_bytes)
+            }
+            CommandResult::Done { .. }
+            | CommandResult::Refused { .. }
+            | CommandResult::Locked(_)
+            | CommandResult::Aborted
+            | CommandResult::Committed
+            | CommandResult::Closed
+            | CommandResult::Forgotten
+            | CommandResult::NameSpent { .. } => self.size_bytes(),
         }
     }
 
@@ -352,11 +367,12 @@ impl CommandResult {
         match self {
             CommandResult::Done { version, .. } => CommandResult::Done { version: *version, value: None },
             CommandResult::Refused { refusal, version, value: Some(_) } => {
+                // Only a missing key has neither a value nor a version, so a version above 0 marks the truncation.
                 CommandResult::Refused { refusal: *refusal, version: (*version).max(1), value: None }
             }
             CommandResult::Edited(edited) => {
                 let without_txn = |e: &EditResult| EditResult { revision: e.revision, txn: None };
-                CommandResult::Edited(Box::new(edited.as_ref().as_ref().map(without_txn).map_err(|e| *e)))
+                CommandResult::Edited(Box::new((**edited).as_ref().map(without_txn).map_err(|e| *e)))
             }
             CommandResult::Conflict(_) => CommandResult::Conflict(Vec::new()),
             CommandResult::Concluded(concluded) => CommandResult::Concluded(Box::new(concluded.truncated())),
@@ -383,8 +399,10 @@ impl CommandResult {
                     && action.edit().is_some_and(|(_, edit)| edit.txn().is_some())
             }
             CommandResult::Conflict(keys) => {
-                keys.is_empty()
-                    && !matches!(action, Action::Conclude(_) | Action::ConcludeOnce(_) | Action::FenceOnce(_))
+                // These actions report a denial as a conflict without keys.
+                let may_be_denied =
+                    matches!(action, Action::Conclude(_) | Action::ConcludeOnce(_) | Action::FenceOnce(_));
+                keys.is_empty() && !may_be_denied
             }
             CommandResult::Locked(_)
             | CommandResult::Concluded(_)
@@ -417,28 +435,28 @@ impl Command {
     }
 
     fn measure(&self) -> usize {
-        HEADER_BYTES
-            + match self {
-                Command::Execute { action, .. } => action.size_bytes(),
-                Command::Expire { keys } => keys.iter().map(|(key, _)| expired_key_bytes(key)).sum(),
-                Command::ExpireLease { collection, .. }
-                | Command::Compact { collection, .. }
-                | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
-                Command::History(step) => step.size_bytes(),
-                Command::OverridePlacement { members } => 10 * members.len(),
-                Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
-                Command::CheckpointLeases { collection, leases } => {
-                    collection.as_bytes().len() + LeaseCheckpoint::BYTES * leases.len()
-                }
-                Command::OpenSession { .. }
-                | Command::OpenNamedSession { .. }
-                | Command::CloseSession { .. }
-                | Command::FinishTx { .. }
-                | Command::ForgetDecision { .. }
-                | Command::ForgetCommits { .. }
-                | Command::RaiseVersions { .. }
-                | Command::KeepFirstRevision => 0,
+        let content_bytes = match self {
+            Command::Execute { action, .. } => action.size_bytes(),
+            Command::Expire { keys } => keys.iter().map(|(key, _)| expired_key_bytes(key)).sum(),
+            Command::ExpireLease { collection, .. }
+            | Command::Compact { collection, .. }
+            | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
+            Command::History(step) => step.size_bytes(),
+            Command::OverridePlacement { members } => 10 * members.len(),
+            Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
+            Command::CheckpointLeases { collection, leases } => {
+                collection.as_bytes().len() + LeaseCheckpoint::BYTES * leases.len()
             }
+            Command::OpenSession { .. }
+            | Command::OpenNamedSession { .. }
+            | Command::CloseSession { .. }
+            | Command::FinishTx { .. }
+            | Command::ForgetDecision { .. }
+            | Command::ForgetCommits { .. }
+            | Command::RaiseVersions { .. }
+            | Command::KeepFirstRevision => 0,
+        };
+        HEADER_BYTES + content_bytes
     }
 }
 
@@ -498,6 +516,7 @@ impl Action {
     /// and revoking a credential must always work.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
+            // Giving a key a TTL takes memory for its timer, and removing one does not.
             Action::Change { change, .. } => {
                 matches!(change, Change::Delete { .. } | Change::SetTtl { ttl_ms: None, .. })
             }

@@ -29,18 +29,23 @@ pub trait Heap {
     fn on_moved(&mut self, copy: Block);
 }
 
+/// Moves the items of a buffer to a new block of the same capacity, if `heap` wants that.
 pub(crate) fn move_buffer<T>(buffer: &mut Vec<T>, heap: &mut dyn Heap) {
     let block = |b: &Vec<T>| Block { address: b.as_ptr().addr(), bytes: b.capacity() * size_of::<T>() };
+    // Without capacity, it has no block.
     if buffer.capacity() > 0 && heap.should_move(block(buffer)) {
+        // The former block is freed last, or the allocator would hand it out again as the new one.
         let mut former = core::mem::replace(buffer, Vec::with_capacity(buffer.capacity()));
         buffer.append(&mut former);
         heap.on_moved(block(buffer));
     }
 }
 
+/// Moves the bytes of a key or a value to a new block, if `heap` wants that.
 pub(crate) fn move_bytes(bytes: &mut Arc<[u8]>, heap: &mut dyn Heap) {
     // The two reference counts are in the same block.
     let block = |b: &[u8]| Block { address: b.as_ptr().addr(), bytes: 2 * size_of::<usize>() + b.len() };
+    // Another owner would keep the former block alive (invariant 2).
     if Arc::strong_count(bytes) == 1 && heap.should_move(block(bytes)) {
         *bytes = Arc::from(&**bytes);
         heap.on_moved(block(bytes));

@@ -1,5 +1,8 @@
 //! Hashes of the state that all replicas of a partition must share, one bounded slice at a time.
 //!
+//! The state is written as one ordered sequence of *items*, in *sections* of one kind each. A cursor names an item, and a *slice* is
+//! the items from a cursor on that fit a budget. Replicas compare the hashes of their slices, and list the items of one that differs.
+//!
 //! These parts are left out, because they depend on when a replica received its snapshot or on how much memory it has:
 //! the contents of cached results, the order of events within a revision, compacted history that is not purged yet, and
 //! the revisions that follow from the moment at which an emptied collection was dropped.
@@ -49,6 +52,7 @@ impl Listing {
     }
 }
 
+/// An error ends the slice early.
 type Written = Result<(), SliceEnd>;
 /// Writes the items of one kind from a cursor on.
 type Section<T> = fn(&T, &DigestCursor, &mut DigestWriter) -> Written;
@@ -68,7 +72,7 @@ const SECTIONS: [Section<Records>; 16] = [
     |records, from, to| collections(records, from, to, Collection::digest_header),
     |records, from, to| collections(records, from, to, Collection::digest_leases),
     |records, from, to| collections(records, from, to, Collection::digest_versions),
-    |records, from, to| records.tx_state.as_ref().map_or(Ok(()), |state| commits(&state.once_ids, from, to)),
+    commits_with_points,
     |records, from, to| records.history.digest_rules(from, to),
     |records, from, to| records.history.digest_events(from, to),
 ];
@@ -114,7 +118,11 @@ impl Records {
     /// because much compacted history has yet to be purged.
     pub fn digest(&self, from: Option<&DigestCursor>, bytes_max: usize) -> Option<Digest> {
         let mut to = DigestWriter::new(bytes_max);
-        let next = self.write_slice(from, &mut to)?;
+        let next = match self.write_slice(from, &mut to) {
+            Ok(()) => None,
+            Err(SliceEnd::Full(next)) => Some(next),
+            Err(SliceEnd::GivenUp) => return None,
+        };
         Some(Digest { hash: to.finish(next.is_some()), next })
     }
 
@@ -122,27 +130,24 @@ impl Records {
     pub fn list(&self, from: Option<&DigestCursor>, bytes_max: usize) -> Option<Listing> {
         let mut to = DigestWriter::new(bytes_max);
         to.listed = Some(Vec::new());
-        let next = self.write_slice(from, &mut to)?;
+        let next = match self.write_slice(from, &mut to) {
+            Ok(()) => None,
+            Err(SliceEnd::Full(next)) => Some(next),
+            Err(SliceEnd::GivenUp) => return None,
+        };
         Some(Listing { items: to.listed?, next })
     }
 
-    /// Returns where the next slice begins, or `None` if this one was given up.
-    fn write_slice(
-        &self,
-        from: Option<&DigestCursor>,
-        to: &mut DigestWriter,
-    ) -> Option<Option<Box<DigestCursor>>> {
+    /// Writes items until the state or the slice ends.
+    fn write_slice(&self, from: Option<&DigestCursor>, to: &mut DigestWriter) -> Written {
         let start = DigestCursor::default();
         let from = from.unwrap_or(&start);
-        let written = (0..).zip(SECTIONS).skip(from.section.into()).try_for_each(|(section, write)| {
+        for (section, write) in (0..).zip(SECTIONS).skip(from.section.into()) {
             to.section = section;
-            write(self, if section == from.section { from } else { &start }, to)
-        });
-        match written {
-            Ok(()) => Some(None),
-            Err(SliceEnd::Full(next)) => Some(Some(next)),
-            Err(SliceEnd::GivenUp) => None,
+            // The cursor is within one section, and the later ones are written from their start.
+            write(self, if section == from.section { from } else { &start }, to)?;
         }
+        Ok(())
     }
 }
 
@@ -150,6 +155,7 @@ fn numbers(tx: &TxId) -> [u64; 3] {
     [tx.partition.0.into(), tx.session, tx.seq]
 }
 
+/// The numbers that a partition has once.
 fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Written {
     let horizon = records.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
     let mut fields = vec![records.removed, records.versioning.version_offset, records.clock_us()];
@@ -189,6 +195,7 @@ fn locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Writt
 fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for ((session, seq), decision) in records.decisions.range((from.id[0], from.id[1])..) {
         let fields = match decision {
+            // The last field tells a commit without participants from an abort.
             Decision::Committed(participants) => {
                 participants.iter().map(|id| id.0.into()).chain([1]).collect()
             }
@@ -205,6 +212,11 @@ fn commits(ids: &CommitIds, from: &DigestCursor, to: &mut DigestWriter) -> Writt
         to.item(b"", [id.session.0, id.seq, 0], &[index, u64::from(was_committed)], b"")?;
     }
     Ok(())
+}
+
+fn commits_with_points(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
+    let Some(tx_state) = &records.tx_state else { return Ok(()) };
+    commits(&tx_state.once_ids, from, to)
 }
 
 fn ttls(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
@@ -233,10 +245,10 @@ fn shared_locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -
 
 fn expired_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
-    tx_state
-        .expired
-        .range::<Key, _>(&from.key..)
-        .try_for_each(|key| to.item(key.as_bytes(), [0; 3], &[], b""))
+    for key in tx_state.expired.range::<Key, _>(&from.key..) {
+        to.item(key.as_bytes(), [0; 3], &[], b"")?;
+    }
+    Ok(())
 }
 
 fn plain_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
@@ -247,6 +259,7 @@ fn plain_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> 
     Ok(())
 }
 
+/// Writes one kind of item for each collection.
 fn collections(
     records: &Records,
     from: &DigestCursor,

@@ -26,11 +26,13 @@ impl Garbage {
         self.add_pieces(items.len(), items.map(|_| 1));
     }
 
+    /// Takes a structure of this many items. Each piece of the iterator frees some of them, and is their number.
     pub(crate) fn add_pieces(
         &mut self,
         items: usize,
         pieces: impl Iterator<Item = usize> + Send + Sync + 'static,
     ) {
+        // Otherwise `pieces` is dropped here, which costs less than keeping it.
         if items > SMALL_ITEMS_MAX {
             self.0.push(Box::new(pieces));
         }
@@ -41,7 +43,7 @@ impl Garbage {
         self.0.extend(other.0);
     }
 
-    /// Frees items until the steps are used up.
+    /// Frees items until the steps are used up, and leaves the unused ones in `steps`.
     pub fn free(&mut self, steps: &mut usize) {
         let mut left = steps.saturating_mul(ITEMS_PER_STEP);
         while left > 0

@@ -1,4 +1,4 @@
-//! Keys.
+//! The byte strings that name plain keys, collections and the keys within them.
 
 use crate::defragment::{Heap, move_bytes};
 use core::cmp::Ordering;
@@ -17,7 +17,7 @@ pub const RING_COLLECTION: &[u8] = b"\xfering";
 /// The key of the ring's layout in its own collection. Unlike the other records there, it does not count as data.
 pub const LAYOUT_KEY: &[u8] = b"layout";
 
-/// Keys up to this length are stored inline.
+/// Keys up to this length are stored inline. With its length and its tag, such a key takes three words.
 const INLINE_MAX: usize = 22;
 
 /// A client's key. Short keys are stored inline, which saves an allocation per map entry. Clones of a longer
@@ -36,13 +36,14 @@ impl Key {
     #[inline]
     pub fn new(bytes: &[u8]) -> Key {
         let mut inline = [0; INLINE_MAX];
-        match (u8::try_from(bytes.len()), inline.get_mut(..bytes.len())) {
-            (Ok(len), Some(prefix)) => {
-                prefix.copy_from_slice(bytes);
-                Key(KeyRepr::Inline { len, bytes: inline })
-            }
-            _ => Key(KeyRepr::Shared(bytes.into())),
+        if let Ok(len) = u8::try_from(bytes.len())
+            && let Some(used) = inline.get_mut(..bytes.len())
+        {
+            // The rest stays zero, on which comparisons rely.
+            used.copy_from_slice(bytes);
+            return Key(KeyRepr::Inline { len, bytes: inline });
         }
+        Key(KeyRepr::Shared(bytes.into()))
     }
 
     /// Whether this is an internal key, which clients cannot address.
@@ -64,6 +65,7 @@ impl Key {
     /// The memory that it keeps alive besides its own size.
     #[inline]
     pub fn heap_bytes(&self) -> usize {
+        // An `Arc` has two reference counts before its bytes.
         if let KeyRepr::Shared(bytes) = &self.0 { 2 * size_of::<usize>() + bytes.len() } else { 0 }
     }
 
@@ -96,6 +98,7 @@ impl PartialEq for Key {
         if let (KeyRepr::Inline { len, bytes }, KeyRepr::Inline { len: other_len, bytes: other_bytes }) =
             (&self.0, &other.0)
         {
+            // Arrays of a fixed length compare without a call of `memcmp`.
             return len == other_len && bytes == other_bytes;
         }
         self.as_bytes() == other.as_bytes()

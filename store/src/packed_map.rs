@@ -49,9 +49,10 @@ impl<'a, F> Stored<'a, F> {
     /// Versions are numbered from 0, the oldest.
     #[inline]
     pub(crate) fn version(&self, number: usize) -> (&'a F, Option<ValueRef<'a>>) {
-        let newer = self.newer[..number].last();
-        newer
-            .map_or((self.fields, self.value), |(fields, value)| (fields, value.as_ref().map(ValueRef::from)))
+        match self.newer[..number].last() {
+            Some((fields, value)) => (fields, value.as_ref().map(ValueRef::from)),
+            None => (self.fields, self.value),
+        }
     }
 
     #[inline]
@@ -68,6 +69,7 @@ struct LiveMemory {
 }
 
 impl LiveMemory {
+    /// Counts an entry, and returns what it adds to the summaries of the tree.
     #[inline]
     fn add<F: Fields>(&mut self, entry: Stored<'_, F>) -> Summary {
         let memory = entry.live_memory();
@@ -76,6 +78,7 @@ impl LiveMemory {
         Summary::of(entry)
     }
 
+    /// The reverse of [`LiveMemory::add`].
     #[inline]
     fn subtract<F: Fields>(&mut self, entry: Stored<'_, F>) -> Summary {
         let memory = entry.live_memory();
@@ -120,6 +123,7 @@ impl<F: Fields> PackedMap<F> {
     pub(crate) fn prefetch(&self) {
         match &self.root.node {
             Node::Leaf(leaf) => leaf.prefetch(),
+            // Safe Rust has no prefetch instruction. So this reads the bound at which a binary search begins.
             Node::Inner { bounds, .. } => _ = core::hint::black_box(bounds[bounds.len() / 2].heap_bytes()),
         }
     }
@@ -141,7 +145,11 @@ impl<F: Fields> PackedMap<F> {
             Bound::Included(key) => self.root.rank(key, false),
             Bound::Excluded(key) => self.root.rank(key, true),
         };
-        Cursor::new(&self.root, first..end.map_or(self.len(), |end| self.root.rank(end, false)))
+        let end = match end {
+            Some(key) => self.root.rank(key, false),
+            None => self.len(),
+        };
+        Cursor::new(&self.root, first..end)
     }
 
     /// The entries after `after`, in order, without the subtrees in which no revision is above `floor`.
@@ -180,6 +188,7 @@ impl<F: Fields> PackedMap<F> {
         self.write(key, build, Leaf::push);
     }
 
+    /// Inserts the version that `build` makes. If the key exists, `overwrite` stores it instead.
     fn write(
         &mut self,
         key: &Key,
@@ -197,6 +206,7 @@ impl<F: Fields> PackedMap<F> {
                 Ok(position) => overwrite(leaf, position, (fields, value)),
                 Err(position) => leaf.insert(position, key, fields, new.value),
             }
+            // The tree updates the summaries on the path to this leaf by the difference.
             [removed, added]
         });
     }

@@ -127,24 +127,18 @@ impl Patch {
 
     /// The text of a member of the operation at `index` of a JSON Patch, such as its `path`.
     pub fn operation_member(&self, index: usize, name: &str) -> Option<&str> {
-        let (Patch::Operations(_), View::List(mut operations)) = (self, self.value().view()) else {
-            return None;
-        };
-        let View::Object(mut members) = operations.nth(index)? else { return None };
-        if let (_, View::String(text)) = members.find(|(member, _)| *member == name)? {
-            Some(text)
-        } else {
-            None
-        }
+        let Patch::Operations(list) = self else { return None };
+        let View::List(mut operations) = list.view() else { return None };
+        let View::Object(members) = operations.nth(index)? else { return None };
+        let View::String(text) = members.get(name)? else { return None };
+        Some(text)
     }
 
     /// How much more than its own size it may add to a document.
     pub fn amplification_bytes(&self) -> usize {
-        if matches!(self, Patch::Operations(list) if operations::has_copy(list)) {
-            COPIED_BYTES_MAX
-        } else {
-            0
-        }
+        // Only `copy` adds bytes that the patch does not carry itself.
+        let Patch::Operations(list) = self else { return 0 };
+        if operations::has_copy(list) { COPIED_BYTES_MAX } else { 0 }
     }
 
     /// The patched document, or `None` if this patch needs a document and there is none.

@@ -1,4 +1,7 @@
 //! The steps and states of a restore. `records::restore` applies them.
+//!
+//! `Begin` closes a partition to clients, any number of `Load` steps fill it, and `Finish` opens it again. A restore also raises the
+//! partition's versions above those in the backup, so that no version or fencing token is issued twice.
 
 use crate::backup::BackupEntry;
 use crate::record::Index;
@@ -89,12 +92,13 @@ pub enum RestoreStep {
 
 impl RestoreStep {
     pub(crate) fn size_bytes(&self) -> usize {
-        if let RestoreStep::Load(entries) = self {
-            entries.iter().map(BackupEntry::size_bytes).sum()
-        } else if let RestoreStep::Standby(step) = self {
-            step.size_bytes()
-        } else {
-            0
+        match self {
+            RestoreStep::Load(entries) => entries.iter().map(BackupEntry::size_bytes).sum(),
+            RestoreStep::Standby(step) => step.size_bytes(),
+            RestoreStep::Begin { .. }
+            | RestoreStep::BeginHigh { .. }
+            | RestoreStep::Finish
+            | RestoreStep::Cancel => 0,
         }
     }
 
@@ -105,14 +109,16 @@ impl RestoreStep {
 
     /// Whether it may replace keys without reporting each of them.
     pub fn discards_keys(&self) -> bool {
-        if let RestoreStep::Standby(step) = self { matches!(step, StandbyStep::Reset { .. }) } else { true }
+        let RestoreStep::Standby(step) = self else { return true };
+        // A standby applies its other steps key by key.
+        matches!(step, StandbyStep::Reset { .. })
     }
 }
 
 /// The part of a partition's state that restores change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Versioning {
-    /// A signed number in two's complement. It is negative only after a forced recovery at feature level 7.
+    /// What an entry's version adds to its log index, as a signed number in two's complement. It is negative only after a forced recovery at feature level 7.
     pub(crate) version_offset: Index,
     pub(crate) restore: RestoreState,
 }

@@ -28,7 +28,9 @@ impl KeyAge {
 
     /// The age that a list gives a key with this version.
     pub(crate) fn lookup_ms(ages: &[KeyAge], version: Index) -> u64 {
-        ages.get(ages.partition_point(|age| age.up_to < version)).map_or(0, |age| age.age_ms)
+        let first_covering = ages.partition_point(|age| age.up_to < version);
+        // A key that was written after the list was recorded counts as new.
+        ages.get(first_covering).map_or(0, |age| age.age_ms)
     }
 
     /// Whether a list keeps invariant 2.

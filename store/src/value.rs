@@ -3,6 +3,9 @@
 //! The store keeps a value encoded, as one byte string whatever its shape. Only operations that need the
 //! contents (adding to a number, editing a list) look inside. The first byte is the type tag.
 //!
+//! A scalar's content follows its tag, and ends with the encoding. Each element of a list is preceded by its length, as are the name
+//! and the value of each member of an object. So `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`.
+//!
 //! Invariants:
 //! 1. `decode(encode(d))` returns `d`, and equal data have equal encodings: object members are sorted,
 //!    integers use the fewest bytes, and there is a single NaN.
@@ -126,6 +129,7 @@ impl Value {
 
     /// Decodes the value.
     pub fn decode(&self) -> Data {
+        // Every constructor has built or validated the encoding, so this cannot fail.
         decode(&self.0).unwrap_or(Data::Null)
     }
 
@@ -206,6 +210,7 @@ impl<'a> Iterator for Items<'a> {
     fn next(&mut self) -> Option<&'a [u8]> {
         let mut rest = self.0;
         take_slice(&mut rest).ok()?;
+        // An item includes its length, so that it can be copied into another list as it is.
         let (item, rest) = self.0.split_at(self.0.len() - rest.len());
         self.0 = rest;
         Some(item)
@@ -232,6 +237,7 @@ pub(crate) fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
+/// Writes a nested value with its length.
 fn put_sized(out: &mut Vec<u8>, data: &Data) {
     let mut inner = Vec::new();
     put(&mut inner, data);
@@ -249,6 +255,7 @@ fn put(out: &mut Vec<u8>, data: &Data) {
         }
         Data::Double(d) => {
             out.push(DOUBLE);
+            // NaN has many bit patterns, and equal data must have equal bytes.
             let d = if d.is_nan() { f64::NAN } else { *d };
             out.extend_from_slice(&d.to_bits().to_be_bytes());
         }
@@ -269,8 +276,7 @@ fn put(out: &mut Vec<u8>, data: &Data) {
         Data::Object(members) => {
             out.push(OBJECT);
             for (name, d) in members {
-                put_len(out, name.len());
-                out.extend_from_slice(name.as_bytes());
+                put_slice(out, name.as_bytes());
                 put_sized(out, d);
             }
         }
@@ -281,6 +287,7 @@ fn decode(bytes: &[u8]) -> Result<Data, ValueError> {
     decode_at_depth(bytes, 0)
 }
 
+/// Reads a length: seven bits in each byte, the lowest first, with the high bit set if another byte follows.
 fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
     let mut x = 0u64;
     for shift in (0..63).step_by(7) {
@@ -288,6 +295,7 @@ fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
         *rest = tail;
         x |= u64::from(b & 0x7f) << shift;
         if b & 0x80 == 0 {
+            // A last byte of zero adds nothing, so this is not the shortest encoding.
             if b == 0 && shift > 0 {
                 return Err(ValueError::Malformed);
             }
@@ -297,6 +305,7 @@ fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
     Err(ValueError::Malformed)
 }
 
+/// Reads a length and that many bytes, and moves `rest` past them.
 pub(crate) fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError> {
     let len = take_len(rest)?;
     if len > rest.len() {
@@ -316,7 +325,7 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     let is_text = |b: &[u8]| core::str::from_utf8(b).is_ok();
     let is_valid = match kind {
         NULL | FALSE | TRUE => rest.is_empty(),
-        // Only the shortest encoding is canonical.
+        // Only the shortest encoding is canonical: a leading 0 or 0xff must be needed for the sign.
         INT => match *rest {
             [] => false,
             [0, next, ..] => next >= 0x80,
@@ -334,6 +343,7 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
             let mut last: Option<&[u8]> = None;
             while !rest.is_empty() {
                 let name = take_slice(&mut rest)?;
+                // Ascending names also exclude duplicates.
                 if !is_text(name) || last.is_some_and(|l| l >= name) {
                     return Err(ValueError::Malformed);
                 }
@@ -343,6 +353,7 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
             true
         }
         BYTES => true,
+        // A double or an unknown tag. Decoding those allocates nothing.
         _ => return decode_at_depth(bytes, depth).map(drop),
     };
     if is_valid { Ok(()) } else { Err(ValueError::Malformed) }
@@ -360,6 +371,7 @@ fn decode_at_depth(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
         TRUE if rest.is_empty() => Ok(Data::Bool(true)),
         INT => {
             let i = BigInt::from_signed_bytes_be(rest);
+            // Only the shortest encoding is canonical.
             if rest.is_empty() || i.to_signed_bytes_be() != rest {
                 Err(ValueError::Malformed)
             } else {

@@ -1,7 +1,10 @@
 //! The comparisons of a transaction.
 
+mod note;
+
+pub use note::CompareNote;
+
 use super::{Collection, KeyRange, RangeEnd, VersionRef};
-use crate::key::Key;
 use crate::record::Index;
 use crate::value::{Value, ValueRef};
 use core::cmp::Ordering;
@@ -27,17 +30,8 @@ pub enum CompareOperand {
         /// The typed value.
         typed: Value,
     },
-    /// No comparison, but a note about the next one.
+    /// The stored form of a [`CompareNote`], which clients never send.
     Note(CompareNote),
-}
-
-/// How far a leader has checked a comparison of a range.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CompareNote {
-    /// The comparison holds for the keys before `rest` that were last modified at or before this revision.
-    pub revision: Index,
-    /// The first key for which that is not known, if there is one.
-    pub rest: Option<Key>,
 }
 
 impl CompareOperand {
@@ -46,7 +40,7 @@ impl CompareOperand {
         match self {
             CompareOperand::Value(value) => value.as_bytes().len(),
             CompareOperand::Text { text, typed } => text.as_bytes().len() + typed.as_bytes().len(),
-            CompareOperand::Note(note) => note.rest.as_ref().map_or(0, |key| key.as_bytes().len()),
+            CompareOperand::Note(note) => note.size_bytes(),
             CompareOperand::Version(_)
             | CompareOperand::CreateRevision(_)
             | CompareOperand::ModRevision(_)

@@ -5,8 +5,7 @@
 //!
 //! Invariant: such a note changes the work of a transaction, and never its result.
 
-use super::{Collection, Compare, CompareNote, CompareOperand, KeyRange, Op, Relation, Txn};
-use crate::key::Key;
+use super::{Collection, Compare, CompareNote, KeyRange, Op, Txn};
 use crate::record::Index;
 
 /// What is known about the comparisons that a slice has passed so far.
@@ -18,14 +17,9 @@ enum CompareProgress {
 }
 
 impl Txn {
-    /// Its own comparisons, each with the note that precedes it.
+    /// Its own comparisons, each with its note.
     pub(super) fn noted_compares(&self) -> impl Iterator<Item = (&Compare, Option<&CompareNote>)> {
-        let mut note = None;
-        self.compares.iter().filter_map(move |compare| {
-            let CompareOperand::Note(next) = &compare.target else { return Some((compare, note.take())) };
-            note = Some(next);
-            None
-        })
+        CompareNote::read(&self.compares)
     }
 
     /// The sum of a measure over its comparisons and those of nested transactions.
@@ -37,7 +31,7 @@ impl Txn {
 
     /// Whether [`Collection::check_compares`] has begun with it.
     pub fn has_notes(&self) -> bool {
-        self.sum_compares(&|compare| usize::from(matches!(compare.target, CompareOperand::Note(_)))) > 0
+        self.sum_compares(&|compare| usize::from(CompareNote::of(compare).is_some())) > 0
     }
 
     /// The number of comparisons that would get a note.
@@ -52,9 +46,7 @@ impl Collection {
     pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
         let (mut compares, mut progress) = (Vec::new(), CompareProgress::AllHold);
         for (compare, note) in txn.noted_compares() {
-            let first = || CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) };
-            let begun = note.filter(|note| note.rest.as_ref() != Some(&compare.span.from));
-            let mut note = if compare.scans() { Some(begun.cloned().unwrap_or_else(first)) } else { None };
+            let mut note = self.note_to_continue(compare, note);
             // After a failure or the end of the work, the remaining comparisons are only copied with their notes.
             if progress == CompareProgress::AllHold {
                 let is_known = note.as_mut().is_none_or(|note| self.advance(compare, note, work_bytes));
@@ -70,14 +62,7 @@ impl Collection {
             {
                 note.revision = self.revision;
             }
-            // A note is encoded as a comparison, whose range and relation mean nothing.
-            let span = KeyRange::one(Key::new(b""));
-            compares.extend(note.map(|note| Compare {
-                span,
-                relation: Relation::Equal,
-                target: CompareOperand::Note(note),
-            }));
-            compares.push(compare.clone());
+            CompareNote::write(&mut compares, compare, note);
         }
         txn.compares = compares;
         let mut ops = match progress {
@@ -86,6 +71,20 @@ impl Collection {
             CompareProgress::OutOfWork => return false,
         };
         ops.all(|op| if let Op::Txn(nested) = op { self.check_compares(nested, work_bytes) } else { true })
+    }
+
+    /// The note from which this slice continues a comparison. One that needs no scan gets none.
+    fn note_to_continue(&self, compare: &Compare, earlier: Option<&CompareNote>) -> Option<CompareNote> {
+        if !compare.scans() {
+            return None;
+        }
+        if let Some(note) = earlier
+            && note.rest.as_ref() != Some(&compare.span.from)
+        {
+            return Some(note.clone());
+        }
+        // No key has been checked yet, so the changes before now need no second look.
+        Some(CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) })
     }
 
     /// Returns whether the note has reached the end of the range, or a key that violates the comparison.
@@ -106,6 +105,7 @@ impl Collection {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::collection::{CompareOperand, Relation};
     use crate::testing::{TestLog, key, put_op, txn};
     use crate::value::Value;
     use proptest::prelude::*;

@@ -4,11 +4,22 @@ use super::{Collection, LeaseId};
 use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
 use core::ops::Bound;
 
+/// The number by which a cursor names a lease. It is unsigned, and flipping the sign bit keeps the order of the IDs.
+fn number_of(lease: LeaseId) -> u64 {
+    (lease.0 ^ i64::MIN).cast_unsigned()
+}
+
+fn lease_of(number: u64) -> LeaseId {
+    LeaseId(number.cast_signed() ^ i64::MIN)
+}
+
 impl Collection {
     pub(crate) fn digest_header(&self, _: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
+        // Replicas drop an emptied collection at different times.
         if self.is_empty() && !self.quota.is_set() {
             return to.skip();
         }
+        // For the same reason, they may have different revisions for one that has stayed empty.
         let revision = if self.is_empty() { 0 } else { self.revision };
         let (quota_bytes, quota_keys) = (self.quota.bytes.unwrap_or(u64::MAX), self.quota.keys);
         let fields = [ring::to_u64(self.len()), revision, quota_bytes, quota_keys.unwrap_or(0)];
@@ -17,12 +28,11 @@ impl Collection {
     }
 
     pub(crate) fn digest_leases(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
-        // Flipping the sign bit keeps the order of the IDs.
-        for (id, lease) in self.leases.range(LeaseId(from.id[0].cast_signed() ^ i64::MIN)..) {
+        for (id, lease) in self.leases.range(lease_of(from.id[0])..) {
             let fields = [lease.granted, lease.ttl_s, lease.remaining_ms.unwrap_or(u64::MAX), 1];
             // Earlier releases hash three fields.
             let fields = if lease.ends_with_keys { &fields } else { &fields[..3] };
-            to.item(b"", [(id.0 ^ i64::MIN).cast_unsigned(), 0, 0], fields, b"")?;
+            to.item(b"", [number_of(*id), 0, 0], fields, b"")?;
         }
         Ok(())
     }
@@ -30,12 +40,19 @@ impl Collection {
     /// Writes the state at the compaction revision, and every later version.
     pub(crate) fn digest_versions(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (key, history) in self.histories.iter_from(Bound::Included(&from.key)) {
-            let first =
-                history.live_at(self.compacted).map_or(self.compacted.saturating_add(1), |v| v.mod_revision);
+            // Replicas purge earlier versions, and a tombstone at the compaction revision, at different times.
+            let mut first = match history.live_at(self.compacted) {
+                Some(version) => version.mod_revision,
+                None => self.compacted.saturating_add(1),
+            };
             if history.last().mod_revision < first {
                 to.skip()?;
             }
-            for v in history.since(if *key == from.key { first.max(from.id[0]) } else { first }) {
+            // The last slice may have ended among the versions of this key.
+            if *key == from.key {
+                first = first.max(from.id[0]);
+            }
+            for v in history.since(first) {
                 let fields = [v.create_revision, v.version.into(), v.lease.0.cast_unsigned()];
                 let value = v.value.as_ref().map_or(&[][..], |value| value.as_bytes());
                 to.item(key.as_bytes(), [v.mod_revision, 0, 0], &fields, value)?;

@@ -19,7 +19,7 @@ impl LeaseId {
             return None;
         }
         let (name, lease) = str::from_utf8(key).ok()?.rsplit_once('/')?;
-        (lease == format!("{:x}", self.0)).then_some(name)
+        if lease == format!("{:x}", self.0) { Some(name) } else { None }
     }
 }
 
@@ -62,7 +62,8 @@ pub struct KeyEvent {
 impl KeyEvent {
     /// Whether the key existed before this event, but the event does not carry its previous value.
     pub fn lacks_previous(&self) -> bool {
-        self.previous.is_none() && (self.current.value.is_none() || self.current.version > 1)
+        let has_existed = self.current.value.is_none() || self.current.version > 1;
+        has_existed && self.previous.is_none()
     }
 
     /// Approximate size on the wire.
@@ -120,6 +121,7 @@ impl KeyRange {
 
     /// All keys with this prefix.
     pub fn prefix(prefix: &[u8]) -> KeyRange {
+        // The end is the prefix plus one: "ab" ends before "ac". A last byte of 0xff carries over to the one before it.
         let mut end = prefix.to_vec();
         while end.last() == Some(&0xff) {
             end.pop();
@@ -160,6 +162,7 @@ impl KeyRange {
 
     /// Leaves out the keys from `end` on.
     pub fn end_before(&mut self, end: &Key) {
+        // An end beyond the range must not widen it. One before its start leaves it empty.
         if *end <= self.from || self.reaches(end) {
             self.until = RangeEnd::Before(end.max(&self.from).clone());
         }
@@ -167,12 +170,16 @@ impl KeyRange {
 
     /// Whether all its keys have this prefix.
     pub fn has_prefix(&self, prefix: &[u8]) -> bool {
-        self.from.as_bytes().starts_with(prefix)
-            && match (&self.until, KeyRange::prefix(prefix).until) {
-                (RangeEnd::Before(end), RangeEnd::Before(limit)) => *end <= limit,
-                (RangeEnd::Unbounded, RangeEnd::Before(_)) => false,
-                (RangeEnd::SingleKey, _) | (_, RangeEnd::Unbounded | RangeEnd::SingleKey) => true,
-            }
+        if !self.from.as_bytes().starts_with(prefix) {
+            return false;
+        }
+        // Otherwise every later key has the prefix too.
+        let RangeEnd::Before(limit) = KeyRange::prefix(prefix).until else { return true };
+        match &self.until {
+            RangeEnd::SingleKey => true,
+            RangeEnd::Before(end) => *end <= limit,
+            RangeEnd::Unbounded => false,
+        }
     }
 
     /// Bytes of its bounds.

@@ -1,9 +1,9 @@
-//! The state of one lease.
+//! The state of one lease: a TTL that a client renews, and whose end deletes the keys that are attached to it.
 
 use super::history::KeyTotals;
 use crate::record::Index;
 
-/// No entry has this index.
+/// Stands for [`Lease::granted`] of a revived lease. No entry has this index.
 pub(super) const REVIVED: Index = 0;
 
 /// A lease.

@@ -1,5 +1,8 @@
 //! Pages of a collection's leases, and of one lease's keys, as they were at an earlier instant.
 //!
+//! A long list is read in several pages, and changes in between. No copy of it is kept. Instead a page takes the items that exist now
+//! and existed then, and adds those that were removed since, as far as the collection still knows them.
+//!
 //! Invariants:
 //! 1. A page is sorted, and has only items that existed at that instant.
 //! 2. A page lacks items if too much has changed since. The reader notices that, because it knows the length of the list.
@@ -11,7 +14,7 @@ use std::collections::VecDeque;
 
 /// The length of a full page of leases, or of the keys of one.
 pub const LEASE_PAGE_LEN: usize = if cfg!(test) { 4 } else { 8192 };
-/// With fewer leases, a collection keeps no record of those that end.
+/// With fewer leases, a collection keeps no record of those that end, because one page has them all.
 const LEASES_MIN: usize = LEASE_PAGE_LEN * 7 / 8;
 /// The most changes that one page searches for keys that have left their lease.
 const CHANGES_MAX: usize = 8 * LEASE_PAGE_LEN;
@@ -41,10 +44,12 @@ fn merge<T: Ord + Clone>(
     candidates: impl Iterator<Item = T>,
     has_existed: impl Fn(&T) -> bool,
 ) -> Vec<T> {
+    // A full page ends at its last item, and later candidates belong to the next one. A shorter page is the last.
     let last = page.get(LEASE_PAGE_LEN - 1).cloned();
     let is_within = |item: &T| Some(item) > after.as_ref() && last.as_ref().is_none_or(|last| item < last);
     page.extend(candidates.filter(|item| is_within(item) && has_existed(item)));
     page.sort_unstable();
+    // A candidate may be on the page already, or have changed several times.
     page.dedup();
     page.truncate(LEASE_PAGE_LEN);
     page
@@ -54,9 +59,11 @@ impl Collection {
     pub(super) fn record_ended_lease(&mut self, id: LeaseId, granted: Index, ended: Index) {
         let recent = &mut self.ended_leases.0;
         if self.leases.len() < LEASES_MIN {
+            // Unlike `clear`, this frees the buffer.
             *recent = VecDeque::new();
             return;
-        } else if recent.len() == LEASE_PAGE_LEN {
+        }
+        if recent.len() == LEASE_PAGE_LEN {
             recent.pop_front();
         }
         recent.push_back(EndedLease { id, granted, ended });
@@ -77,18 +84,18 @@ impl Collection {
         };
         let attached = self.attached_keys(lease, after.cloned().unwrap_or_else(|| Key::new(b"")));
         let page = attached.skip_while(|key| Some(*key) == after).filter(had_lease).take(LEASE_PAGE_LEN);
-        let changed = self.changes.since(revision.saturating_add(1)).take(CHANGES_MAX);
-        merge(page.collect(), after, changed.map(|change| &change.key), had_lease)
-            .into_iter()
-            .cloned()
-            .collect()
+        // A key that has left the lease since then has a later change.
+        let changed = self.keys_changed_after(revision).take(CHANGES_MAX);
+        let keys = merge(page.collect(), after, changed, had_lease);
+        keys.into_iter().cloned().collect()
     }
 
     /// The number of a lease's keys.
     pub fn lease_key_count(&self, id: LeaseId) -> usize {
-        self.lease(id).map_or(0, |lease| {
-            lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted)).keys
-        })
+        let Some(lease) = self.lease(id) else { return 0 };
+        // The keys of a large deletion stay attached until their tombstones are stored.
+        let deleted = self.histories.in_deleted_ranges(id, lease.granted);
+        lease.attached.without(deleted).keys
     }
 }
 

@@ -1,11 +1,13 @@
 //! Limits how much of its own writes a transaction reads.
 //!
+//! A transaction that puts 1,000 keys and then reads their range 1,000 times is small, but has a million items in its result.
 //! A replica checks a transaction's ranges against the state before it, and that check is frozen. So gateways apply this limit.
 
 use super::{CollectionItem, Op, RESULT_BYTES_MAX, Txn};
 use crate::key::Key;
 use crate::packed_map::PACKED_BYTES_MAX;
 
+/// Calls `visitor` for each operation. Of a nested transaction, it visits those of both branches.
 fn visit<'a>(ops: &'a [Op], visitor: &mut impl FnMut(&'a Op)) {
     for op in ops {
         if let Op::Txn(nested) = op {
@@ -21,6 +23,7 @@ fn visit<'a>(ops: &'a [Op], visitor: &mut impl FnMut(&'a Op)) {
 fn written(op: &Op) -> Option<(&Key, usize)> {
     let (key, value_bytes) = match op {
         Op::Put(put) => (&put.key, put.value.as_ref()?.as_bytes().len()),
+        // The size of its result is not known yet.
         Op::Update(update) => (&update.key, usize::MAX),
         Op::Range(_) | Op::Delete { .. } | Op::Txn(_) => return None,
     };
@@ -28,20 +31,33 @@ fn written(op: &Op) -> Option<(&Key, usize)> {
 }
 
 fn reads_back_too_much(ops: &[Op]) -> bool {
-    let (mut spans, mut writes) = (Vec::new(), Vec::new());
-    visit(ops, &mut |op| spans.extend(if let Op::Range(range) = op { Some(&range.span) } else { None }));
+    let mut spans = Vec::new();
+    visit(ops, &mut |op| {
+        if let Op::Range(range) = op {
+            spans.push(&range.span);
+        }
+    });
+    // One range reads each write at most once.
     if spans.len() < 2 {
         return false;
     }
+    let mut writes = Vec::new();
     visit(ops, &mut |op| writes.extend(written(op)));
     writes.sort_unstable();
-    let allowed = RESULT_BYTES_MAX + ring::to_u64(writes.iter().map(|(_, bytes)| bytes).sum());
-    let mut read = spans.into_iter().flat_map(|span| {
-        writes[writes.partition_point(|(key, _)| **key < span.from)..]
-            .iter()
-            .take_while(|(key, _)| span.reaches(key))
-    });
-    read.try_fold(allowed, |left, (_, bytes)| left.checked_sub(ring::to_u64(*bytes))).is_none()
+    // Reading each write once is always allowed, since that is no larger than the transaction itself.
+    let allowed_bytes = RESULT_BYTES_MAX + ring::to_u64(writes.iter().map(|(_, bytes)| bytes).sum());
+    let mut read_bytes = 0;
+    for span in spans {
+        let first = writes.partition_point(|(key, _)| **key < span.from);
+        for (_, bytes) in writes[first..].iter().take_while(|(key, _)| span.reaches(key)) {
+            read_bytes += ring::to_u64(*bytes);
+            // Ending here bounds the work of this check too.
+            if read_bytes > allowed_bytes {
+                return true;
+            }
+        }
+    }
+    false
 }
 
 impl Txn {

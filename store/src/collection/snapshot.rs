@@ -90,7 +90,8 @@ impl Collection {
     }
 
     pub(crate) fn metadata(&self, name: &Key, with_leases: bool) -> CollectionMetadata {
-        let listed = || self.leases().take_while(|_| with_leases);
+        // Many leases are sent like keys instead.
+        let listed = || self.leases().take(if with_leases { usize::MAX } else { 0 });
         let leases = listed().map(|(id, l)| (id, l.granted, l.ttl_s)).collect();
         let remaining_ms = listed().filter_map(|(id, l)| Some((id, l.remaining_ms?))).collect();
         CollectionMetadata {

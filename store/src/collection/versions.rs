@@ -31,18 +31,23 @@ impl Collection {
     pub fn versions(&self, key: &Key, before: Index, budget: PageBudget) -> VersionPage {
         let mut page = VersionPage { compacted: self.compacted, ..VersionPage::default() };
         let Some(history) = self.histories.get(key) else { return page };
-        let (mut next, mut bytes) = (before.checked_sub(1), 0);
-        while let Some(version) =
-            next.filter(|revision| *revision >= self.compacted).and_then(|r| history.up_to(r))
+        let (mut before, mut bytes) = (before, 0);
+        // This goes back until it has the version that was current at the compaction revision.
+        while before > self.compacted
+            && let Some(version) = history.up_to(before - 1)
         {
+            // A compacted deletion is only waiting to be purged.
             if version.value.is_none() && version.mod_revision < self.compacted {
                 break;
-            } else if ring::to_u64(page.versions.len()) >= budget.keys_max || bytes >= budget.bytes_max {
+            }
+            if ring::to_u64(page.versions.len()) >= budget.keys_max || bytes >= budget.bytes_max {
                 page.has_more = true;
                 break;
             }
-            bytes += ring::to_u64(page.versions.push_mut(version.item(key)).size_bytes());
-            next = version.mod_revision.checked_sub(1);
+            let item = version.item(key);
+            bytes += ring::to_u64(item.size_bytes());
+            page.versions.push(item);
+            before = version.mod_revision;
         }
         page
     }

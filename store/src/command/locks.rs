@@ -9,11 +9,14 @@ impl Action {
     /// The keys of an [`Action::Prepare`] or of a conclusion.
     pub fn accesses(&self) -> Option<&Accesses> {
         if let Action::Conclude(conclusion) = self {
-            return Some(&conclusion.accesses);
+            Some(&conclusion.accesses)
         } else if let Action::ConcludeOnce(conclusion) = self {
-            return Some(&conclusion.accesses);
+            Some(&conclusion.accesses)
+        } else if let Action::Prepare { accesses, .. } = self {
+            Some(accesses)
+        } else {
+            None
         }
-        if let Action::Prepare { accesses, .. } = self { Some(accesses) } else { None }
     }
 
     /// Raises its [`Accesses::clock_us`], if it has one.
@@ -29,6 +32,7 @@ impl Action {
 
     /// The locks that it needs, at least while it is applied.
     pub fn locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
+        // An action has at most one of these three. Chaining them gives one type of iterator without an allocation.
         let (mut single, mut legacy, mut accessed) = (None, &[][..], &[][..]);
         match self {
             Action::Change { key, .. } => single = Some(key),
@@ -60,10 +64,13 @@ impl Action {
     /// The transaction whose locks it may use.
     pub fn lock_holder(&self) -> Option<TxId> {
         if let Action::Conclude(conclusion) = self {
-            return conclusion.tx;
+            conclusion.tx
         } else if let Action::ConcludeOnce(conclusion) = self {
-            return conclusion.tx;
+            conclusion.tx
+        } else if let Action::Lock { tx, .. } | Action::Prepare { tx, .. } = self {
+            Some(*tx)
+        } else {
+            None
         }
-        if let Action::Lock { tx, .. } | Action::Prepare { tx, .. } = self { Some(*tx) } else { None }
     }
 }

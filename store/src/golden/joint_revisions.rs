@@ -14,7 +14,9 @@ fn a_joint_revision_keeps_its_bytes_and_its_mark_survives_a_snapshot() {
     let delete = vec![Op::Delete { span: KeyRange::all(), include_previous: false }];
     for (seq, (ops, is_joint)) in (1..).zip([(puts(2), true), (puts(10), false), (delete, true)]) {
         let mut part = part(ops);
-        part.edit.iter_mut().filter(|_| is_joint).for_each(|edit| edit.mark_joint());
+        if is_joint && let Some(edit) = &mut part.edit {
+            edit.mark_joint();
+        }
         let write = Access::Write(Intent::Put(Value::int(1)));
         let command = log.command(conclude_once(ticket(&log, seq), "k", write, Some(part)));
         text += &line(&format!("commit-{seq}"), &(&command, log.apply(&command)));

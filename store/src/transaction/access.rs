@@ -29,7 +29,7 @@ pub enum LockMode {
 impl LockMode {
     /// Whether two transactions cannot hold these locks at once.
     pub fn excludes(self, other: LockMode) -> bool {
-        self.max(other) == LockMode::Exclusive
+        self == LockMode::Exclusive || other == LockMode::Exclusive
     }
 }
 
@@ -54,6 +54,7 @@ impl Access {
         if *self == Access::Read { LockMode::Shared } else { LockMode::Exclusive }
     }
 
+    /// The bytes of the values that it carries.
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Access::Read | Access::Reserve => 0,
@@ -103,6 +104,7 @@ impl Accesses {
         KEY_OVERHEAD_BYTES + self.keys.iter().map(KeyAccess::size_bytes).sum::<usize>()
     }
 
+    /// Whether it only reads, reserves or deletes, or otherwise carries no value.
     pub(crate) fn adds_no_data(&self) -> bool {
         self.keys.iter().all(|key| key.access.size_bytes() == 0)
     }

@@ -1,4 +1,10 @@
 //! The commit with a point. It is applied at most once under any delay, and may include one collection.
+//!
+//! A client sends such a commit again and again until it has an answer. The *decision partition* records the outcome under the
+//! commit's ID, but keeps IDs only for a while. The *point* is a position of that partition's log from before the first sending. If
+//! no ID after the point was dropped, an unknown ID is certainly new. Otherwise the commit is refused as forgotten.
+//!
+//! Source: `docs/design/commits.md`.
 
 use super::access::{Accesses, Evaluated};
 use super::commit_id::ReadPoint;
@@ -74,7 +80,9 @@ impl CollectionPart {
 
     /// Whether it may change a key.
     pub fn may_write(&self) -> bool {
-        self.edit.as_ref().is_some_and(|edit| edit.txn().is_none_or(|txn| !txn.is_read_only()))
+        let Some(edit) = &self.edit else { return false };
+        // Any edit other than a transaction changes something.
+        edit.txn().is_none_or(|txn| !txn.is_read_only())
     }
 }
 
@@ -97,12 +105,11 @@ pub enum Guard {
 
 impl Guard {
     fn size_bytes(&self) -> usize {
-        ITEM_OVERHEAD_BYTES
-            + match self {
-                Guard::Lock { key, .. } => key.as_bytes().len(),
-                Guard::Lease(_) => 0,
-                Guard::Range(read) => ITEM_OVERHEAD_BYTES + read.span.size_bytes(),
-            }
+        match self {
+            Guard::Lock { key, .. } => ITEM_OVERHEAD_BYTES + key.as_bytes().len(),
+            Guard::Lease(_) => ITEM_OVERHEAD_BYTES,
+            Guard::Range(read) => 2 * ITEM_OVERHEAD_BYTES + read.span.size_bytes(),
+        }
     }
 }
 
@@ -152,13 +159,16 @@ impl Concluded {
     /// The same outcome, without the results of the edit and the changed keys.
     pub(crate) fn truncated(&self) -> Concluded {
         let without_results = |edited: &EditResult| EditResult { revision: edited.revision, txn: None };
-        let collection = self.collection.as_ref().map(without_results).map_err(|denial| match denial {
-            CollectionDenial::ConditionFailed(edited) => {
-                CollectionDenial::ConditionFailed(without_results(edited))
+        let collection = match &self.collection {
+            Ok(edited) => Ok(without_results(edited)),
+            Err(CollectionDenial::ConditionFailed(edited)) => {
+                Err(CollectionDenial::ConditionFailed(without_results(edited)))
             }
-            CollectionDenial::Changed(_) => CollectionDenial::Changed(Vec::new()),
-            CollectionDenial::GuardLost(_) | CollectionDenial::Refused(_) => denial.clone(),
-        });
+            Err(CollectionDenial::Changed(_)) => Err(CollectionDenial::Changed(Vec::new())),
+            Err(small @ (CollectionDenial::GuardLost(_) | CollectionDenial::Refused(_))) => {
+                Err(small.clone())
+            }
+        };
         Concluded { evaluated: self.evaluated.clone(), collection }
     }
 }

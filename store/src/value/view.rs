@@ -57,6 +57,7 @@ impl<'a> View<'a> {
             Some((&BYTES, rest)) => View::Bytes(rest),
             Some((&LIST, rest)) => View::List(Elements(rest)),
             Some((&OBJECT, rest)) => View::Object(ObjectMembers(rest)),
+            // The remaining types are scalars that borrow nothing.
             _ => match decode(encoding) {
                 Ok(Data::Bool(b)) => View::Bool(b),
                 Ok(Data::Int(i)) => View::Int(i),
@@ -74,6 +75,7 @@ impl<'a> Iterator for Elements<'a> {
         take_slice(&mut self.0).ok().map(View::of)
     }
 
+    /// Skips the elements without decoding them.
     fn count(mut self) -> usize {
         core::iter::from_fn(|| take_slice(&mut self.0).ok()).count()
     }
@@ -102,18 +104,26 @@ impl<'a> ObjectMembers<'a> {
 }
 
 impl Shape {
+    /// Counts a value that is inside `level` containers.
     fn add(&mut self, encoding: &[u8], level: usize) {
-        let Some((&kind @ (LIST | OBJECT), mut rest)) = encoding.split_first() else { return };
+        let Some((&kind, mut rest)) = encoding.split_first() else { return };
+        if kind != LIST && kind != OBJECT {
+            return;
+        }
         self.depth = self.depth.max(level + 1);
-        self.objects += usize::from(kind == OBJECT && !rest.is_empty());
-        while let Ok(first) = take_slice(&mut rest) {
-            if kind == LIST {
+        if kind == LIST {
+            while let Ok(element) = take_slice(&mut rest) {
                 self.elements += 1;
-                self.add(first, level + 1);
-            } else {
-                self.members += 1;
-                self.add(take_slice(&mut rest).unwrap_or_default(), level + 1);
+                self.add(element, level + 1);
             }
+            return;
+        }
+        if !rest.is_empty() {
+            self.objects += 1;
+        }
+        while let Ok(_name) = take_slice(&mut rest) {
+            self.members += 1;
+            self.add(take_slice(&mut rest).unwrap_or_default(), level + 1);
         }
     }
 }
@@ -166,6 +176,7 @@ impl Value {
     }
 }
 
+/// Appends a nested value with its length, unless one more level would make it too deep.
 fn put_child(out: &mut Vec<u8>, child: &Value) -> Result<(), ValueError> {
     // Each level takes at least two bytes, so a short child cannot be too deep.
     if child.as_bytes().len() > DEPTH_MAX && child.shape().depth >= DEPTH_MAX {

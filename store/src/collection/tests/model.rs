@@ -214,7 +214,7 @@ fn check_range(c: &Collection, state: &State, range: &RangeQuery) {
     let expected = RangePage {
         count: to_u64(present.count()),
         matches: to_u64(matching.clone().count()),
-        items: matching.filter(|_| range.projection == Projection::All).cloned().collect(),
+        items: if range.projection == Projection::All { matching.cloned().collect() } else { Vec::new() },
         ..RangePage::default()
     };
     for by in [OrderBy::Key, OrderBy::Version, OrderBy::CreateRevision, OrderBy::Value] {
