@@ -249,7 +249,7 @@ async fn a_bad_file_changes_nothing_and_the_error_names_its_line() {
     let json =
         |rest: &str| format!("{good}{rest}\n{}", good.replace('a', "z").replace("vzl", "val")).into_bytes();
     let csv = |rest: &str| format!("key,value,type\r\na,\"1\n\",\r\n{rest}\r\n").into_bytes();
-    let cases: [(Vec<u8>, u64, &str); 31] = [
+    let cases: [(Vec<u8>, u64, &str); 34] = [
         (json(r#"{"key":"b","value":1"#), 2, "lacks a '}'"),
         (json(r#"{"key":"b","value":"x"#), 2, "string"),
         (json(r#"{"key":"b"}"#), 2, "no \"value\""),
