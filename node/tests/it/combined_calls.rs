@@ -1,16 +1,10 @@
-//! Concurrent calls that share a request of `Kv.Combine`: the node's two paths, and the Rust client against a node.
+//! Concurrent calls that share a request of `Kv.Combine`.
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, reason = "tests fail by panicking")]
 
-mod scripted;
-
 use crate::common::faulty::{DEAD_KEY, FaultyNode, LOCKED_KEY, LOST_KEY, SILENT_KEY};
-use crate::common::folder::Folder;
 use crate::common::http_post;
-use crate::common::launch::{self, eventually};
-use crate::routing::count;
-use client::{Client, Condition, Data, Error, Outcome, Patch, Value};
-use futures_util::FutureExt;
-use futures_util::future::join_all;
+use crate::common::launch;
+use client::{Client, Data, Value};
 use proto::client_api::value_to_wire;
 use proto::operations::OperationKind as Op;
 use proto::v1::kv_client::KvClient;
@@ -22,8 +16,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tonic::{Code, Status, Streaming};
 
-/// A request with a value of this size takes the slow path.
-const SLOW_PATH_BYTES: usize = 100_000;
+/// A request with a value of this size arrives in several frames.
+const LARGE_BYTES: usize = 100_000;
 
 fn call(operation: Op) -> CombinedCall {
     CombinedCall { operation: Some(operation.into()), ..CombinedCall::default() }
@@ -66,7 +60,7 @@ async fn connect(node: &FaultyNode) -> Client {
 
 #[tokio::test]
 async fn a_call_that_waits_or_fails_delays_no_other() {
-    for bytes in [1, SLOW_PATH_BYTES] {
+    for bytes in [1, LARGE_BYTES] {
         let node = FaultyNode::start().await;
         let hurried = CombinedCall { timeout_milliseconds: 50, ..put(SILENT_KEY, 1) };
         let calls = vec![
@@ -128,7 +122,7 @@ async fn large_values_are_declined_and_large_sums_left_out() {
     kv.put("large", Value::bytes(&[7; 20_000])).await.unwrap();
     kv.put("medium", Value::bytes(&[7; 16_000])).await.unwrap();
     kv.put("number", Value::encode(&Data::Int("9".repeat(50_000).parse().unwrap()))).await.unwrap();
-    for bytes in [1, SLOW_PATH_BYTES] {
+    for bytes in [1, LARGE_BYTES] {
         let add = v1::AddOnNumberRequest { key: "number".into(), by: Some(value_to_wire(&Value::int(1))) };
         let calls = vec![get("large"), get("medium"), put("k", bytes), call(Op::AddOnNumber(add))];
         let found = answers(&mut combine(node.addr, calls).await.unwrap(), 4).await;
@@ -137,11 +131,6 @@ async fn large_values_are_declined_and_large_sums_left_out() {
     // Together these exceed the client's limit on a message.
     let found = answers(&mut combine(node.addr, vec![get("medium"); 256]).await.unwrap(), 256).await;
     assert!(found.values().all(|answer| answer == "ok" || answer == "declined"), "{found:?}");
-
-    let keys = ["large", "medium", "missing"].repeat(50);
-    let read = join_all(keys.iter().map(|key| kv.get(key))).await;
-    let sizes = read.into_iter().map(|entry| entry.unwrap().map_or(0, |e| e.value.as_bytes().len() / 1000));
-    assert_eq!(Vec::from_iter(sizes), [20, 16, 0].repeat(50));
 }
 
 #[tokio::test]
@@ -170,118 +159,4 @@ async fn the_json_form_streams_a_result_for_each_call() {
     results.sort_by_key(|result| result["index"].as_u64());
     assert!(results.len() == 2 && results[0]["result"]["put"].is_object(), "{}", response.body);
     assert_eq!(results[1]["result"]["error"]["metadata"]["code"], "KV-KEY-001");
-}
-
-/// The results of one call of each kind, and of each common error, made at once. It leaves out versions.
-async fn everyday_results(kv: &Client) -> Vec<String> {
-    let (one, ttl) = (|| Value::int(1), Duration::from_secs(60));
-    for key in ["get", "delete", "swap", "differs", "exists", "ttl", "kept"] {
-        kv.put(key, one()).await.unwrap();
-    }
-    let patch = Patch::Merge(Value::encode(&Data::Object([("a".to_owned(), Data::Null)].into())));
-    let (keys, items, long) = (kv.keys(None), [one()], "long".repeat(300));
-    let describe = |result: Result<Option<Value>, Error>| match result {
-        Ok(value) => format!("{value:?}"),
-        Err(Error::Conflict { detail, value, .. }) => format!("{} {value:?}", detail.code),
-        Err(error) => {
-            let detail = error.detail().unwrap();
-            format!(
-                "{:?} {} {} {:?} {}",
-                error.outcome(),
-                detail.code,
-                detail.message,
-                detail.status,
-                detail.fix
-            )
-        }
-    };
-    let changed = |result: Result<u64, Error>| result.map(|version| Some(Value::int((version > 0).into())));
-    let calls = [
-        kv.get("first").map(|read| read.map(|_| None)).boxed(),
-        kv.get("get").map(|read| read.map(|entry| entry.map(|entry| entry.value))).boxed(),
-        kv.get("missing").map(|read| read.map(|entry| entry.map(|entry| entry.value))).boxed(),
-        kv.get(&long).map(|read| read.map(|_| None)).boxed(),
-        kv.put("put", one()).map(changed).boxed(),
-        kv.put(LOST_KEY, one()).map(changed).boxed(),
-        kv.put_if("exists", one(), Condition::Absent).map(changed).boxed(),
-        kv.put_for("expires", one(), Condition::Always, ttl).map(changed).boxed(),
-        kv.set_ttl("ttl", Some(ttl), Condition::Always).map(changed).boxed(),
-        kv.set_ttl("missing", None, Condition::Always).map(changed).boxed(),
-        keys.put_keeping_ttl("kept", one(), Condition::Always).map(changed).boxed(),
-        kv.delete("delete").map(|done| done.map(|done| done.existed.then(one))).boxed(),
-        kv.delete("missing").map(|done| done.map(|done| done.existed.then(one))).boxed(),
-        kv.test_and_set("swap", one(), one()).map(changed).boxed(),
-        kv.test_and_set("differs", Value::int(2), one()).map(changed).boxed(),
-        kv.add_on_number("sum", one()).map(|done| done.map(|(_, sum)| sum)).boxed(),
-        kv.add_del_on_list("list", &items, &[]).map(changed).boxed(),
-        kv.add_del_on_list("get", &items, &[]).map(changed).boxed(),
-        kv.patch("document", &patch).map(changed).boxed(),
-    ];
-    join_all(calls).await.into_iter().map(describe).collect()
-}
-
-#[tokio::test]
-async fn combined_calls_have_the_results_of_single_ones() {
-    let mut results = Vec::new();
-    for combines in [false, true] {
-        let node = FaultyNode::start().await;
-        let kv = Client::builder([node.addr.to_string()]).combine_calls(combines).connect().await.unwrap();
-        results.push(everyday_results(&kv).await);
-    }
-    assert_eq!(results[0], results[1]);
-}
-
-#[tokio::test]
-async fn the_client_answers_other_calls_while_one_is_held_and_keeps_its_deadline() {
-    let node = FaultyNode::start().await;
-    let builder = Client::builder([node.addr.to_string()]).deadline(Duration::from_secs(3));
-    let kv = builder.connect().await.unwrap();
-    let keys = ["first", SILENT_KEY, DEAD_KEY, LOCKED_KEY, "last"];
-    let mut calls = keys.map(|key| {
-        let kv = kv.clone();
-        tokio::spawn(async move { kv.put(key, Value::int(1)).await.map_err(|error| error.outcome()) })
-    });
-    (&mut calls[4]).await.unwrap().unwrap();
-    assert!(node.holds_a_request() && calls[1..4].iter().all(|call| !call.is_finished()));
-    let outcomes = join_all(&mut calls[1..4]).await.into_iter().map(|done| done.unwrap().unwrap_err());
-    assert_eq!(Vec::from_iter(outcomes), [Outcome::Unknown, Outcome::NotDone, Outcome::NotDone]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn each_of_many_concurrent_calls_is_applied_and_counted_once() {
-    const TASKS: u64 = 600;
-    let node = launch::node();
-    let kv = Client::connect([node.endpoint()]).await.unwrap();
-    let changes = || count(&node, "kvnode_operations_total", "\"change\"");
-    let before = changes();
-    let add = |task: u64| {
-        // The long keys fill a request before its count does.
-        let (kv, key) = (kv.clone(), format!("{}{}", task % 2, "k".repeat(usize::from(task % 2 == 1) * 900)));
-        tokio::spawn(async move { kv.add_on_number(&key, Value::int(1)).await.unwrap().0 })
-    };
-    assert!(join_all((0..TASKS).map(add)).await.iter().all(Result::is_ok));
-    assert_eq!(kv.get("0").await.unwrap().unwrap().value, Value::int(300));
-    eventually("each call is counted", async || changes() - before == TASKS).await;
-}
-
-#[tokio::test]
-async fn each_call_has_its_own_permission_check_and_audit_line() {
-    let folder = Folder::new("combined-audit");
-    let [node] = &folder.rooted_ring(&["--audit-log", "audit.jsonl"]);
-    let token = folder.root(node, "user add shop --write shop/").ok();
-    let kv = Client::builder([node.endpoint()]).token(token).connect().await.unwrap();
-    let keys = ["shop/first", "shop/a", "other/b", "shop/c"];
-    let written = join_all(keys.map(|key| kv.put(key, Value::int(1)))).await;
-    assert_eq!(Vec::from_iter(written.iter().map(Result::is_ok)), [true, true, false, true]);
-    let recorded = || {
-        let text = std::fs::read_to_string(folder.path("audit.jsonl")).unwrap_or_default();
-        let lines = text.lines().filter_map(|line| serde_json::from_str::<Json>(line).ok());
-        let own = lines.filter(|line| line["user"] == "shop" && line["key"].is_string());
-        let mut own =
-            Vec::from_iter(own.map(|line| format!("{} {}", line["key"], line["outcome"]).replace('"', "")));
-        own.sort();
-        own
-    };
-    eventually("the lines are written", async || recorded().len() >= keys.len()).await;
-    assert_eq!(recorded(), ["other/b denied", "shop/a applied", "shop/c applied", "shop/first applied"]);
 }

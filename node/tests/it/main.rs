@@ -10,6 +10,7 @@ mod availability;
 mod background;
 mod backup;
 mod buffering;
+mod call_stream;
 mod certificates;
 mod cli;
 mod client_cases;

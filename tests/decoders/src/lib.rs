@@ -144,6 +144,10 @@ fn grpc_request(bytes: &[u8]) {
     let (path, decode) = GRPC_METHODS[usize::from(*selector) % GRPC_METHODS.len()];
     // The node does not scan small requests, but the scan must accept any bytes.
     let _ = Schema::get().scan(path, message);
+    // The same bytes as a message of a stream of calls, and as the start of one.
+    let mut rest = message;
+    while let Ok(Some(_)) = proto::packed::take_call(&mut rest) {}
+    let _ = proto::packed::incomplete_call(message, usize::from(*selector));
     let admitted = match path.starts_with("/kvnode.") {
         true => grpc::admit(&account_for(bytes), path, message, OPERATIONS_MAX),
         false => etcd::admit(&account_for(bytes), path, message),
