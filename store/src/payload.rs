@@ -11,6 +11,7 @@ impl paxos::Payload for Command {
 
     #[inline]
     fn heap_bytes(&self) -> usize {
+        // Only actions have lists whose items are much larger in memory than encoded.
         let lists = if let Command::Execute { action, .. } = self { list_bytes(action) } else { 0 };
         Command::size_bytes(self) + lists
     }

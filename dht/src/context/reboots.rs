@@ -27,8 +27,10 @@ impl Reboots {
         self.last_zones.extend(zone.map(|zone| (me, zone)));
     }
 
+    /// Records that the zone `former` now has the name `new`.
     fn rename(&mut self, former: Zone, new: &Zone, now: Time) {
         self.renamed.remove(new);
+        // A member may have missed several reboots.
         for (name, _) in self.renamed.values_mut().filter(|(name, _)| *name == former) {
             name.clone_from(new);
         }
@@ -49,6 +51,7 @@ impl Context {
 
     /// Learns of reboots from the member table. Returns whether a presumed profile has changed.
     pub(super) fn refresh_reboots(&mut self) -> bool {
+        // Only durable nodes return from a reboot as the same members.
         if !self.placement.has_durable() {
             return false;
         }
@@ -66,13 +69,17 @@ impl Context {
         reboots.renamed.retain(|former, (_, since)| {
             let mut left_behind =
                 zones.iter().filter(|(_, zone)| *zone == former).map(|(id, _)| *id).peekable();
-            // If one of them still runs, its machine was not rebooted.
+            // All members of that machine have returned.
+            if left_behind.peek().is_none() {
+                return false;
+            }
+            // If one of them still runs, its machine was not rebooted. That is known only once a failure would have been noticed.
             let is_recent = self.now.since(*since) < self.config.dead_after;
-            left_behind.peek().is_some() && (is_recent || !left_behind.any(is_in_contact))
+            is_recent || !left_behind.any(is_in_contact)
         });
         let presume = |(id, zone): (&NodeId, &Zone)| {
-            let ((new, _), published) =
-                reboots.renamed.get(zone).zip(self.member_info(*id)?.profile.as_deref())?;
+            let (new, _) = reboots.renamed.get(zone)?;
+            let published = self.member_info(*id)?.profile.as_deref()?;
             Some((*id, Arc::new(Profile { zone: Some(new.clone()), ..published.clone() })))
         };
         let presumed = zones.iter().filter(|(id, _)| !is_in_contact(**id)).filter_map(presume).collect();

@@ -95,6 +95,7 @@ pub(crate) struct ReplayedReplica {
 impl ReplayedReplica {
     fn apply_decided(&mut self) {
         if self.is_damaged {
+            // It has no data to apply them to. Its log moves on, so that its votes stay valid.
             while self.partition.log.next_decided().is_some() {}
         } else {
             let is_cheaper = self.partition.is_log_cheaper();
@@ -147,6 +148,7 @@ impl Replay {
     ///
     /// [`RestoreError::Inconsistent`] if a record does not continue its partition's log.
     pub fn apply(&mut self, batch: WriteBatch, end_position: u64) -> Result<(), RestoreError> {
+        // A batch starts where the last one has ended. The start of the first is unknown, so its end stands for it.
         let position = if self.last.batch == 0 { end_position } else { self.last.position };
         let start = WalPosition { batch: batch.number, position };
         for record in batch.records {
@@ -183,6 +185,7 @@ impl Replay {
         if partitions().map(Partition::log_bytes).sum::<usize>() <= bytes_max {
             return;
         }
+        // Only applied entries can be truncated.
         self.apply_deferred();
         let share_bytes = bytes_max / self.replicas.len();
         for p in self.replicas.values_mut().map(|r| &mut r.partition).filter(|p| p.log_bytes() > share_bytes)
@@ -193,12 +196,14 @@ impl Replay {
 
     fn apply_chunk(&mut self, stream: Stream, chunk: SnapshotChunk) {
         let key = (stream.partition, StreamKind::of(stream.id));
+        // A new stream replaces one of its kind that was never completed.
         if chunk.number == 0 {
             self.streams.insert(
                 key,
                 ReplayedStream { stream, receiver: IncomingSnapshot::default(), complete: None, bytes: 0 },
             );
         }
+        // The WAL may begin after the first chunk of a stream, whose other chunks are then useless.
         if let Some(s) = self.streams.get_mut(&key).filter(|s| s.stream.id == stream.id) {
             s.bytes += chunk.size_bytes();
             s.complete = s.receiver.receive(chunk);
@@ -210,9 +215,12 @@ impl Replay {
             .streams
             .remove(&(stream.partition, StreamKind::of(stream.id)))
             .filter(|s| s.stream.id == stream.id);
-        let data = replayed.and_then(|s| Some((s.complete?, s.stream.start)));
-        let is_damaged = data.is_none();
-        let (records, pin) = data.unwrap_or((Records::default(), stream.start));
+        let (records, pin, is_damaged) = match replayed {
+            // The WAL is needed from the first chunk on.
+            Some(ReplayedStream { complete: Some(records), stream, .. }) => (records, stream.start, false),
+            // Chunks are missing, so only the votes are left.
+            Some(_) | None => (Records::default(), stream.start, true),
+        };
         let partition = Partition::new(stream.partition, Replica::from_snapshot(snapshot), records);
         self.replicas.insert(
             stream.partition,
@@ -221,6 +229,7 @@ impl Replay {
     }
 
     fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
+        // Before its first checkpoint, and after a gap, a partition has no log that this could continue.
         let Some(r) = self.replicas.get_mut(&id).filter(|r| !r.is_truncated) else { return Ok(()) };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
         let bytes = entries().map(|e| size_of_val(e) + e.size_bytes()).sum::<usize>();
@@ -301,6 +310,7 @@ impl Replay {
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
         self.apply_deferred();
         let node = self.node.map(|mut node| {
+            // Its peers may remember later boots than this copy of the directory does.
             let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
             (node.boots, node.is_outdated) = (vec![BootMark { boot, token: 0, batch: 0 }], false);
             let id = node.id;

@@ -43,10 +43,24 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
         FindScope::Plain(partition) => *partition,
         FindScope::Collection { name, .. } => ctx.partition(name),
     };
-    let failure = start_too_long(&ctx.config, &query.span.from)
-        .or_else(|| check(&ctx.config, query.collection()?, None))
-        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }));
-    failure.map_or(Ok(partition), Err)
+    if let Some(failure) = start_too_long(&ctx.config, &query.span.from) {
+        return Err(failure);
+    }
+    if let Some(name) = query.collection()
+        && let Some(failure) = check(&ctx.config, name, None)
+    {
+        return Err(failure);
+    }
+    known_partition(ctx, partition)
+}
+
+/// Fails if the caller has counted the partitions of a ring that this node is no longer in.
+fn known_partition(ctx: &Context, partition: PartitionId) -> Result<PartitionId, Failure> {
+    if ctx.partitions.contains(partition) {
+        Ok(partition)
+    } else {
+        Err(Failure::NotReady { phase: ctx.phase })
+    }
 }
 
 /// The reason to reject a sweep, if there is one.
@@ -74,20 +88,33 @@ pub(crate) fn check_edit(
     collection: &Key,
     edit: Option<&CollectionEdit>,
 ) -> Option<Failure> {
-    let txn = edit.and_then(CollectionEdit::txn);
-    let is_valid = txn.is_none_or(Txn::has_disjoint_writes);
-    check(config, collection, None)
-        .or_else(|| txn.and_then(|t| check_ops(config, t)))
-        .or_else(|| {
-            check_action_size(collection.as_bytes().len() + edit?.size_bytes(), config.payload_bytes_max())
-        })
-        .or((!is_valid).then_some(Failure::KeyTwice))
+    if let Some(failure) = check(config, collection, None) {
+        return Some(failure);
+    }
+    let edit = edit?;
+    if let Some(failure) = edit.txn().and_then(|txn| check_ops(config, txn)) {
+        return Some(failure);
+    }
+    let size_bytes = collection.as_bytes().len() + edit.size_bytes();
+    if let Some(failure) = check_action_size(size_bytes, config.payload_bytes_max()) {
+        return Some(failure);
+    }
+    // A key has at most one version in each revision.
+    if edit.txn().is_some_and(|txn| !txn.has_disjoint_writes()) {
+        return Some(Failure::KeyTwice);
+    }
+    None
 }
 
 /// The reason to reject a query of this collection, if there is one.
 pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
-    let is_too_new = matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions);
-    check(&ctx.config, collection, None).or(is_too_new.then_some(Failure::UpgradeNotFinished))
+    if let Some(failure) = check(&ctx.config, collection, None) {
+        return Some(failure);
+    }
+    if matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions) {
+        return Some(Failure::UpgradeNotFinished);
+    }
+    None
 }
 
 /// The reason not to restore this entry, if there is one.
@@ -99,10 +126,14 @@ pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option
         BackupEntry::Key { key, value, .. } => (key, Some(value)),
         BackupEntry::Item { item, .. } => (&item.key, item.value.as_ref()),
     };
-    check(config, entry.routing_key(), None)
-        .or(entry.routing_key().is_ring_collection().then_some(Failure::KeyReserved))
-        .or_else(|| key_too_long(config, key))
-        .or_else(|| value_too_long(config, value?.as_bytes().len()))
+    if let Some(failure) = check(config, entry.routing_key(), None) {
+        return Some(failure);
+    }
+    // Such an entry could add users to the ring.
+    if entry.routing_key().is_ring_collection() {
+        return Some(Failure::KeyReserved);
+    }
+    key_too_long(config, key).or_else(|| value_too_long(config, value?.as_bytes().len()))
 }
 
 fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {
@@ -146,11 +177,13 @@ pub(crate) fn check_feature_level(level: Level, change: &impl LevelMin) -> Optio
 /// The partition of a query of plain keys, or the reason to reject it.
 pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<PartitionId, Failure> {
     let (partition, after) = query.page_start().unwrap_or_else(|| (ctx.partition(query.prefix()), None));
-    let failure = check(&ctx.config, query.prefix(), None)
-        .or_else(|| key_too_long(&ctx.config, after?))
-        // The caller has counted the partitions of a ring that this node is no longer in.
-        .or((!ctx.partitions.contains(partition)).then_some(Failure::NotReady { phase: ctx.phase }));
-    failure.map_or(Ok(partition), Err)
+    if let Some(failure) = check(&ctx.config, query.prefix(), None) {
+        return Err(failure);
+    }
+    if let Some(failure) = after.and_then(|after| key_too_long(&ctx.config, after)) {
+        return Err(failure);
+    }
+    known_partition(ctx, partition)
 }
 
 /// The reason to reject a client's operation on this key, if there is one.
@@ -174,9 +207,17 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
         Change::Patch { patch, .. } => len(patch.value()),
         Change::AddDelOnList { add, remove } => len(add).max(len(remove)),
     };
+    if let Some(failure) = value_too_long(config, size_bytes) {
+        return Some(failure);
+    }
+    // A change can carry two values, which must fit into one message together.
+    let action_bytes = key.as_bytes().len() + change.size_bytes();
+    if let Some(failure) = check_action_size(action_bytes, config.payload_bytes_max()) {
+        return Some(failure);
+    }
     let items = change.removed_items();
-    value_too_long(config, size_bytes)
-        .or_else(|| check_action_size(key.as_bytes().len() + change.size_bytes(), config.payload_bytes_max()))
-        .or((items > REMOVED_ITEMS_MAX)
-            .then_some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX }))
+    if items > REMOVED_ITEMS_MAX {
+        return Some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX });
+    }
+    None
 }

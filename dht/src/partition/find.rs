@@ -154,12 +154,14 @@ impl RunningFind {
         let value_work_max = ctx.config.find_slice_bytes() * VALUE_SLICES_MAX;
         loop {
             let (key, visited) = keys.next()?;
+            // A page reads at least one key, so that the next one starts later (invariant 1).
             if self.is_full() || *work_left == 0 && self.page.keys_read > 0 {
                 return Some(key.clone());
             }
             self.page.keys_read += 1;
             let (value, filter) = (visited.value(), self.filter.as_deref());
             let work_bytes = value.zip(filter).map_or(0, |(value, filter)| filter.work_bytes(value));
+            // The gateway decides these: a value whose match would block the event loop, and a key whose transaction may have committed.
             let is_deferred =
                 work_bytes > value_work_max || matches!(&visited, Visited::Plain(s) if s.is_write_locked());
             *work_left = work_left.saturating_sub(step_work_bytes + if is_deferred { 0 } else { work_bytes });
@@ -171,9 +173,12 @@ impl RunningFind {
 
     fn add(&mut self, mut item: CollectionItem, is_deferred: bool) {
         let value_bytes = item.value.as_ref().map_or(0, |value| to_u64(value.as_bytes().len()));
+        // The gateway reads a value by itself if it is larger than a whole page.
         let is_unresolved =
             is_deferred || self.query.include_values && value_bytes > self.query.budget.bytes_max;
-        item.value.take_if(|_| is_unresolved || !self.query.include_values);
+        if is_unresolved || !self.query.include_values {
+            item.value = None;
+        }
         self.page_bytes += to_u64(item.size_bytes());
         self.page.found.push(Found { item, value_bytes, ttl: None, is_unresolved });
     }
@@ -185,6 +190,7 @@ impl Partition {
         let is_same = |(earlier, _): &&mut (AttemptCaller, RunningFind)| {
             (earlier.node.id, earlier.operation) == (caller.node.id, caller.operation)
         };
+        // A retry takes over the work of its earlier attempt.
         if let Some((earlier, _)) = self.pending.finds.iter_mut().find(is_same) {
             *earlier = caller;
             return;
@@ -214,6 +220,7 @@ impl Partition {
     ) {
         let Some((caller, mut find)) = self.pending.finds.pop_front() else { return };
         let mut is_servable = !self.records.is_restoring();
+        // Compiling is work too, so it waits for the first slice.
         if let (Some(source), None) = (&find.query.filter, &find.filter) {
             let (filter, work_bytes) = compile(source).unzip();
             is_servable &= filter.is_some();
@@ -249,6 +256,7 @@ impl Partition {
 
     /// The page of a find whose last slice has returned `next`.
     pub(crate) fn finish_find(&self, ctx: &Context, mut find: RunningFind, next: Option<Key>) -> FindPage {
+        // If the candidates were cut short, the next page continues where they end.
         find.page.next = next.or(find.candidates.and_then(|(_, end)| end));
         find.page.index = find.index.map(|index| index.field.to_string());
         if find.query.collection().is_none() {
@@ -283,6 +291,7 @@ impl Partition {
     ) {
         let (Some(filter), span) = (&find.filter, &find.query.span) else { return };
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
+        // While a deletion is deferred, the keys that have changed since the revision are not all known (invariant 2).
         if collection.as_ref().is_some_and(|c| c.is_deleting() && find.page.revision < c.revision()) {
             return;
         }
@@ -298,6 +307,7 @@ impl Partition {
         else {
             return;
         };
+        // These are the further candidates of invariant 2. Taking one more than the limit shows that there are too many.
         let mut unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
             let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
             changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()

@@ -63,7 +63,11 @@ impl Hashing {
     /// Where an interrupted comparison would continue.
     pub(crate) fn next_cursor(&self) -> Option<Box<DigestCursor>> {
         let slice = self.slice.as_ref()?;
-        slice.digest.as_ref().map_or(&slice.from, |digest| &digest.next).clone()
+        match &slice.digest {
+            Some(digest) => digest.next.clone(),
+            // This slice was not hashed, so it is still to do.
+            None => slice.from.clone(),
+        }
     }
 }
 
@@ -72,6 +76,7 @@ impl Partition {
     pub(crate) fn request_hash(&mut self, leader: NodeId, round: u64, slice: StateSlice, bytes_max: usize) {
         let last = self.hashing.slice.as_ref().filter(|last| last.leader == leader);
         let is_repeated = last.is_some_and(|last| last.round >= round);
+        // A late request, or one from a deposed leader, would displace the slice that the present leader waits for.
         if is_repeated || self.is_stopped || self.log.leader().is_none_or(|known| known.id != leader) {
             return;
         }
@@ -106,15 +111,15 @@ impl Partition {
     /// Called between two entries, when the records result from exactly the entries up to `applied`.
     #[inline]
     pub(super) fn hash_if_due(&mut self, applied: Index) {
-        if self.hashing.due.take_if(|due| *due <= applied) == Some(applied)
-            && let Some(slice) = &mut self.hashing.slice
-        {
-            match &mut slice.listing {
-                Some(listing) => {
-                    listing.result = self.records.list(listing.from.as_deref(), listing.bytes_max)
-                }
-                None => slice.digest = self.records.digest(slice.from.as_deref(), slice.bytes_max),
-            }
+        let Some(due) = self.hashing.due.take_if(|due| *due <= applied) else { return };
+        // The records are past that index already, so this replica has no answer in this round.
+        if due < applied {
+            return;
+        }
+        let Some(slice) = &mut self.hashing.slice else { return };
+        match &mut slice.listing {
+            Some(listing) => listing.result = self.records.list(listing.from.as_deref(), listing.bytes_max),
+            None => slice.digest = self.records.digest(slice.from.as_deref(), slice.bytes_max),
         }
     }
 }

@@ -21,15 +21,16 @@ impl Partition {
             KeyQuery::One(key) => {
                 let state = self.records.lookup(key);
                 let value = state.record.and_then(RecordRef::to_value);
-                let info = Some(KeyInfo { value, ..self.key_info(ctx, key, &state) });
-                let keys = info.into_iter().filter(|info| info.version > 0 || info.is_locked).collect();
+                let info = KeyInfo { value, ..self.key_info(ctx, key, &state) };
+                // A committed transaction may be creating a missing key (invariant 2).
+                let keys = if info.version > 0 || info.is_locked { vec![info] } else { Vec::new() };
                 KeyPage { keys, has_more: false }
             }
             KeyQuery::Page { prefix, after, budget, .. } => {
-                let start = after
-                    .as_ref()
-                    .filter(|after| *after >= prefix)
-                    .map_or(Bound::Included(prefix), Bound::Excluded);
+                let start = match after {
+                    Some(after) if after >= prefix => Bound::Excluded(after),
+                    Some(_) | None => Bound::Included(prefix),
+                };
                 let keys = self.records.keys_from(start);
                 self.key_page(
                     ctx,
@@ -52,6 +53,7 @@ impl Partition {
             (self.records.count_records(&span.from, span.end().as_ref()), Vec::new());
         for (key, lock) in self.records.locks().filter(|(key, _)| span.contains(key)) {
             let exists = self.records.lookup(key).record.is_some();
+            // Only a put of a missing key and the deletion of an existing one can change the count.
             if lock.intent != Intent::Keep && lock.intent.value().is_some() != exists {
                 count -= usize::from(exists);
                 uncertain.push(key.clone());

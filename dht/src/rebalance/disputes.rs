@@ -44,6 +44,7 @@ impl DisputedHandovers {
     /// Replaces the way to `targets` with one that loses as few of the replicas as it can.
     pub(super) fn next_step(&mut self, ctx: &Context, p: &Partition, targets: &[NodeRef]) -> DisputedStep {
         let (membership, present) = (p.log.members().index, &p.log.members().nodes);
+        // A request to take the lead counts only within its membership, and only while it is repeated below.
         let asked = self.asked.remove(&p.id).filter(|(index, _)| *index == membership);
         let stays = |n: &NodeRef| {
             !ctx.process.is_dead(n.id)
@@ -51,9 +52,11 @@ impl DisputedHandovers {
         };
         let (leaving, down): (Vec<NodeRef>, Vec<NodeRef>) =
             present.iter().filter(|n| !stays(n)).partition(|n| ctx.member(n.id).votes(Vote::Now));
+        // See invariant 2.
         if !down.is_empty() {
             return DisputedStep::Change(replaced(ctx, p, targets, &down));
         }
+        // Members leave one at a time. The leader goes first, because it need not pass the lead for that.
         let Some(next) = leaving.iter().min_by_key(|n| (n.id != ctx.me.id, n.id)) else {
             return with_added_copies(present, targets);
         };
@@ -93,6 +96,7 @@ fn replaced(ctx: &Context, p: &Partition, targets: &[NodeRef], old: &[NodeRef]) 
         let spare =
             targets.iter().copied().chain(nearest).filter(|n| !is_in(present, n) && !is_in(&members, n));
         let overlap_with = |n: &NodeRef| ctx.overlap(&[&members[..], &[*n]].concat());
+        // A node that takes replicas comes first, and then one in other failure domains.
         let best = spare.min_by_key(|n| (!ctx.member(n.id).takes_replicas(), overlap_with(n)));
         members.extend(best);
     }

@@ -1,5 +1,8 @@
 //! A leader's part in placement overrides: it checks and proposes them, and announces them to the ring.
 //!
+//! A partition's *target* members are computed from the member table. An *override* is a logged list that takes their place, for
+//! example to relieve a full node. A partition is *settled* if its members are its targets.
+//!
 //! Invariants:
 //! 1. An override that starts a move is proposed only for a partition that is at its target placement, with all members responding.
 //! 2. It never makes the members share more failure domains.
@@ -91,6 +94,7 @@ pub(super) fn without_moves(
 ) -> Option<Vec<NodeRef>> {
     let mut next = targets.to_vec();
     for slot in (0..targets.len()).filter(|slot| is_in(called_off, &targets[*slot])) {
+        // The member that shares the fewest failure domains with the others stays, and of those the emptiest.
         let overlap_with = |n: &NodeRef| ctx.overlap(&[&next[..slot], &[*n], &next[slot + 1..]].concat());
         let unused = present.iter().filter(|n| !is_in(&next, n));
         let stays = unused.min_by_key(|n| (overlap_with(n), reported_load(ctx, n.id).per_mille_with(0)))?;

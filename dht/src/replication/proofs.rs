@@ -30,6 +30,16 @@ struct Awaited {
     needs_check: bool,
 }
 
+/// What is known of one partition's proof.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Proved,
+    /// It waits for a quorum, or for entries to be decided.
+    Open,
+    /// The term in which the request arrived has ended.
+    Deposed,
+}
+
 /// The partitions whose proof has not been taken yet.
 #[derive(Debug)]
 pub(crate) struct LeadershipProofs {
@@ -49,6 +59,7 @@ impl LeadershipProofs {
         let (mut awaited, mut peers, mut outdated) = (Vec::new(), Peers::new(), Vec::new());
         let mut checked = Vec::new();
         for p in replicas.iter().filter(|p| p.log.is_leader() && is_wanted(p)) {
+            // The request itself can confirm the leader, if its sender completes a quorum.
             let needs_check = !p.log.is_confirmed_by(&ctx.process, caller, promise_count);
             if needs_check && (p.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, p)) {
                 outdated.push(p.id);
@@ -84,28 +95,28 @@ impl LeadershipProofs {
         self.awaited.len()
     }
 
-    /// Whether a partition is proved, unless that is still open.
-    fn verdict(&self, ctx: &Context, replicas: &Replicas, awaited: &Awaited) -> Option<bool> {
+    fn verdict(&self, ctx: &Context, replicas: &Replicas, awaited: &Awaited) -> Verdict {
         let leads = |p: &&Partition| p.log.is_leader() && p.log.promised() == awaited.ballot;
-        let Some(p) = replicas.get(awaited.id).filter(leads) else { return Some(false) };
+        let Some(p) = replicas.get(awaited.id).filter(leads) else { return Verdict::Deposed };
         let is_confirmed = !awaited.needs_check || p.log.is_confirmed(&ctx.process, self.check_id);
-        (is_confirmed && awaited.after <= p.log.chosen()).then_some(true)
+        if is_confirmed && awaited.after <= p.log.chosen() { Verdict::Proved } else { Verdict::Open }
     }
 
     /// Takes the next partition if it is proved. Those that this node has ceased to lead are dropped.
     pub(crate) fn pop(&mut self, ctx: &Context, replicas: &Replicas) -> Option<PartitionId> {
         loop {
-            let is_proved = self.verdict(ctx, replicas, self.awaited.last()?)?;
-            let awaited = self.awaited.pop()?;
-            if is_proved {
-                return Some(awaited.id);
+            match self.verdict(ctx, replicas, self.awaited.last()?) {
+                Verdict::Proved => return self.awaited.pop().map(|awaited| awaited.id),
+                Verdict::Open => return None,
+                Verdict::Deposed => _ = self.awaited.pop(),
             }
         }
     }
 
     /// When to call `pop` and `retry` next.
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Time {
-        let waits = self.awaited.last().is_some_and(|next| self.verdict(ctx, replicas, next).is_none());
+        let waits =
+            self.awaited.last().is_some_and(|next| self.verdict(ctx, replicas, next) == Verdict::Open);
         if waits { self.retry_at } else { ctx.now }
     }
 
@@ -116,7 +127,7 @@ impl LeadershipProofs {
         }
         self.retry_at = ctx.now + ctx.timeout(Timing::LeadershipCheck);
         for awaited in self.awaited.iter().filter(|awaited| awaited.needs_check) {
-            if self.verdict(ctx, replicas, awaited).is_none() {
+            if self.verdict(ctx, replicas, awaited) == Verdict::Open {
                 replicas.change(awaited.id, |p| p.request_votes(ctx));
             }
         }
@@ -133,6 +144,7 @@ fn candidates(ctx: &Context, p: &Partition) -> (Peers, usize) {
     let Some(last) = useful.get(needed.saturating_sub(1)) else {
         return (followers(ctx, p).collect(), p.log.members().nodes.len());
     };
+    // Followers that are about as near are all candidates, so that partitions can share them.
     let round_trip_max = ctx.round_trip(last.id) + NEGLIGIBLE;
     useful.retain(|n| ctx.round_trip(n.id) <= round_trip_max);
     (useful, needed)

@@ -112,17 +112,22 @@ impl FreshnessChecks {
 
     fn send_check(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let interval = ctx.timeout(Timing::Freshness);
-        let first = (self.peers.len() > ASKED_AT_ONCE_MAX).then(|| quorums(ctx, replicas));
-        let delay = first.is_some().then(|| interval / FOLLOW_UP_DIVISOR);
-        self.follow_up_at = delay.map(|delay| ctx.now + delay);
-        self.next = Some(ctx.now + (interval - delay.unwrap_or_default()));
+        if self.peers.len() <= ASKED_AT_ONCE_MAX {
+            (self.follow_up_at, self.next) = (None, Some(ctx.now + interval));
+            return self.peers.values_mut().for_each(|peer| peer.ask(ctx, self.check_id));
+        }
+        let (first, delay) = (quorums(ctx, replicas), interval / FOLLOW_UP_DIVISOR);
+        self.follow_up_at = Some(ctx.now + delay);
+        // The next check is early by that delay, so that its own follow-up is in time (invariant 4).
+        self.next = Some(ctx.now + (interval - delay));
         for (id, peer) in &mut self.peers {
-            if first.as_ref().is_none_or(|first| first.contains(id)) {
+            if first.contains(id) {
                 peer.ask(ctx, self.check_id);
             }
         }
     }
 
+    /// Asks the remaining members of the partitions that are not confirmed yet.
     fn follow_up(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         for peer in self.peers.values_mut().filter(|peer| !peer.is_asked) {
             let is_needed = peer.votes_ends.iter().any(|(id, _)| {

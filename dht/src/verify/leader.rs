@@ -78,6 +78,7 @@ impl Comparisons {
         replicas: &Replicas,
         since: Time,
     ) -> Vec<(PartitionId, ComparisonState)> {
+        // An open round ends by itself, and a repeated demand must not cut the pauses of a cycle that serves it.
         if self.round.is_none() && (since > self.cycle_began || self.running.is_empty()) {
             self.due = Some(ctx.now);
         }
@@ -128,6 +129,7 @@ impl Comparisons {
     ) -> Option<(&mut HashRound, Vec<PartitionId>)> {
         let round = self.round.as_mut().filter(|round| round.id == id)?;
         let asked = round.awaited.remove(&from)?;
+        // All have answered, so the round need not wait for its timeout.
         if round.awaited.is_empty() {
             self.due = Some(ctx.now);
         }
@@ -140,12 +142,14 @@ impl Comparisons {
             return;
         }
         let led = |id: &PartitionId| replicas.get(*id).filter(|p| p.log.is_serving());
+        // A comparison holds only for the members with which it began.
         self.running.retain(|id, c| led(id).is_some_and(|p| p.log.members().index == c.membership));
         let wait = if let Some(round) = self.round.take() {
             let mut has_retries = false;
             for p in round.partitions.iter().filter_map(led) {
                 has_retries |= !self.advance(ctx, alarms, p, &round);
             }
+            // A member that has missed a slice needs time to catch up.
             if ctx.now < self.urgent_until && !has_retries { URGENT_PAUSE } else { pause }
         } else if self.begin_round(ctx, replicas, alarms) {
             ctx.timeout(Timing::Reply) * 2
@@ -182,6 +186,7 @@ impl Comparisons {
                 self.conclude(ctx, alarms, p);
                 continue;
             }
+            // The hashes have differed. A listing is large, so it has a round to itself.
             if let Some(from) = comparison.examination.next_cursor() {
                 if !partitions.is_empty() {
                     break;
@@ -222,6 +227,7 @@ impl Comparisons {
     fn advance(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition, round: &HashRound) -> bool {
         let Some(comparison) = self.running.get_mut(&p.id) else { return true };
         if comparison.examination.next_cursor().is_some() {
+            // A listing is missing, and the examination has not given up on it.
             if !comparison.examination.add(&round.listings) && comparison.examination.next_cursor().is_some()
             {
                 return false;
@@ -240,6 +246,7 @@ impl Comparisons {
         if comparison.cursor.is_some() {
             return true;
         }
+        // It has begun in the middle, where an earlier leader had stopped, so it has yet to see the whole state.
         if comparison.is_resumed && comparison.participants().len() > 0 {
             comparison.restart(ctx, p);
             return true;

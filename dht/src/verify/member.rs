@@ -38,6 +38,7 @@ impl SliceRequest {
         let is_waiting = |id: &PartitionId| replicas.get(*id).is_some_and(|p| p.hashing.is_waiting());
         let deadline = self.arrived + ctx.timeout(Timing::Reply);
         if ctx.now < deadline && self.partitions.iter().any(is_waiting) {
+            // Waiting as long again as so far doubles the delay each time.
             self.next_poll = deadline.min(ctx.now + POLL_DELAY_MIN.max(ctx.now.since(self.arrived)));
             return false;
         }
@@ -55,6 +56,7 @@ impl SliceRequest {
     fn hashes(&self, replicas: &Replicas) -> VerifyMessage {
         let (round, asked) = (self.round, self.partitions.iter().map(|id| replicas.get(*id)));
         let hashes = asked.clone().map(|p| Some(p?.hashing.digest(self.leader.id, round)?.hash)).collect();
+        // A copy of another replica agrees with its source whether or not that is right, so the leader must know of it.
         let dependent = asked.flatten().filter(|p| p.provenance != Provenance::Independent);
         VerifyMessage::WitnessedHashes {
             round,
@@ -72,6 +74,7 @@ pub(super) fn on_confirmed(
     rounds: &[(PartitionId, u64)],
 ) {
     for (id, round) in rounds {
+        // The verdict is about the records that were hashed, which a snapshot may have replaced since.
         if let Some(p) = replicas.get_mut(*id).filter(|p| p.hashing.was_compared_whole(leader, *round)) {
             p.provenance = Provenance::Independent;
             ctx.store_node();

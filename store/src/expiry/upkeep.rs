@@ -36,6 +36,7 @@ pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<(Du
 impl ExpiryTimers {
     /// Whether [`ExpiryTimers::settle`] has nothing to do.
     pub fn is_settled(&self, records: &Records) -> bool {
+        // A sweep begins at twice the number at which it ends, so that it runs in batches.
         self.starting.is_none() && !self.has_stale_timers(records, 2 * STALE_TIMERS_MAX)
     }
 
@@ -67,8 +68,11 @@ impl ExpiryTimers {
                 Some(Started::Keys(Some(key.clone())))
             }
             Started::Leases(last) => {
-                let (name, id, lease) =
-                    records.collections().leases_after(last).next().filter(|next| !next.0.is_reserved())?;
+                let (name, id, lease) = records.collections().leases_after(last).next()?;
+                // Reserved names sort last. They are the staged copies of restores, whose leases do not run yet.
+                if name.is_reserved() {
+                    return None;
+                }
                 self.resume(now, records, &Expiring::Lease(name.clone(), id, lease.granted));
                 Some(Started::Leases(Some((name.clone(), id))))
             }
@@ -84,13 +88,16 @@ impl ExpiryTimers {
         }
     }
 
+    /// Whether the timers exceed the keys and leases with a TTL by more than a quarter, plus `allowed`.
     fn has_stale_timers(&self, records: &Records, allowed: usize) -> bool {
         let collections = records.collections();
         let live = records.expiring().len() + collections.lease_count();
         let excess = self.timers.len().saturating_sub(live + live / 4 + allowed);
-        excess > 0
-            && excess
-                > collections.staged().count() + collections.get(&Key::new(RING_COLLECTION)).lease_count()
+        if excess == 0 {
+            return false;
+        }
+        // These have timers too, but cost more to count.
+        excess > collections.staged().count() + collections.get(&Key::new(RING_COLLECTION)).lease_count()
     }
 
     /// Examines timers in turn, while too many of them are obsolete.

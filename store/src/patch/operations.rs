@@ -52,6 +52,7 @@ fn parse_one(object: &[u8]) -> Result<(Pointer<'_>, Operation<'_>), PatchReason>
             _ => {}
         }
     }
+    // Each of these two errors counts only for the operations that need its member.
     let from = from.and_then(Pointer::parse).ok_or(PatchReason::InvalidFrom);
     let value = value.ok_or(PatchReason::NoValue);
     let operation = match op {
@@ -78,9 +79,10 @@ pub(super) fn apply(document: &[u8], list: &Value, work: &mut Budget) -> Result<
     let mut copies = Budget { bytes_left: COPIED_BYTES_MAX, exceeded: PatchReason::TooMuchCopied };
     let mut document = Cow::Borrowed(document);
     for (index, (path, operation)) in parse(list)?.into_iter().enumerate() {
-        let next =
-            work.spend(document.len()).and_then(|()| apply_one(&document, path, operation, &mut copies));
-        if let Some(next) = next.map_err(|reason| PatchError { operation: Some(index), reason })? {
+        let at_index = |reason| PatchError { operation: Some(index), reason };
+        // Each operation may copy the whole document.
+        work.spend(document.len()).map_err(at_index)?;
+        if let Some(next) = apply_one(&document, path, operation, &mut copies).map_err(at_index)? {
             document = Cow::Owned(next);
         }
     }
@@ -105,6 +107,7 @@ fn apply_one(
             if from == path {
                 return Ok(None);
             }
+            // The RFC looks `path` up after the removal, which can shift the elements of a list.
             source.replace(None).and_then(|without| add(&without, value))
         }
         Operation::Copy(from) => {
@@ -158,6 +161,7 @@ pub(super) fn exact_integer(double: f64) -> Option<BigInt> {
         // The fraction of an infinity or a NaN is a NaN.
         return None;
     }
+    // The double is 1.mantissa times 2 to its exponent. It is a whole number, so that exponent is not negative.
     let bits = double.abs().to_bits();
     let mantissa = BigInt::from(bits & ((1 << MANTISSA_BITS) - 1) | 1 << MANTISSA_BITS);
     let magnitude = mantissa << ((bits >> MANTISSA_BITS) - EXPONENT_BIAS) >> MANTISSA_BITS;

@@ -48,6 +48,7 @@ impl Records {
             return 0;
         }
         let Action::Change { key, change, .. } = action else { return 0 };
+        // A put carries its value, which the event shares.
         if change.blind_write(usize::MAX).is_some() || self.history.place(Scope::Keys, key).is_none() {
             return 0;
         }
@@ -68,6 +69,7 @@ impl Records {
 
     fn record_key(&mut self, place: usize, key: &Key, cause: Cause, existed: bool) {
         let record = self.record(key);
+        // Deleting a missing key changes nothing, and a restore records nothing (invariant 2).
         if record.is_none() && !existed || self.is_restoring() {
             return;
         }

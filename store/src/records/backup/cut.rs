@@ -1,5 +1,8 @@
 //! The pins of snapshots for clients. They save only plain keys, because a collection has its own history.
 //!
+//! A *cut* is a consistent state of the whole ring, and a *pin* keeps one partition's part of it readable. It copies nothing at first:
+//! the first write to a key after the cut saves the key's former state in the pin.
+//!
 //! Invariant: after its locks are resolved, a pin gives the same state of each key whenever it is read.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
@@ -26,6 +29,7 @@ impl Records {
     /// Pins the plain keys of the current state, whose last log entry is `index`. [`Records::unpin`] drops the pin.
     pub fn pin_for_cut(&mut self, cut: u64, index: Index) -> PinSummary {
         let mut pin = self.pin_plain_keys(PinId { backup: cut, round: 0 }, index);
+        // Only the coordinator needs these lists, so the pin does not keep them.
         let kept = PinSummary { locked_by: Vec::new(), commits: Vec::new(), ..pin.summary };
         let summary = core::mem::replace(&mut pin.summary, kept);
         self.pins.reserve_exact(1);
@@ -45,7 +49,9 @@ impl Records {
             pin.saved.insert(position, entry);
         }
         pin.locks.clear();
-        pin.link.iter_mut().for_each(|link| link.is_resolved = true);
+        if let Some(link) = &mut pin.link {
+            link.is_resolved = true;
+        }
     }
 
     /// The state at a cut, if this replica has its pin.
@@ -112,6 +118,7 @@ impl<'a> CutView<'a> {
     pub fn keys_from(self, start: &Key) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
         let mut changed = self.changed_from(start).peekable();
         let mut current = self.records.records_from(Bound::Included(start)).peekable();
+        // This merges two ordered lists. If a key is in both, its saved state counts.
         core::iter::from_fn(move || {
             let Some(saved) = changed.next_if(|(key, _)| current.peek().is_none_or(|(next, _)| key <= next))
             else {
