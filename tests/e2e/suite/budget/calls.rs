@@ -1,8 +1,10 @@
 //! Clients of every wire format that send one call, and read as much of the response as a test wants.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use harness::erlang::{self, ERLANG_PORT};
 use harness::process::CLIENT_PORT;
+use proto::framing::take_message;
+use proto::packed::{Answer, EXCHANGE, take_answer};
 use std::error::Error;
 use std::net::Ipv4Addr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,6 +31,8 @@ pub(super) enum Response {
     Socket(TcpStream),
     Head(h2::client::ResponseFuture),
     Body(h2::RecvStream),
+    /// A stream of calls, and the start of its next message.
+    Results(Box<Response>, BytesMut),
 }
 
 impl Call {
@@ -67,7 +71,12 @@ impl Call {
                     .header("authorization", format!("Bearer {token}"));
                 let (head, mut body) = client.send_request(request.body(())?, false)?;
                 body.send_data(message.clone(), true)?;
-                return Ok(Response::Head(head));
+                let response = Response::Head(head);
+                return Ok(if *path == EXCHANGE {
+                    Response::Results(Box::new(response), BytesMut::new())
+                } else {
+                    response
+                });
             }
         }
         Ok(Response::Socket(socket))
@@ -96,7 +105,37 @@ impl Response {
                     body.flow_control().release_capacity(bytes.len())?;
                     return Ok(bytes);
                 }
+                Response::Results(stream, buffer) => {
+                    let Some(message) = take_message(buffer) else {
+                        let more = Box::pin(stream.read()).await?;
+                        if more.is_empty() {
+                            return Ok(more);
+                        }
+                        buffer.extend_from_slice(&more);
+                        continue;
+                    };
+                    let responses = responses_in(&message)?;
+                    if !responses.is_empty() {
+                        return Ok(responses.into());
+                    }
+                }
             }
         }
+    }
+}
+
+/// The responses in a message of a stream of calls. If it has only errors, the last of them is returned.
+fn responses_in(mut message: &[u8]) -> Outcome<Vec<u8>> {
+    let (mut responses, mut error) = (Vec::new(), None);
+    while let Some(answer) = take_answer(&mut message).map_err(|_| "a message of results is malformed")? {
+        match answer {
+            Answer::Response { bytes, .. } => responses.extend_from_slice(bytes),
+            Answer::Error(_, status) => error = Some(status),
+            Answer::Taken(_) => {}
+        }
+    }
+    match error {
+        Some(status) if responses.is_empty() => Err(status.message().into()),
+        Some(_) | None => Ok(responses),
     }
 }

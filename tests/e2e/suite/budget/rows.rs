@@ -3,9 +3,11 @@
 use super::calls::Call;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use harness::erlang::request;
 use proto::etcd::etcdserverpb as etcd;
-use proto::framing::framed;
+use proto::framing::{PREFIX_BYTES, framed};
+use proto::packed::EXCHANGE;
 use proto::v1;
 use serde_json::{Value as Json, json};
 
@@ -33,6 +35,13 @@ pub(super) fn get(path: &str) -> Call {
     Call::Http(format!("GET {path}"), "".into())
 }
 
+/// A stream that carries so many copies of a call with this framed request.
+fn packed(method: &str, request: &Bytes, copies: usize) -> Call {
+    let call =
+        v1::Call { method: method.to_owned(), request: request.slice(PREFIX_BYTES..), ..Default::default() };
+    Call::Grpc(EXCHANGE, framed(&v1::CallsRequest { calls: vec![call; copies] }))
+}
+
 /// A query for the service `web`, padded to a length.
 fn dns_query(length: u16) -> Vec<u8> {
     let mut query = b"\0\x01\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06kvnode\0\0\x21\0\x01".to_vec();
@@ -54,14 +63,13 @@ pub(super) fn all() -> Vec<Row> {
         key: "wake".into(),
         ..Default::default()
     });
+    let put_large = framed(&v1::PutRequest { key: "large".into(), value, ..Default::default() });
+    let get_medium = framed(&v1::GetRequest { key: "medium".into(), ..Default::default() });
     vec![
         Row {
             name: "gRPC",
             folder: "grpc",
-            largest: Call::Grpc(
-                "/kvnode.v1.Kv/Put",
-                framed(&v1::PutRequest { key: "large".into(), value, ..Default::default() }),
-            ),
+            largest: Call::Grpc("/kvnode.v1.Kv/Put", put_large.clone()),
             unread: Call::Grpc(
                 "/kvnode.v1.Kv/Get",
                 framed(&v1::GetRequest { key: "large".into(), ..Default::default() }),
@@ -75,6 +83,14 @@ pub(super) fn all() -> Vec<Row> {
                 }),
             ),
             is_watch: true,
+        },
+        Row {
+            name: "a stream of calls",
+            folder: "grpc",
+            largest: packed("/kvnode.v1.Kv/Put", &put_large, 1),
+            unread: packed("/kvnode.v1.Kv/Get", &get_medium, 50),
+            waiter: packed("/kvnode.v1.Kv/Get", &get_medium, 1),
+            is_watch: false,
         },
         Row {
             name: "JSON",
