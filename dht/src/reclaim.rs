@@ -70,7 +70,7 @@ impl Reclaim {
         }
         self.next_pass = ctx.now + PASS_INTERVAL;
         let bytes_max = replicas.reclaimable_bytes_max(ctx);
-        replicas.deferred_bytes = 0;
+        (replicas.deferred_bytes, ctx.memory.history_bytes_max) = (0, None);
         trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4));
         if replicas.reclaimable_bytes() <= bytes_max {
             return;

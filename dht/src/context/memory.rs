@@ -54,6 +54,8 @@ pub(crate) struct MemoryState {
     pub(crate) external: ExternalMemory,
     /// See [`MemoryUsage::transaction_bytes`].
     pub(crate) transaction_bytes: usize,
+    /// Like [`ExternalMemory::history_bytes_max`], for a transaction that was refused. It holds for the next pass that frees history.
+    pub(crate) history_bytes_max: Option<usize>,
     /// Whether the writes that add data have to wait, because the process is larger than its limit.
     pub(crate) is_growth_paused: bool,
     /// Whether any gateway has asked this node for changed keys, for a watch or a chain of backups.

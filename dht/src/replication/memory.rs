@@ -171,7 +171,8 @@ impl Replicas {
         let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
         let headroom = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
         let allowance = (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4));
-        allowance.min(ctx.memory.external.history_bytes_max.unwrap_or(usize::MAX))
+        let asked_for = [ctx.memory.external.history_bytes_max, ctx.memory.history_bytes_max];
+        asked_for.into_iter().flatten().fold(allowance, usize::min)
     }
 
     /// Whether nothing more would fit even without history and retained log.

@@ -72,7 +72,7 @@ impl Quota {
     /// # Errors
     ///
     /// [`Failure::Busy`] if other calls have taken the room, and [`Failure::TooMuchRead`] if data has.
-    pub(super) fn check(&self, ctx: &Context, charge: Charge) -> Result<(), Failure> {
+    pub(super) fn check(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         self.check_memory(ctx, charge)?;
         let (others, divisor) = match charge.is_large() {
             true => (self.large.operations, LARGE_OPERATIONS_DIVISOR),
@@ -84,7 +84,7 @@ impl Quota {
     }
 
     /// The same for a call that has started, and so already has its operations.
-    pub(super) fn check_memory(&self, ctx: &Context, charge: Charge) -> Result<(), Failure> {
+    pub(super) fn check_memory(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;
         let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
@@ -98,6 +98,12 @@ impl Quota {
         } else {
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
         };
+        if !fits && charge.is_large() && large.bytes == 0 {
+            // No other large call will return memory, so history has to make room for the retry.
+            let lacking_bytes =
+                (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
+            ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
+        }
         // Everything but live data ends or gives way, so a call within this limit can succeed later.
         let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
         match fits {

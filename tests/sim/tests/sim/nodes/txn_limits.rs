@@ -1,5 +1,6 @@
 //! Large transactions stay within a node's memory and operations, and make progress on slow links.
 
+use super::memory::put_in;
 use super::txn_support::*;
 use core::time::Duration;
 use dht::Config;
@@ -94,6 +95,19 @@ fn one_transaction_may_use_all_free_memory_but_no_more() {
     assert_eq!(read.results.iter().filter(|result| has_value(result)).count(), 12);
     let refusal = call(&mut h, 3, one_call(steps(24, get)));
     assert!(matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. })), "{refusal:?}");
+}
+
+#[test]
+fn history_gives_way_to_the_retry_of_a_large_transaction() {
+    let mut h = with_values(Release::Current, 64 * MIB, 28);
+    for _ in 0..16 {
+        let id = h.submit(1, put_in("c", "hot", MIB - 64));
+        assert!(matches!(h.reply(id), Some(Reply::Edited(_))));
+    }
+    h.advance_ms(2000);
+    assert_eq!(call(&mut h, 3, one_call(steps(28, get))), BUSY);
+    h.advance_ms(1000);
+    assert!(is_committed(&call(&mut h, 3, one_call(steps(28, get)))));
 }
 
 #[test]
