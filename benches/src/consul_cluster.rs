@@ -1,14 +1,18 @@
 //! Three servers of the installed `consul`, for comparisons. They contact only each other.
 
-use harness::Res;
 use harness::address::loopback;
 use harness::daemon::Daemon;
-use std::net::Ipv4Addr;
+use harness::poll::{ensure, until};
+use harness::{Res, http};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 /// The last octets of the servers' addresses.
 const SERVERS: [u8; 3] = [212, 213, 214];
+const HTTP_PORT: u16 = 8500;
+const STARTS_WITHIN: Duration = Duration::from_secs(60);
 
 /// A Consul cluster. Dropping it kills the servers and removes their data.
 #[derive(Debug)]
@@ -54,6 +58,26 @@ impl ConsulCluster {
             "-data-dir",
         ]);
         Daemon::start("consul-client", command.arg(self.data.join("client")))
+    }
+
+    /// Waits until every server answers a consistent read.
+    pub fn wait_for_leader(&self) -> Res<()> {
+        self.client_addrs().into_iter().try_for_each(|addr| {
+            until("Consul has a leader", STARTS_WITHIN, || {
+                http::get(addr, "/v1/catalog/nodes?consistent")
+                    .and_then(|(status, body)| ensure(status == 200, || body))
+            })
+        })
+    }
+
+    /// The addresses of the servers' HTTP API.
+    pub fn client_addrs(&self) -> Vec<SocketAddr> {
+        self.ips().map(|ip| SocketAddr::from((ip, HTTP_PORT))).to_vec()
+    }
+
+    /// The servers' processes.
+    pub fn pids(&self) -> Vec<u32> {
+        self.servers.iter().map(Daemon::pid).collect()
     }
 
     fn ips(&self) -> [Ipv4Addr; 3] {

@@ -13,12 +13,15 @@ pub struct Connection {
     answer: Vec<u8>,
 }
 
-/// The total length of an HTTP response, once its head is complete.
+/// The total length of an HTTP response, once its head is complete or, if it has chunks, once they end.
 fn length(answer: &[u8]) -> Result<Option<usize>, String> {
     let Some(end) = answer.windows(4).position(|w| w == b"\r\n\r\n") else { return Ok(None) };
     let head = String::from_utf8_lossy(answer.get(..end).unwrap_or_default()).to_lowercase();
     if !head.starts_with("http/1.1 200") {
         return Err(String::from_utf8_lossy(answer).into_owned());
+    }
+    if head.contains("transfer-encoding: chunked") {
+        return Ok(answer.ends_with(b"\r\n0\r\n\r\n").then_some(answer.len()));
     }
     let size = head.lines().find_map(|l| l.strip_prefix("content-length:")?.trim().parse::<usize>().ok());
     size.map(|n| Some(end + 4 + n)).ok_or_else(|| format!("no length: {head}"))
@@ -55,10 +58,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_response_length_follows_content_length() {
+    fn the_response_length_follows_content_length_or_the_last_chunk() {
         assert_eq!(length(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n"), Ok(None));
         let whole = b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc";
         assert_eq!(length(whole), Ok(Some(whole.len())));
+        let chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n";
+        assert_eq!(
+            [length(&chunked[..chunked.len() - 5]), length(chunked)],
+            [Ok(None), Ok(Some(chunked.len()))]
+        );
         assert!(length(b"HTTP/1.1 500 No\r\n\r\n").is_err());
     }
 }

@@ -25,13 +25,14 @@ mod commands {
     pub(crate) mod train;
     pub(crate) mod transactions;
     pub(crate) mod watches;
+    pub(crate) mod width;
 }
 
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
     history_writes, memory, network, ring_sizes, scale, scheduled_backup, size, standby, threads,
-    transactions, watches,
+    transactions, watches, width,
 };
 use std::process::ExitCode;
 
@@ -40,6 +41,8 @@ use std::process::ExitCode;
 enum Command {
     /// Writes and reads with combined calls, with single calls and on etcd, and the latency of a lone call
     Calls(calls::Settings),
+    /// CPU time of each kind of operation through each interface, compared with etcd and Consul; needs Python, Go and etcdctl
+    Width(width::Settings),
     /// Writes and transfers of 3, 6 and 12 containers with a small share of a core each, compared with etcd; needs Docker
     Scale(scale::Settings),
     /// Throughput, latency and CPU time of single calls in each workload, compared with etcd and a plain gRPC server
@@ -88,6 +91,7 @@ enum Command {
 fn main() -> ExitCode {
     let ended = match Command::parse() {
         Command::Calls(settings) => calls::run(&settings),
+        Command::Width(settings) => width::run(&settings),
         Command::Scale(settings) => scale::run(&settings),
         Command::Compare(settings) => compare::run(&settings),
         Command::Costs(settings) => costs::run(&settings),

@@ -1,0 +1,234 @@
+//! The table: what is measured, with which inputs and through which interfaces.
+
+use Interface::{
+    Collection, CommandLine, Consul, ConsulApi, Etcd, EtcdApi, Etcdctl, Go, JsonRpc, Python, Rust,
+};
+use client::Value;
+
+/// The prefix of the keys that are loaded at the start, and their number. Consul's API gets fewer.
+pub(super) const LOADED: &str = "k/";
+pub(super) const KEYS: usize = 100_000;
+pub(super) const CONSUL_KEYS: usize = 1000;
+/// The prefix of the loaded keys that have an index.
+pub(super) const INDEXED: &str = "k/000";
+/// Each value and each record of a document has this text once, so that a response can be checked in any format.
+pub(super) const MARK: &str = "user";
+/// The prefix of the key whose changes all watchers get.
+pub(super) const WATCHED: &str = "watched/";
+
+/// A way to reach servers. The last three reach the peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(super) enum Interface {
+    Rust,
+    /// The Rust client in a collection. The other clients of kvnode's own API use plain keys
+    Collection,
+    CommandLine,
+    Python,
+    Go,
+    JsonRpc,
+    EtcdApi,
+    ConsulApi,
+    #[value(skip)]
+    Etcd,
+    #[value(skip)]
+    Etcdctl,
+    #[value(skip)]
+    Consul,
+}
+
+impl Interface {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Rust => "Rust",
+            Collection => "Rust, a collection",
+            CommandLine => "command line",
+            Python => "Python",
+            Go => "Go",
+            JsonRpc => "JSON-RPC",
+            EtcdApi => "etcd's API",
+            ConsulApi => "Consul's API",
+            Etcd => "etcd",
+            Etcdctl => "etcdctl",
+            Consul => "Consul",
+        }
+    }
+
+    /// What it is compared with. etcd has no finds, so that of plain keys is compared with a collection's.
+    pub(super) fn peer(self, operation: Operation) -> Interface {
+        match (self, operation) {
+            (_, Operation::Find) => Collection,
+            (CommandLine, _) => Etcdctl,
+            (ConsulApi, _) => Consul,
+            _ => Etcd,
+        }
+    }
+
+    /// The interface that prepares its keys.
+    pub(super) fn loader(self) -> Interface {
+        match self {
+            Rust | CommandLine | Python | Go | JsonRpc => Rust,
+            Collection | EtcdApi => EtcdApi,
+            Etcd | Etcdctl => Etcd,
+            ConsulApi | Consul => self,
+        }
+    }
+}
+
+/// The drivers for Python and Go know these by their names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    Get,
+    Put,
+    List,
+    StaleList,
+    Page,
+    Count,
+    Find,
+    Export,
+    ReadMany,
+    WriteMany,
+    DeletePrefix,
+    /// A put that all watchers get, and one that none of them gets.
+    Event,
+    UnwatchedPut,
+    /// A read of Consul's catalog at this path. `{}` is the service with N instances.
+    Catalog(&'static str),
+    GrantAndRevoke,
+    ListLeases,
+}
+
+pub(super) struct Row {
+    pub(super) name: &'static str,
+    pub(super) operation: Operation,
+    /// Each N, with the number of calls in a round.
+    pub(super) inputs: &'static [(usize, u32)],
+    pub(super) interfaces: &'static [Interface],
+}
+
+const fn row(
+    name: &'static str,
+    operation: Operation,
+    inputs: &'static [(usize, u32)],
+    interfaces: &'static [Interface],
+) -> Row {
+    Row { name, operation, inputs, interfaces }
+}
+
+const ALL: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, JsonRpc, EtcdApi];
+const LISTING: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, EtcdApi];
+/// etcd's API takes only 128 operations in a transaction.
+const LONG: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, JsonRpc];
+const WATCHING: &[Interface] = &[Rust, Collection, EtcdApi];
+const CONSUL: &[Interface] = &[ConsulApi];
+
+/// The leases come last, because they stay.
+pub(super) const ROWS: &[Row] = &[
+    row("get N records", Operation::Get, &[(2, 90), (20_000, 3)], ALL),
+    row("get N records", Operation::Get, &[(2, 90), (10_000, 6)], CONSUL),
+    row("put N records", Operation::Put, &[(2, 60), (20_000, 3)], ALL),
+    row("put N records", Operation::Put, &[(2, 60), (10_000, 3)], CONSUL),
+    row("list N values", Operation::List, &[(10, 60), (KEYS, 1)], LISTING),
+    row("list N values", Operation::List, &[(10, 60), (CONSUL_KEYS, 6)], CONSUL),
+    row(
+        "stale list of N",
+        Operation::StaleList,
+        &[(10, 60), (1000, 9)],
+        &[Rust, Collection, CommandLine, EtcdApi],
+    ),
+    row("page of N", Operation::Page, &[(10, 15), (1000, 6)], LISTING),
+    row("count N keys", Operation::Count, &[(10, 60), (KEYS, 6)], LISTING),
+    row("indexed find of N", Operation::Find, &[(0, 60), (100, 30)], &[Rust]),
+    row("export N keys", Operation::Export, &[(10, 15), (KEYS, 1)], &[CommandLine]),
+    row("transaction of N reads", Operation::ReadMany, &[(2, 60), (100, 15)], ALL),
+    row("transaction of N reads", Operation::ReadMany, &[(1000, 3)], LONG),
+    row("transaction of N reads", Operation::ReadMany, &[(2, 60), (64, 30)], CONSUL),
+    row("transaction of N writes", Operation::WriteMany, &[(2, 45), (100, 9)], ALL),
+    row("transaction of N writes", Operation::WriteMany, &[(1000, 3)], LONG),
+    row("transaction of N writes", Operation::WriteMany, &[(2, 45), (64, 15)], CONSUL),
+    row("delete a prefix of N", Operation::DeletePrefix, &[(10, 15), (20_000, 1)], LISTING),
+    row("event for N watchers", Operation::Event, &[(1, 45), (1000, 12)], WATCHING),
+    row("put beside N watchers", Operation::UnwatchedPut, &[(1000, 60)], WATCHING),
+    row("catalog/service of N", Operation::Catalog("catalog/service/{}"), &[(2, 90), (200, 30)], CONSUL),
+    row(
+        "health/service of N",
+        Operation::Catalog("health/service/{}?passing"),
+        &[(2, 90), (200, 30)],
+        CONSUL,
+    ),
+    row("health/checks of N", Operation::Catalog("health/checks/{}"), &[(2, 90), (200, 30)], CONSUL),
+    row("catalog/services", Operation::Catalog("catalog/services"), &[(200, 90)], CONSUL),
+    row("catalog/nodes", Operation::Catalog("catalog/nodes"), &[(200, 30)], CONSUL),
+    row("catalog/node", Operation::Catalog("catalog/node/{}-0"), &[(200, 90)], CONSUL),
+    row("grant and revoke a lease", Operation::GrantAndRevoke, &[(1, 45)], &[EtcdApi]),
+    row("list N leases", Operation::ListLeases, &[(10, 15), (10_000, 3)], &[CommandLine, EtcdApi]),
+];
+
+pub(super) fn key(prefix: &str, number: usize) -> String {
+    format!("{prefix}{number:06}")
+}
+
+/// The value of a loaded key.
+pub(super) fn small_value(number: usize) -> String {
+    format!(r#"{{"n":{number},"name":"{MARK}{number:090}"}}"#)
+}
+
+/// One input of a row.
+pub(super) struct Call {
+    /// What an interface does. For the rows with watchers, that is a put.
+    pub(super) operation: Operation,
+    /// The records, keys or leases that it handles.
+    pub(super) items: usize,
+    /// The prefix of each watcher, and how many events a call causes.
+    pub(super) watched: Vec<String>,
+    pub(super) events: usize,
+    /// The document of a get or a put, as JSON and as a value.
+    pub(super) text: String,
+    pub(super) value: Value,
+    key: String,
+}
+
+impl Call {
+    pub(super) fn new(operation: Operation, size: usize) -> Call {
+        let (operation, items, watched, events) = if operation == Operation::Event {
+            (Operation::Put, 2, vec![WATCHED.to_owned(); size], size)
+        } else if operation == Operation::UnwatchedPut {
+            (Operation::Put, 2, (0..size).map(|number| key("idle/", number)).collect(), 0)
+        } else {
+            (operation, size, Vec::new(), 0)
+        };
+        let records = if matches!(operation, Operation::Get | Operation::Put) { items } else { 0 };
+        let record = |id| format!(r#"{{"id":{id},"name":"{MARK}{id}","tags":["a","b"]}}"#);
+        let text = format!("[{}]", Vec::from_iter((0..records).map(record)).join(","));
+        let value = formats::json::parse(&text).expect("the document is JSON");
+        let key = match operation {
+            Operation::Get | Operation::Put | Operation::Event | Operation::UnwatchedPut => {
+                format!("{WATCHED}document")
+            }
+            // N is a power of ten, so leading zeros select that many keys.
+            Operation::List | Operation::StaleList | Operation::Count | Operation::Export => {
+                format!("{LOADED}{}", "0".repeat(7 - items.to_string().len()))
+            }
+            Operation::Page | Operation::ReadMany => LOADED.to_owned(),
+            Operation::Find => INDEXED.to_owned(),
+            Operation::WriteMany => "written/".to_owned(),
+            Operation::DeletePrefix => "deleted/".to_owned(),
+            Operation::Catalog(path) => path.replace("{}", &service(items)),
+            Operation::GrantAndRevoke | Operation::ListLeases => String::new(),
+        };
+        Call { operation, items, watched, events, text, value, key }
+    }
+
+    /// The key, prefix or path of one call of a round.
+    pub(super) fn key(&self, run: u32) -> String {
+        if self.operation == Operation::DeletePrefix {
+            format!("{}{run}/", self.key)
+        } else {
+            self.key.clone()
+        }
+    }
+}
+
+/// The name of the service with so many instances.
+pub(super) fn service(instances: usize) -> String {
+    format!("service-{instances}")
+}
