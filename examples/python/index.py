@@ -13,7 +13,7 @@ def apply(name: str, batch: kvnode.Changes, tx: kvnode.Transaction) -> None:
         if (entry := tx.get(f"indexed/{change.key}")) is not None:
             tx.delete(entry)
             tx.delete(f"indexed/{change.key}")
-        if change.action == "put":
+        if change.action == "put" and isinstance(change.value, dict) and "owner" in change.value:
             entry = f"owner/{change.value['owner']}/{change.key}"
             tx.put(entry, change.version)
             tx.put(f"indexed/{change.key}", entry)
