@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -28,6 +29,8 @@ pub(crate) struct Endpoints {
     given: Vec<Endpoint>,
     /// The nodes of all endpoints, in their order.
     nodes: Mutex<Arc<[Arc<Node>]>>,
+    /// Their number, which every call needs.
+    count: AtomicUsize,
     /// The timeout for each step of the first connection, and for lookups.
     patience: Duration,
 }
@@ -57,11 +60,15 @@ impl Endpoints {
         let nodes = Mutex::new(given.iter().map(|endpoint| Arc::clone(&endpoint.any)).collect());
         let patience =
             config.connect_timeout.unwrap_or(config.deadline.clamp(STEP_TIMEOUT, SLOW_STEP_TIMEOUT));
-        Endpoints { given, nodes, patience }
+        Endpoints { count: AtomicUsize::new(given.len()), given, nodes, patience }
     }
 
     pub(crate) fn nodes(&self) -> Arc<[Arc<Node>]> {
         Arc::clone(&self.nodes.lock())
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
     }
 
     /// Whether lookups may find more nodes.
@@ -111,6 +118,7 @@ impl Endpoints {
         let mut all = self.nodes.lock();
         endpoint.update(addresses);
         *all = self.given.iter().flat_map(|endpoint| endpoint.nodes.lock().clone()).collect();
+        self.count.store(all.len(), Ordering::Relaxed);
     }
 }
 

@@ -426,7 +426,7 @@ impl Client {
         F: Fn(Channel) -> A,
         A: Future<Output = Result<tonic::Response<T>, Status>>,
     {
-        let endpoints = u32::try_from(self.0.endpoints.nodes().len()).unwrap_or(u32::MAX);
+        let endpoints = u32::try_from(self.0.endpoints.count()).unwrap_or(u32::MAX);
         let attempt_max = self.0.config.deadline / endpoints.clamp(1, 4);
         Ok(self.run_within(attempt_max, Target::Endpoint, Effect::Read, call).await?.0.into_inner())
     }
@@ -439,7 +439,7 @@ impl Client {
     /// The timeout for one attempt of a retryable call. It leaves time to fail over from an unresponsive node, if there is another.
     /// It is a little more than half of the deadline, because by default a node reports a missing quorum after exactly half.
     pub(crate) fn attempt_timeout(&self) -> Duration {
-        let has_other = self.0.endpoints.nodes().len() > 1 || self.0.discovered.read().len() > 1;
+        let has_other = self.0.endpoints.count() > 1 || self.0.discovered.read().len() > 1;
         if has_other { self.0.config.deadline / 20 * 11 } else { self.0.config.deadline }
     }
 

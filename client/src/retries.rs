@@ -33,9 +33,8 @@ pub(crate) struct Retries<'a> {
     attempt_max: Duration,
     attempt: usize,
     timeouts: usize,
-    /// The number of configured endpoints when the latest attempt began, and whether it went to one of them.
+    /// The number of configured endpoints when the latest attempt began.
     endpoints: usize,
-    is_at_endpoint: bool,
     attempts: Attempts<'a>,
     /// How long a node took to answer that there is no quorum.
     refusal_took: Option<Duration>,
@@ -56,7 +55,6 @@ impl<'a> Retries<'a> {
             attempt: 0,
             timeouts: 0,
             endpoints: 0,
-            is_at_endpoint: false,
             attempts: Attempts::new(effect, client.0.authorization.as_ref()),
             refusal_took: None,
             not_ready_took: None,
@@ -106,9 +104,7 @@ impl<'a> Retries<'a> {
     }
 
     async fn connect(&mut self, node: &Arc<Node>) -> Result<Channel, Error> {
-        let configured = self.client.0.endpoints.nodes();
-        self.endpoints = configured.len();
-        self.is_at_endpoint = configured.iter().any(|endpoint| Arc::ptr_eq(endpoint, node));
+        self.endpoints = self.client.0.endpoints.count();
         let channel = node.channel().await?;
         // Another refusal would come too late, and "not applied" would become "outcome unknown".
         let is_late = self.refusal_took.is_some_and(|took| Instant::now() + took >= self.deadline);
@@ -147,7 +143,9 @@ impl<'a> Retries<'a> {
             Next::Retry => Some(self.attempts.next_pause()),
             Next::TryOthers | Next::GiveUp => None,
         };
-        let is_routed = self.attempt == 0 && !self.is_at_endpoint;
+        let is_at_endpoint =
+            self.client.0.endpoints.nodes().iter().any(|endpoint| Arc::ptr_eq(endpoint, &sending.node));
+        let is_routed = self.attempt == 0 && !is_at_endpoint;
         if !is_routed {
             self.client.0.cursor.fetch_add(1, Ordering::Relaxed);
         }
