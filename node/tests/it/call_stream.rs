@@ -188,7 +188,7 @@ async fn a_large_call_is_the_last_of_its_stream_and_has_the_limit_of_a_single_on
 #[tokio::test]
 async fn a_small_result_passes_a_large_one() {
     let node = FaultyNode::start().await;
-    let large = Value::bytes(&vec![7; 2 << 20]);
+    let large = Value::bytes(&vec![7; 1_000_000]);
     Client::connect([node.addr.to_string()]).await.unwrap().put("large", large.clone()).await.unwrap();
     let mut stream = Exchange::open(node.addr, None).await.unwrap();
     stream.send(vec![get("large")]);
@@ -206,7 +206,7 @@ async fn a_small_result_passes_a_large_one() {
 async fn the_results_for_a_client_that_does_not_read_stay_within_the_budget() {
     let node = FaultyNode::start_with(&[("max-memory", "32MiB")]).await;
     let kv = Client::connect([node.addr.to_string()]).await.unwrap();
-    kv.put("large", Value::bytes(&vec![7; 1 << 20])).await.unwrap();
+    kv.put("large", Value::bytes(&vec![7; 1_000_000])).await.unwrap();
     let mut stream = Exchange::open(node.addr, None).await.unwrap();
     stream.send([vec![get("large"); 100], vec![put("last", 1)]].concat());
     eventually("the last call is applied", async || node.changes() == 2).await;

@@ -103,6 +103,7 @@ async fn the_deadline_of_the_request_ends_each_call() {
 }
 
 #[tokio::test]
+#[ignore = "slow, but in the gate"]
 async fn a_stuck_call_does_not_keep_the_others_of_its_request_charged() {
     let node = FaultyNode::start_with(&[("max-memory", "32MiB")]).await;
     let mut open = Vec::new();

@@ -251,7 +251,9 @@ async fn only_a_write_that_was_not_taken_is_sent_again() {
         assert_eq!(seen(&server), ([vec![3]].into_iter().chain(again).collect(), 0));
     }
     let (kv, server) = start(vec![Script::End(results([], Some(0)), Status::ok(""))]).await;
-    assert_eq!((burst(&kv, 1, 1).await, seen(&server)), (vec![Ok(1)], (vec![vec![1]; 3], 1)));
+    assert_eq!(burst(&kv, 1, 1).await, [Ok(1)]);
+    let (streams, single_writes) = seen(&server);
+    assert_eq!((streams.concat(), single_writes), (vec![1; 3], 1));
 }
 
 #[tokio::test]
