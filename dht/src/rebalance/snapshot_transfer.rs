@@ -147,6 +147,10 @@ impl SnapshotTransfers {
             journal.write_chunk(stream, chunk.clone());
         }
         let complete = t.receiver.receive(chunk);
+        // A hot key arrives many times. Counting each copy would make this node refuse a replica that fits.
+        let replaced_bytes = t.receiver.take_replaced_bytes().min(t.bytes);
+        t.bytes -= replaced_bytes;
+        self.incoming_bytes -= replaced_bytes;
         let chunks = t.receiver.chunks_received();
         let Some((records, snapshot)) = complete.zip(snapshot) else {
             return send_ack(ctx, from, ack(chunks, None));

@@ -27,14 +27,16 @@ fn change_of(key: &Key, version: VersionRef<'_>) -> ChangedKey {
 }
 
 impl IncomingCollection {
-    /// Replaces a key's versions at or after `since`.
-    pub(crate) fn install_history(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) {
+    /// Replaces a key's versions at or after `since`. Returns the size of the replaced ones.
+    pub(crate) fn install_history(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) -> usize {
+        let mut replaced_bytes = 0;
         // A key can arrive several times. It is taken out of the counters here, and counted again below.
         if self.count_key(key, false) {
             let c = &mut self.collection;
             for version in c.histories.get(key).into_iter().flat_map(|history| history.since(since)) {
                 c.versions_bytes = c.versions_bytes.saturating_sub(version.size_bytes());
                 c.changes.remove(&change_of(key, version));
+                replaced_bytes += version.size_bytes();
             }
             c.histories.truncate(key, since);
         }
@@ -57,6 +59,7 @@ impl IncomingCollection {
             });
         }
         self.count_key(key, true);
+        replaced_bytes
     }
 
     /// Adds a key to the counters and to its lease, or removes it from them. Returns whether it has a history.

@@ -156,15 +156,19 @@ pub(crate) struct IncomingHistory {
 }
 
 impl IncomingHistory {
-    pub(crate) fn install(&mut self, list: u64, run: EventRun) {
+    /// Appends events to a list. Returns the size of the earlier ones that the sender has discarded since it sent them.
+    pub(crate) fn install(&mut self, list: u64, run: EventRun) -> usize {
         let events = self.lists.entry(list).or_default();
+        let bytes_before = events.bytes();
         // Nothing frees the garbage of a snapshot that is incomplete.
         events.discard_before(run.kept_from, &mut Garbage::default());
+        let discarded_bytes = bytes_before - events.bytes();
         self.is_broken |= run.from != events.end();
         for event in run.events {
             self.is_broken |= events.newest().is_some_and(|last| last.index > event.index);
             events.push(event);
         }
+        discarded_bytes
     }
 
     /// The history, or `None` if the events do not fit its outline.

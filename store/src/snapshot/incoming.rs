@@ -19,12 +19,19 @@ pub struct IncomingSnapshot {
     /// The parts of the metadata so far, without the leases and the events.
     table: Table,
     next: u32,
+    /// See [`IncomingSnapshot::take_replaced_bytes`].
+    replaced_bytes: usize,
 }
 
 impl IncomingSnapshot {
     /// The number of chunks received.
     pub fn chunks_received(&self) -> u32 {
         self.next
+    }
+
+    /// The size of the values, versions and events that later chunks have replaced or discarded since the last call.
+    pub fn take_replaced_bytes(&mut self) -> usize {
+        core::mem::take(&mut self.replaced_bytes)
     }
 
     /// Applies a chunk, and returns the complete state after the last one. Ignores chunks out of sequence.
@@ -36,12 +43,17 @@ impl IncomingSnapshot {
         self.next += 1;
         for (key, record) in chunk.records {
             match record {
-                Some(record) => self.records.records.update(&key, |_| (record.version, record.value)),
+                Some(record) => self.records.records.update(&key, |former| {
+                    let former = former.and_then(|former| former.value);
+                    self.replaced_bytes += former.map_or(0, |value| value.as_bytes().len());
+                    (record.version, record.value)
+                }),
                 None => self.records.records.remove(&key),
             }
         }
         for KeyHistoryChunk { collection, key, since, versions } in chunk.histories {
-            self.collections.entry(collection).or_default().install_history(&key, since, versions);
+            let collection = self.collections.entry(collection).or_default();
+            self.replaced_bytes += collection.install_history(&key, since, versions);
         }
         let metadata = match chunk.metadata?.0 {
             Form::Whole(whole) => Some(*whole),
@@ -90,7 +102,9 @@ impl IncomingSnapshot {
             (ItemName::Lease(name, id), None) => {
                 self.collections.entry(name).or_default().install_lease(id, None)
             }
-            (ItemName::Events(queue), Some(Item::Events(run))) => self.history.install(queue, *run),
+            (ItemName::Events(queue), Some(Item::Events(run))) => {
+                self.replaced_bytes += self.history.install(queue, *run);
+            }
             (name, Some(item)) => _ = self.table.insert(name, item),
             (name, None) => _ = self.table.remove(&name),
         }
