@@ -72,7 +72,7 @@ fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
     let written = request.possible_writes().filter(|key| logged.contains_key(*key)).min();
     let (ring, partition) = (trailer.ring?, ctx.partition(written.or(logged.keys().next())?));
     // Another ring may have other partitions. Its point is refused, whatever the position.
-    let foreign = trailer.read_points.values().next().filter(|_| Some(ring) != ctx.ring);
+    let foreign = if Some(ring) == ctx.ring { None } else { trailer.read_points.values().next() };
     let position = *trailer.read_points.get(&partition).or(foreign)?;
     Some(CommitPoint { ring, partition, position, started_us: None })
 }
