@@ -234,6 +234,11 @@ impl<M: Machine> Cluster<M> {
         (self.order, self.now)
     }
 
+    /// Records the replicas' states from now on, for a consumer that a script runs.
+    pub(crate) fn record_applied_states(&mut self) {
+        self.settings.adds_consumers = true;
+    }
+
     /// Sets after how many inputs a node's replica state is checked again.
     pub fn set_records_check_interval(&mut self, inputs: u64) {
         self.settings.records_check_interval = inputs;

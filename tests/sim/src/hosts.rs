@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. An invariant violation fails the test, and so does a wait that times out.
 
+mod consumer;
 mod durable;
 mod links;
 mod replicas;

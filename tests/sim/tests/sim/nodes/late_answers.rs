@@ -13,6 +13,7 @@ use messages::tx::Step;
 use messages::{Message, Reply, Request, RequestId};
 use paxos::PaxosBody;
 use ring::PartitionId;
+use sim::consumer::ConsumerCounts;
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::mutant::MutantNode;
 use sim::workload::keys_in;
@@ -150,9 +151,8 @@ fn a_status_that_was_asked_in_an_earlier_term_does_not_answer_a_later_read() {
 }
 
 /// A transaction has validated a key with a TTL, and its decision is late. Returns whether the key outlives the TTL until then.
-fn is_kept_until_the_commit<M: Machine>(hosts: Hosts<M>) -> bool {
-    let mut h = ring(hosts);
-    let ((_, written), (_, key)) = (key_at(&h, 2, "a"), key_at(&h, 3, "b"));
+fn is_kept_until_the_commit<M: Machine>(h: &mut Hosts<M>) -> bool {
+    let ((_, written), (_, key)) = (key_at(h, 2, "a"), key_at(h, 3, "b"));
     let expiring = Change::PutFor { value: Value::int(OLD), condition: Condition::Always, ttl_ms: 500 };
     assert!(is_committed(&h.call(1, transact(one_call(vec![change(&key, expiring)])))));
     let steps: Vec<Step> = vec![get(&key), put(&written, Value::int(NEW))];
@@ -162,19 +162,35 @@ fn is_kept_until_the_commit<M: Machine>(hosts: Hosts<M>) -> bool {
     let commit = h.submit(1, transact(TxRequest { log: open.log, ..one_call(Vec::new()) }));
     h.advance_ms(1000);
     // The transaction follows the second read, so it cannot have seen a key that the first one misses.
-    let is_kept = read(&mut h, 3, &key).is_some();
-    assert_eq!(read(&mut h, 3, &written), None);
+    let is_kept = read(h, 3, &key).is_some();
+    assert_eq!(read(h, 3, &written), None);
     h.heal();
     assert!(h.reply(commit).as_ref().is_some_and(is_committed));
     h.advance_ms(100);
-    assert_eq!(read(&mut h, 3, &key), None);
+    assert_eq!(read(h, 3, &key), None);
     is_kept
 }
 
 #[test]
 fn a_key_expires_only_when_the_transaction_that_has_validated_it_is_finished() {
-    assert!(is_kept_until_the_commit(Hosts::with(1, config())));
-    assert!(!is_kept_until_the_commit(mutated(config(), "expiry-waits")));
+    assert!(is_kept_until_the_commit(&mut ring(Hosts::with(1, config()))));
+    assert!(!is_kept_until_the_commit(&mut ring(mutated(config(), "expiry-waits"))));
+}
+
+/// What a consumer of every change meets in that schedule.
+fn consume_an_expiry_under_a_lock<M: Machine>(hosts: Hosts<M>) -> Result<ConsumerCounts, String> {
+    ring(hosts).with_consumer(&[1, 2, 3], &config(), |h| assert!(is_kept_until_the_commit(h)))
+}
+
+#[test]
+fn a_consumer_gets_the_expiry_of_a_locked_key_once_and_at_the_end_of_the_lock() {
+    let counts = consume_an_expiry_under_a_lock(Hosts::with(1, config())).expect("the consumer is exact");
+    assert_eq!(
+        [counts.get("expiry under a lock"), counts.get("Applied(Expiry)")],
+        [Some(&1); 2],
+        "{counts:?}"
+    );
+    assert!(consume_an_expiry_under_a_lock(mutated(config(), "expiries-delivered")).is_err());
 }
 
 /// A leader resumes from a pause, in which it was deposed, and opens a snapshot before it hears from the others.

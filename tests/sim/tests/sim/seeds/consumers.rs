@@ -50,12 +50,6 @@ fn consumers_stay_exact_through_expiries_and_the_restores_and_deletions_of_colle
 }
 
 #[test]
-#[ignore = "slow, but in the gate"]
-fn consumers_stay_exact_when_keys_expire_under_locks() {
-    consume(1..7, Profile::Messages, Scenario::Commits, Storage::Memory, &["expiry under a lock"]);
-}
-
-#[test]
 #[ignore = "slow"]
 fn consumers_stay_exact_while_the_ring_grows_shrinks_and_is_upgraded() {
     consume(1..7, Profile::Messages, Scenario::GrowShrink, Storage::Memory, &["Applied(Write)"]);
