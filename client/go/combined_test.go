@@ -178,6 +178,9 @@ func TestABadOrForbiddenCallFailsNoOther(t *testing.T) {
 	}
 	allSucceed(outcomes[len(bad):])
 	fails(t, bad[0](), "", ErrAccessDenied)
+	singly := connect(t, Config{Endpoints: r.endpoints(), TokenFile: r.path("app.credential"), DisableCombining: true})
+	equal(t, errorOf(singly.Put(ctx, "other/key", 1)), bad[0]())
+	must(singly.Put(ctx, "bank/c", 1))
 	equal(t, kv.pausedFor() > 0, false)
 }
 

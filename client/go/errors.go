@@ -40,6 +40,7 @@ var ErrLockLost = errors.New("lock lost")
 // The codes of docs/reference/errors.md that the client reports or acts on.
 const (
 	codeUnauthenticated     = "KV-ACC-002"
+	codePermissionDenied    = "KV-ACC-003"
 	codeUpgradeUnfinished   = "KV-BAK-013"
 	codeSettingInvalid      = "KV-CFG-004"
 	codeCompacted           = "KV-COL-001"

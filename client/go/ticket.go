@@ -34,7 +34,8 @@ func (t *transport) callSingly(ctx context.Context, n *node, a attempt, r *retri
 	}
 	if r.effect == write && r.ticket == "" {
 		var err error
-		if r.ticket, err = t.newTicket(ctx, r.request, r.key); err != nil {
+		// A user who may not read there may not write either, and the write's own error names the right permission.
+		if r.ticket, err = t.newTicket(ctx, r.request, r.key); err != nil && !hasCode(err, codePermissionDenied) {
 			return nil, err.(*Error)
 		}
 	}

@@ -9,7 +9,7 @@ import threading
 
 import kvnode
 import kvnode.aio
-from support import TIMEOUT_S, Case, Proxy, address, shared_ring, slow
+from support import TIMEOUT_S, Case, Proxy, Ring, address, shared_ring, slow
 
 NO_QUORUM = json.dumps(
     {"error": {"code": "KV-OP-001", "message": "no quorum", "cause": "cut off", "fix": "wait", "outcome": "not_done"}}
@@ -111,6 +111,20 @@ class Proxies(Case):
         with self.fails(kvnode.ConflictError, "KV-CON-001"):
             self.kv.put(self.name, 1, if_absent=True)
         self.assertEqual(self.proxy.paths.count("transactions/point"), 1)
+
+    @slow
+    def test_a_user_needs_only_the_permission_to_write(self):
+        ring = self.closing(Ring(1))
+        token = ring.output("user", "add", "shop", "--users", "users.toml", "--write", "shop/", "--monitor").strip()
+        ring.start(["--users", "users.toml", "--replication-factor", 1], ["--token", token])
+        errors = []
+        for endpoint in (ring.endpoints[0], self.closing(HttpProxy(ring.endpoints[0])).endpoint):
+            kv = self.client(endpoint, token=token, route_to_leader=False)
+            kv.incr("shop/n")
+            with self.fails(kvnode.AccessDeniedError, "KV-ACC-003") as caught:
+                kv.incr("other/n")
+            errors.append(str(caught.exception))
+        self.assertEqual(*errors)
 
     def test_a_client_without_an_http_proxy_needs_no_point(self):
         tunnel = self.closing(Proxy(shared_ring().endpoints[0]))

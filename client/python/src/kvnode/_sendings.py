@@ -13,7 +13,7 @@ from .errors import Error, OutcomeUnknownError, UnavailableError
 TICKET_HEADER = "X-Kvnode-Ticket-Bin"
 TICKET_USED_HEADER = b"x-kvnode-ticket-used"
 
-# Returns a new ticket within so many seconds.
+# Returns a new ticket within so many seconds. It is empty if every node will refuse the write.
 TicketSource = Callable[[float], Awaitable[str]]
 
 
@@ -32,6 +32,8 @@ class Sendings:
     async def get_ticket(self, timeout_s: float) -> None:
         if self._source is not None:
             self.ticket = await self._source(timeout_s)
+        if not self.ticket:
+            self._source = None
 
     def headers(self) -> dict[str, str]:
         return {TICKET_HEADER: self.ticket} if self.ticket else {}

@@ -6,8 +6,8 @@ import os
 from ._points import Decider
 from ._routes import routing_key
 from ._transport import Effect, Transport
-from ._wire import COMMIT_UNKNOWN, Message
-from .errors import OutcomeUnknownError
+from ._wire import COMMIT_UNKNOWN, PERMISSION_DENIED, Message
+from .errors import AccessDeniedError, OutcomeUnknownError
 
 
 async def write(transport: Transport, method: str, request: Message) -> Message:
@@ -15,7 +15,13 @@ async def write(transport: Transport, method: str, request: Message) -> Message:
 
     async def new_ticket(timeout_s: float) -> str:
         decider = Decider(transport, request.get("collection", ""), routing_key(request) or "")
-        point = await decider.point_of_write(timeout_s)
+        try:
+            point = await decider.point_of_write(timeout_s)
+        except AccessDeniedError as error:
+            if error.code != PERMISSION_DENIED:
+                raise
+            # A user who may not read there may not write either, and the write's own error names the right permission.
+            return ""
         return base64.b64encode(os.urandom(16) + base64.b64decode(point)).decode()
 
     try:
