@@ -80,6 +80,17 @@ impl FreshnessChecks {
         }
     }
 
+    /// Begins the next check along with a peer's, if it is due soon. The nodes of a small ring thus check at the same moment,
+    /// and a node's answer shares a packet with its question.
+    pub(crate) fn on_peer_check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        let soon = ctx.now + ctx.timeout(Timing::Freshness) / 2;
+        let is_regular = self.last + ctx.timeout(Timing::Freshness) / 2 <= ctx.now;
+        if self.peers.len() <= ASKED_AT_ONCE_MAX && is_regular && self.next.is_some_and(|at| at <= soon) {
+            self.next = Some(ctx.now);
+            self.handle_timeout(ctx, replicas);
+        }
+    }
+
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.follow_up_at.or(self.next)
     }
@@ -120,6 +131,9 @@ impl FreshnessChecks {
         self.follow_up_at = Some(ctx.now + delay);
         // The next check is early by that delay, so that its own follow-up is in time (invariant 4).
         self.next = Some(ctx.now + (interval - delay));
+        if first.is_none() && !self.peers.is_empty() {
+            ctx.members.send_digest_early(ctx.now);
+        }
         for (id, peer) in &mut self.peers {
             if first.contains(id) {
                 peer.ask(ctx, self.check_id);
