@@ -449,8 +449,24 @@ impl Client {
     }
 
     /// Like [`Client::run`], but abandons an attempt after `attempt_max`. That doubles when every endpoint has been too slow.
-    pub(crate) async fn run_within<T, F, A>(
+    pub(crate) fn run_within<T, F, A>(
         &self,
+        attempt_max: Duration,
+        target: Target<'_>,
+        effect: Effect,
+        call: F,
+    ) -> impl Future<Output = Result<(T, Arc<Node>), Error>>
+    where
+        F: Fn(Channel) -> A,
+        A: Future<Output = Result<T, Status>>,
+    {
+        self.run_since(Instant::now(), attempt_max, target, effect, call)
+    }
+
+    /// Like [`Client::run_within`], for one step of an operation whose deadline counts from `begin`.
+    pub(crate) async fn run_since<T, F, A>(
+        &self,
+        begin: Instant,
         attempt_max: Duration,
         target: Target<'_>,
         effect: Effect,
@@ -461,7 +477,7 @@ impl Client {
         A: Future<Output = Result<T, Status>>,
     {
         self.refresh_in_background();
-        let (mut retries, mut failed) = (Retries::new(self, attempt_max, target, effect), None);
+        let (mut retries, mut failed) = (Retries::new(self, begin, attempt_max, target, effect), None);
         loop {
             let (sending, channel);
             (retries, sending, channel) = retries.next(failed).await?;

@@ -43,8 +43,13 @@ pub(crate) struct Retries<'a> {
 }
 
 impl<'a> Retries<'a> {
-    pub(crate) fn new(client: &'a Client, attempt_max: Duration, target: Target<'a>, effect: Effect) -> Self {
-        let begin = Instant::now();
+    pub(crate) fn new(
+        client: &'a Client,
+        begin: Instant,
+        attempt_max: Duration,
+        target: Target<'a>,
+        effect: Effect,
+    ) -> Self {
         Retries {
             client,
             target,

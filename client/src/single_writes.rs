@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use proto::error::ApiError;
 use proto::{TICKET_HEADER, TICKET_USED_HEADER};
 use std::sync::Arc;
+use tokio::time::Instant;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
@@ -44,14 +45,15 @@ impl Sendings {
 }
 
 impl Client {
-    /// Makes a write without a stream, and repeats it while it is refused.
+    /// Makes a write without a stream, and repeats it while it is refused. Its deadline counts from `begin`.
     pub(crate) fn write_singly<'a>(
         &'a self,
         write: Write<'a>,
+        begin: Instant,
     ) -> BoxFuture<'a, Result<(Bytes, Arc<Node>), Error>> {
         Box::pin(async move {
             let Write { path, request, target, attempt_max, .. } = write;
-            let (point, sendings) = (&self.ticket_point(write).await?, &Mutex::new(Sendings::new()));
+            let (point, sendings) = (&self.ticket_point(write, begin).await?, &Mutex::new(Sendings::new()));
             let call = |channel: Channel| async move {
                 let mut metadata = MetadataMap::new();
                 if let Some(point) = point {
@@ -68,7 +70,7 @@ impl Client {
                 }
                 result
             };
-            let result = self.run_within(attempt_max, target, Effect::Write, call).await;
+            let result = self.run_since(begin, attempt_max, target, Effect::Write, call).await;
             result.map_err(|error| {
                 if error.has_code(errors::COMMIT_UNKNOWN) {
                     self.0.points.clear();
@@ -80,9 +82,9 @@ impl Client {
     }
 
     /// The point for the ticket of a write, if it gets one.
-    async fn ticket_point(&self, write: Write<'_>) -> Result<Option<Bytes>, Error> {
+    async fn ticket_point(&self, write: Write<'_>, begin: Instant) -> Result<Option<Bytes>, Error> {
         let Some(decider) = write.decider.filter(|_| self.0.config.expects_proxies) else { return Ok(None) };
-        match decider.point(write.request.size_bytes()).await {
+        match decider.point(write.request.size_bytes(), begin).await {
             Ok(point) => Ok(Some(point)),
             // The key or the caller is refused, and the write's own error says that best. Or a proxy allows only some methods.
             Err(Error::Rejected(detail))

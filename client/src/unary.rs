@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 pub(crate) const GET: &str = "/kvnode.v1.Kv/Get";
 pub(crate) const DESCRIBE: &str = "/kvnode.v1.Kv/Describe";
@@ -72,12 +73,15 @@ impl Client {
 
     pub(crate) async fn write_encoded(&self, write: Write<'_>) -> Result<(Bytes, Arc<Node>), Error> {
         let Write { path, request, target, attempt_max, .. } = write;
+        let begin = Instant::now();
         if self.0.config.combines_calls {
             let call = |channel: Channel| async move { channel.streams().call(path, request, true).await };
-            if let (Some(response), node) = self.run_within(attempt_max, target, Effect::Write, call).await? {
+            if let (Some(response), node) =
+                self.run_since(begin, attempt_max, target, Effect::Write, call).await?
+            {
                 return Ok((response, node));
             }
         }
-        self.write_singly(write).await
+        self.write_singly(write, begin).await
     }
 }

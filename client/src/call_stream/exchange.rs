@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use core::future::{poll_fn, ready};
 use core::pin::pin;
 use futures_util::{StreamExt, stream};
-use http::header::{CONTENT_TYPE, TE};
+use http::header::{CONTENT_TYPE, SERVER, TE};
 use http::{HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -68,7 +68,12 @@ async fn exchange(streams: &Weak<CallStreams>, transport: Transport, queue: &Arc
         Err(_) => {
             streams.upgrade().iter().for_each(|streams| streams.on_slow_opening());
             queue.stop_waiting();
-            opening.await
+            let opened = opening.await;
+            if opened.is_ok() && queue.is_closed() {
+                // A proxy that buffers requests also responds, once the request has ended.
+                return;
+            }
+            opened
         }
     };
     match opened {
@@ -117,7 +122,9 @@ async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, 
     } else if head.status != StatusCode::OK {
         return Err(Status::unimplemented(head.status.to_string()));
     }
-    let mut responses = Responses { body, buffer: BytesMut::new() };
+    // A node does not name itself, but nginx does.
+    let is_proxied = head.headers.contains_key(SERVER);
+    let mut responses = Responses { body, buffer: BytesMut::new(), is_proxied };
     if responses.next().await?.is_empty() {
         Ok(responses)
     } else {
@@ -129,6 +136,7 @@ async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, 
 struct Responses {
     body: Body,
     buffer: BytesMut,
+    is_proxied: bool,
 }
 
 impl Responses {
@@ -151,7 +159,7 @@ impl Responses {
 
     /// Lets the queue send, and passes on the results until the stream ends. Returns why it has.
     async fn pass_on(mut self, queue: &Queue) -> Status {
-        queue.set_open();
+        queue.set_open(self.is_proxied);
         let (mut parts, mut answers) = (BTreeMap::new(), Vec::new());
         loop {
             let read = self.next().await.and_then(|message| read_answers(&message, &mut parts, &mut answers));

@@ -14,6 +14,8 @@ use tonic::Status;
 
 /// With so many messages that the connection has not taken, further calls get another stream.
 const UNSENT_MESSAGES_MAX: usize = 64;
+/// By default, nginx resets a request whose body exceeds 1 MiB, even if that is a stream.
+const PROXIED_BYTES_MAX: usize = 1_000_000;
 /// The room that a new message has.
 const FIRST_BYTES: usize = 1 << 10;
 
@@ -61,6 +63,8 @@ struct State {
     /// It takes no more calls.
     is_closed: bool,
     unsent: VecDeque<Message>,
+    /// How much more it may send. `None` once it is known that no proxy limits that.
+    bytes_left: Option<usize>,
     /// How many calls have a number, and how many of those the connection has taken.
     numbered: u64,
     sent: u64,
@@ -98,6 +102,7 @@ impl Queue {
             phase: Phase::Opening { writes_wait },
             is_closed: false,
             unsent: VecDeque::new(),
+            bytes_left: Some(PROXIED_BYTES_MAX),
             numbered: 0,
             sent: 0,
             waiting: BTreeMap::new(),
@@ -141,6 +146,13 @@ impl Queue {
                 return Err(Refusal::NotOpen);
             }
             let added_bytes = call_bytes(path, request_bytes);
+            if let Some(left) = &mut state.bytes_left {
+                // The first call would fit no other request either.
+                if PREFIX_BYTES + added_bytes > *left && state.numbered > 0 {
+                    return Err(Refusal::Closed);
+                }
+                *left = left.saturating_sub(PREFIX_BYTES + added_bytes);
+            }
             if state.unsent.back().is_none_or(|last| last.bytes.len() + added_bytes > REQUEST_BYTES_MAX) {
                 let mut bytes = Vec::with_capacity(FIRST_BYTES.max(PREFIX_BYTES + added_bytes));
                 bytes.resize(PREFIX_BYTES, 0);
@@ -179,8 +191,13 @@ impl Queue {
     }
 
     /// The response has begun.
-    pub(super) fn set_open(&self) {
-        self.update(|state| state.phase = Phase::Open);
+    pub(super) fn set_open(&self, is_proxied: bool) {
+        self.update(|state| {
+            state.phase = Phase::Open;
+            if !is_proxied {
+                state.bytes_left = None;
+            }
+        });
     }
 
     /// Hands back the calls that wait for the stream to open, and lets no others wait.

@@ -78,7 +78,7 @@ async fn choose_point(draft: &Draft<'_>, turn: &mut Turn) -> Result<Bytes, Error
     {
         return Ok(Bytes::new());
     }
-    decider.point(size_bytes).await
+    decider.point(size_bytes, Instant::now()).await
 }
 
 /// Sends a request until it has a response. The error is "not applied" only if every sending was refused.

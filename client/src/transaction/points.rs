@@ -91,14 +91,14 @@ impl<'a> Decider<'a> {
         self.client.0.points.insert(self.sharing(), Bytes::copy_from_slice(&point.point), until);
     }
 
-    /// Returns a point for a commit of this size.
-    pub(crate) async fn point(self, size_bytes: usize) -> Result<Bytes, Error> {
+    /// Returns a point for a commit of this size. The deadline of the read counts from `begin`.
+    pub(crate) async fn point(self, size_bytes: usize, begin: Instant) -> Result<Bytes, Error> {
         let is_small = size_bytes < LARGE_COMMIT_BYTES;
         if is_small && let Some(point) = self.client.0.points.get(&self.sharing()) {
             return Ok(point);
         }
         let sent = Instant::now();
-        let point = self.read(self.request(size_bytes)).await?;
+        let point = self.read(self.request(size_bytes), begin).await?;
         if is_small {
             self.remember(point.clone(), sent);
         }
@@ -121,7 +121,7 @@ impl<'a> Decider<'a> {
             place: Some(place),
             ..self.request(size_bytes)
         };
-        let point = self.read(request).await?;
+        let point = self.read(request, sent).await?;
         // The ring allows for twice the announced size.
         let size_bytes_max =
             if size_bytes < LARGE_COMMIT_BYTES { LARGE_COMMIT_BYTES } else { 2 * size_bytes };
@@ -143,11 +143,12 @@ impl<'a> Decider<'a> {
         v1::PointRequest { decider: Some(decider(self.name.to_owned())), commit_bytes, ..Default::default() }
     }
 
-    async fn read(self, request: v1::PointRequest) -> Result<v1::CommitPoint, Error> {
+    async fn read(self, request: v1::PointRequest, begin: Instant) -> Result<v1::CommitPoint, Error> {
         let request = &request;
         let call =
             |channel: Channel| channel.unary::<v1::CommitPoint>("/kvnode.v1.Transactions/Point", request);
-        Ok(self.client.run_as(self.target(), Effect::Read, call).await?.0)
+        let attempt_max = self.client.attempt_timeout();
+        Ok(self.client.run_since(begin, attempt_max, self.target(), Effect::Read, call).await?.0)
     }
 }
 

@@ -28,6 +28,8 @@ const WRITTEN: PutResponse = PutResponse { version: 1 };
 #[derive(Clone)]
 enum Script {
     Answer,
+    /// Answers as nginx does, which resets a request of more than 1 MiB.
+    Nginx,
     Refuse(Status),
     /// Responds as a proxy does, with this HTTP status and a page.
     Page(u16),
@@ -46,6 +48,8 @@ struct Server {
     /// For each stream, the number of calls in each of its messages.
     streams: Vec<Vec<usize>>,
     closed_streams: usize,
+    /// How long it takes to begin a response.
+    delay: Option<Duration>,
     /// The ticket of each single write.
     tickets: Vec<Option<String>>,
 }
@@ -62,7 +66,15 @@ fn refusal(code: &'static errors::Code) -> Status {
 }
 
 fn send(respond: &mut SendResponse<Bytes>, message: &impl Message) -> SendStream<Bytes> {
-    let head = http::Response::builder().header("content-type", "application/grpc").body(()).unwrap();
+    send_with(respond, http::Response::builder(), message)
+}
+
+fn send_with(
+    respond: &mut SendResponse<Bytes>,
+    head: http::response::Builder,
+    message: &impl Message,
+) -> SendStream<Bytes> {
+    let head = head.header("content-type", "application/grpc").body(()).unwrap();
     let mut stream = respond.send_response(head, false).unwrap();
     stream.send_data(framed(message), false).unwrap();
     stream
@@ -94,10 +106,19 @@ async fn serve_stream(mut body: RecvStream, mut respond: SendResponse<Bytes>, se
             return respond.send_response(head, false).unwrap().send_data("<html>".into(), true).unwrap();
         }
         Script::Buffer => None,
+        Script::Nginx => {
+            let head = http::Response::builder().header("server", "nginx");
+            Some(send_with(&mut respond, head, &CallsResponse::default()))
+        }
         Script::Answer | Script::End(..) => Some(send(&mut respond, &CallsResponse::default())),
     };
-    let mut numbers = 0..;
-    while let Some(CallsRequest { calls }) = next_message(&mut body, &mut buffer).await {
+    let (mut numbers, mut bytes) = (0.., 0);
+    while let Some(request) = next_message::<CallsRequest>(&mut body, &mut buffer).await {
+        bytes += framed(&request).len();
+        if matches!(script, Script::Nginx) && bytes > 1 << 20 {
+            return;
+        }
+        let calls = request.calls;
         server.lock().streams[index].push(calls.len());
         let Some(responses) = &mut responses else { continue };
         if let Script::End(response, status) = &script {
@@ -109,13 +130,22 @@ async fn serve_stream(mut body: RecvStream, mut respond: SendResponse<Bytes>, se
         responses.send_data(framed(&results(numbers.by_ref().take(calls.len()), None)), false).unwrap();
     }
     server.lock().closed_streams += 1;
-    if let Some(mut responses) = responses {
+    let mut responses = responses.or_else(|| {
+        // The client may have reset the stream.
+        let mut late = respond.send_response(http::Response::new(()), false).ok()?;
+        late.send_data(framed(&CallsResponse::default()), false).ok().map(|()| late)
+    });
+    if let Some(responses) = &mut responses {
         _ = responses.send_trailers(ok_trailers());
     }
 }
 
 async fn serve(request: http::Request<RecvStream>, mut respond: SendResponse<Bytes>, server: Shared) {
     let (head, mut body) = request.into_parts();
+    let delay = server.lock().delay;
+    if let Some(delay) = delay {
+        tokio::time::sleep(delay).await;
+    }
     let mut responses = match head.uri.path() {
         proto::packed::EXCHANGE => return serve_stream(body, respond, server).await,
         "/kvnode.v1.Kv/Put" => {
@@ -226,6 +256,39 @@ async fn writes_go_on_their_own_with_tickets_where_no_stream_opens() {
     }
     let (kv, server) = start_with(Vec::new(), |builder| builder.combine_calls(false)).await;
     assert_eq!((burst(&kv, 2, 1).await, seen(&server)), (vec![Ok(1); 2], (vec![], 2)));
+}
+
+#[tokio::test]
+async fn a_stream_through_nginx_ends_before_its_limit_on_a_request() {
+    for (script, bursts, calls, streams) in
+        [(Script::Nginx, 4, 10, 2), (Script::Nginx, 1, 40, 2), (Script::Answer, 4, 10, 1)]
+    {
+        let (kv, server) = start(vec![script]).await;
+        for _ in 0..bursts {
+            assert_eq!(burst(&kv, calls, 30_000).await, vec![Ok(1); calls]);
+        }
+        let (messages, single_writes) = seen(&server);
+        assert_eq!((messages.len(), single_writes), (streams, 0));
+    }
+}
+
+#[tokio::test]
+async fn a_response_after_the_end_of_the_request_makes_no_write_wait_for_a_stream_again() {
+    let (kv, server) = start(vec![Script::Buffer]).await;
+    for _ in 0..4 {
+        assert_eq!(burst(&kv, 1, 40_000).await, [Ok(1)]);
+    }
+    // Only the first had a stream of its own. The read of its point has opened one to share.
+    assert_eq!(seen(&server), (vec![vec![]; 2], 4));
+}
+
+#[tokio::test]
+async fn a_write_and_the_read_of_its_point_share_one_deadline() {
+    let (kv, server) =
+        start_with(Vec::new(), |b| b.combine_calls(false).deadline(Duration::from_secs(2))).await;
+    server.lock().delay = Some(Duration::from_millis(1100));
+    let results = burst(&kv, 1, 1).await;
+    assert!(results[0].is_err(), "{results:?}");
 }
 
 #[tokio::test]
