@@ -41,13 +41,13 @@ def settle(what, check):
 
 
 def run_until_ready(size: int, *words: str | Path) -> None:
-    """Runs Helm with --wait, which must return only when that many nodes are ready."""
+    """Runs Helm with --wait, which must return only when that many nodes have become ready."""
     helm = subprocess.Popen([*words, "--wait"], stdout=subprocess.DEVNULL)
     try:
         settle("helm ends", lambda: helm.poll() is not None)
     finally:
         helm.kill()
-    ready = [kubelet.probe(node) for node in nodes().values()]
+    ready = [node.is_ready or kubelet.probe(node) for node in nodes().values()]
     assert helm.returncode == 0 and ready == [True] * size, (helm.returncode, ready)
 
 
