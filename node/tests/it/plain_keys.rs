@@ -47,7 +47,7 @@ async fn pages_have_each_key_once_and_in_order_however_the_keys_are_spread() {
     kv.collection("a/collection").put("a/item", &Value::int(1)).await.unwrap();
 
     assert_eq!(list(&kv, "a/", 300).await, (spread, 3));
-    assert_eq!(list(&kv, "b/", 300).await, (crowded, 3), "one partition returns only a few keys at a time");
+    assert_eq!(list(&kv, "b/", 40).await, (crowded, 3), "the keys of one partition fill pages too");
     let (listed, pages) = list(&kv, "c/", 300).await;
     assert!(listed == long && pages >= 3, "{} keys in {pages} pages of at most 1 MiB", listed.len());
     assert_eq!(list(&kv, "d", 300).await, (Vec::new(), 1));
