@@ -16,7 +16,7 @@ use clap::value_parser;
 use clusters::Clusters;
 use harness::Res;
 use harness::poll::ensure;
-use rows::{Call, Interface, ROWS, Row};
+use rows::{Call, Interface, KEYS, ROWS, Row};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -25,6 +25,8 @@ use tokio::time::sleep;
 const SETTLING: Duration = Duration::from_millis(120);
 /// Starting a program takes far longer than a call, so the command lines make fewer.
 const PROGRAM_RUNS_MAX: u32 = 15;
+/// The largest input of `--small`.
+const SMALL_MAX: usize = 1000;
 /// A higher ratio is printed in bold.
 const RATIO_MAX: f64 = 2.0;
 
@@ -36,12 +38,19 @@ pub(crate) struct Settings {
     /// Only these interfaces, separated by commas
     #[arg(long, value_delimiter = ',')]
     through: Vec<Interface>,
+    /// Leave out the inputs above 1,000, and load only that many keys instead of 100,000
+    #[arg(long)]
+    small: bool,
     /// Rounds of each row
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
 }
 
 impl Settings {
+    fn keys(&self) -> usize {
+        if self.small { SMALL_MAX } else { KEYS }
+    }
+
     /// The selected interfaces of a row, each with its peer.
     fn pairs(&self, row: &Row) -> Vec<[Interface; 2]> {
         let is_named = self.only.is_empty() || self.only.iter().any(|part| row.name.contains(part.as_str()));
@@ -123,11 +132,11 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     ensure(!used.is_empty(), || "no row matches --only and --through".to_owned())?;
     let processes = clusters::Processes::start(&used)?;
     runtime()?.block_on(async {
-        let (mut clusters, mut failed) = (Clusters::load(&processes, &used).await?, 0);
+        let (mut clusters, mut failed) = (Clusters::load(&processes, &used, settings.keys()).await?, 0);
         println!("CPU time of three durable servers for one call, less their idle use. Values have 110 bytes, and records 50.\n");
         println!("| operation | N | through | kvnode, ms | compared with | ms | ratio |\n|---|--:|---|--:|---|--:|--:|");
         for row in ROWS.iter().filter(|row| !settings.pairs(row).is_empty()) {
-            for input in row.inputs {
+            for input in row.inputs.iter().filter(|(size, _)| *size <= settings.keys()) {
                 failed += print_lines(settings, &mut clusters, row, *input).await;
             }
         }

@@ -1,7 +1,7 @@
 //! The servers, their data and the connections to them.
 
 use super::programs::{self, Driver};
-use super::rows::{CONSUL_KEYS, Call, INDEXED, Interface, KEYS, LOADED, Operation};
+use super::rows::{CONSUL_KEYS, Call, INDEXED, Interface, LOADED, Operation};
 use super::{etcd, http, rust};
 use benches::closed_loop::Servers;
 use benches::consul_cluster::ConsulCluster;
@@ -101,7 +101,7 @@ pub(super) struct Clusters {
 
 impl Clusters {
     /// Connects, writes the keys and services that the used interfaces read, and measures the idle use.
-    pub(super) async fn load(processes: &Processes, used: &[Interface]) -> Res<Clusters> {
+    pub(super) async fn load(processes: &Processes, used: &[Interface], keys: usize) -> Res<Clusters> {
         let Processes { ring, etcd, consul } = processes;
         let consul =
             consul.as_ref().map(|c| System { addrs: c.client_addrs(), pids: c.pids(), ..System::default() });
@@ -119,7 +119,7 @@ impl Clusters {
         for via in BTreeSet::from_iter(used.iter().map(|via| via.loader())) {
             let is_consul = matches!(via, Interface::ConsulApi | Interface::Consul);
             clusters.reconnect(via).await?;
-            clusters.fill(via, LOADED, if is_consul { CONSUL_KEYS } else { KEYS }).await?;
+            clusters.fill(via, LOADED, if is_consul { CONSUL_KEYS } else { keys }).await?;
             if is_consul {
                 http::register_services(&mut clusters.connections[0]).await?;
             }
