@@ -80,7 +80,7 @@ class MockNode:
                     body = json.loads(await reader.readexactly(int(words[words.index("Content-Length:") + 1])))
                     self.received.put_nowait(Received(words[1].removeprefix("/kvnode/v1/"), body, writer))
                 elif not self.is_silent:
-                    writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+                    writer.write(b"HTTP/1.1 200 OK\r\nX-Kvnode-Direct: true\r\nContent-Length: 0\r\n\r\n")
         self.open_connections -= 1
 
     async def next(self) -> Received:
