@@ -40,7 +40,13 @@ func call(ctx context.Context, kv *kvnode.Client, operation, key string, items i
 		for i := 0; i < items; i++ {
 			targets[fmt.Sprintf("%s%06d", key, i)] = new(string)
 		}
-		return items, kv.GetMany(ctx, targets)
+		err, found := kv.GetMany(ctx, targets), 0
+		for _, target := range targets {
+			if *target.(*string) != "" {
+				found++
+			}
+		}
+		return found, err
 	case "WriteMany":
 		puts := make([]kvnode.Op, items)
 		for i := range puts {

@@ -116,8 +116,8 @@ const fn row(
 
 const ALL: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, JsonRpc, EtcdApi];
 const LISTING: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, EtcdApi];
-/// etcd's API takes only 128 operations in a transaction.
-const LONG: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, JsonRpc];
+/// etcd's API takes only 128 operations in a transaction, and JSON-RPC only 999 beside the commit.
+const LONG: &[Interface] = &[Rust, Collection, CommandLine, Python, Go];
 const WATCHING: &[Interface] = &[Rust, Collection, EtcdApi];
 const CONSUL: &[Interface] = &[ConsulApi];
 
@@ -141,9 +141,11 @@ pub(super) const ROWS: &[Row] = &[
     row("export N keys", Operation::Export, &[(10, 15), (KEYS, 1)], &[CommandLine]),
     row("transaction of N reads", Operation::ReadMany, &[(2, 60), (100, 15)], ALL),
     row("transaction of N reads", Operation::ReadMany, &[(1000, 3)], LONG),
+    row("transaction of N reads", Operation::ReadMany, &[(999, 3)], &[JsonRpc]),
     row("transaction of N reads", Operation::ReadMany, &[(2, 60), (64, 30)], CONSUL),
     row("transaction of N writes", Operation::WriteMany, &[(2, 45), (100, 9)], ALL),
     row("transaction of N writes", Operation::WriteMany, &[(1000, 3)], LONG),
+    row("transaction of N writes", Operation::WriteMany, &[(999, 3)], &[JsonRpc]),
     row("transaction of N writes", Operation::WriteMany, &[(2, 45), (64, 15)], CONSUL),
     row("delete a prefix of N", Operation::DeletePrefix, &[(10, 15), (20_000, 1)], LISTING),
     row("event for N watchers", Operation::Event, &[(1, 45), (1000, 12)], WATCHING),
