@@ -3,6 +3,8 @@ package kvnode
 // Writes and commits behind a proxy that passes no stream, and repeats requests.
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -65,6 +67,26 @@ func TestARefusedSingleWriteKeepsItsTicketUntilANodeHasUsedIt(t *testing.T) {
 	p.inject("Kv/Put")
 	p.answer("Kv/Put", noQuorum)
 	fails(t, errorOf(kv.Put(ctx, key, 1, IfAbsent())), codeKeyExists, ErrNotApplied)
+}
+
+func TestAWriteWithATicketDoesNotMoveToAStream(t *testing.T) {
+	p, key, path := withoutStreams(t), t.Name(), filepath.Join(t.TempDir(), "token")
+	ok(os.WriteFile(path, []byte("the-old-token"), 0o600))
+	kv := connect(t, Config{Endpoints: p.Addr().String(), DisableRouting: true, TokenFile: path})
+	// The proxy's repetition is refused, because the token has just been replaced.
+	p.inject("Kv/AddOnNumber", func(forward func()) bool {
+		forward()
+		ok(os.WriteFile(path, []byte("the-new-token"), 0o600))
+		p.refusesStreams.Store(false)
+		c := kv.transport.pool.nodes[0].combiner
+		c.mutex.Lock()
+		defer c.mutex.Unlock()
+		c.singlyUntil = time.Time{}
+		return true
+	})
+	p.answer("Kv/AddOnNumber", nodeError(codes.Unauthenticated, codeUnauthenticated, "not_done"))
+	fails(t, errorOf(kv.Add(ctx, key, 1)), codeCommitUnknown, ErrOutcomeUnknown)
+	equal(t, valueOf(kv.KeySpace, key), int64(1))
 }
 
 func TestAnOutageAfterARepetitionIsNeverReportedAsNotApplied(t *testing.T) {

@@ -199,7 +199,7 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 	}
 	isDone := false
 	// A write that a proxy may have repeated must keep its ticket, and a stream carries none.
-	if t.isCombining && r.lifetime == nil && r.doubtful == nil && isCombinable(r.method) {
+	if t.isCombining && r.lifetime == nil && r.sendings == (sendings{}) && isCombinable(r.method) {
 		failure, isDone = n.combiner.call(ctx, a, r.response)
 	}
 	if !isDone {
