@@ -22,7 +22,7 @@ use tracing::{debug, info};
 /// The process may exceed the limit by this much. The rest of [`PROGRAM_BYTES`] is for the writes that are under way by then.
 const TOLERATED_BYTES: usize = PROGRAM_BYTES / 4 * 3 + DEBUG_CODE_BYTES;
 /// The code of a debug build takes this much more.
-const DEBUG_CODE_BYTES: usize = if IS_DEBUG_BUILD { 40 << 20 } else { 0 };
+const DEBUG_CODE_BYTES: usize = if IS_DEBUG_BUILD { 56 << 20 } else { 0 };
 /// The time between two readings, near the limit and far from it.
 const READING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const READING_INTERVAL_MAX: Duration = Duration::from_secs(1);
