@@ -2,14 +2,14 @@
 //!
 //! Invariants:
 //! 1. A ticket is replaced only after the response of the sending that has used it.
-//! 2. Any other refusal for a node's state or load speaks for one sending, so it leaves the outcome unknown.
+//! 2. Any other refusal for a node's state, its load or the login speaks for one sending, so it leaves the outcome unknown.
 //!
 //! Source: `docs/design/commits.md`.
 
 use crate::Client;
 use crate::attempts::Effect;
 use crate::channel::Channel;
-use crate::error::{Error, Outcome};
+use crate::error::{Error, Outcome, is_from_node};
 use crate::pool::Node;
 use crate::unary::Write;
 use bytes::Bytes;
@@ -34,9 +34,12 @@ impl Sendings {
         Sendings { id: rand::random(), may_be_applied: false }
     }
 
-    fn record(&mut self, failure: &Status) {
+    fn record(&mut self, failure: &Status, has_ticket: bool) {
         if failure.metadata().contains_key(TICKET_USED_HEADER) {
             *self = Sendings::new();
+        } else if failure.code() == Code::Unauthenticated {
+            // The login was valid when the point was read, so it may have been for an earlier sending too.
+            self.may_be_applied |= has_ticket && is_from_node(failure);
         } else if matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted) {
             self.may_be_applied |= ApiError::from_status(failure)
                 .is_some_and(|error| !is_too_large(error.diagnostic().code.code));
@@ -66,13 +69,14 @@ impl Client {
                     && !channel.streams().is_older_node()
                     && self.0.config.expects_proxies
                 {
-                    sendings.lock().record(failure);
+                    sendings.lock().record(failure, point.is_some());
                 }
                 result
             };
             let result = self.run_since(begin, attempt_max, target, Effect::Write, call).await;
             result.map_err(|error| {
-                if error.has_code(errors::COMMIT_UNKNOWN) {
+                // A restored ring would refuse the other points too. A login that has ended fails the next read of one.
+                if error.has_code(errors::COMMIT_UNKNOWN) || error.is_unauthenticated() {
                     self.0.points.clear();
                 }
                 let is_doubtful = error.outcome() == Outcome::NotDone && sendings.lock().may_be_applied;

@@ -11,10 +11,6 @@ import kvnode
 import kvnode.aio
 from support import TIMEOUT_S, Case, Proxy, Ring, address, shared_ring, slow
 
-NO_QUORUM = json.dumps(
-    {"error": {"code": "KV-OP-001", "message": "no quorum", "cause": "cut off", "fix": "wait", "outcome": "not_done"}}
-).encode()
-
 
 class HttpProxy(http.server.ThreadingHTTPServer):
     """Forwards each request once, unless it has the path `victim`."""
@@ -26,9 +22,10 @@ class HttpProxy(http.server.ThreadingHTTPServer):
         super().__init__((address(), 0), Forwarder)
         self.node, self.endpoint = node, "{}:{}".format(*self.server_address)
         self.victim, self.paths = None, []
-        # How often the next victims are forwarded. Then a node without a quorum seems to answer.
+        # How often the next victims are forwarded. Then a node seems to answer with `refusal_code`.
         self.refusals = []
-        self.repeats = False
+        self.refusal_code = "KV-OP-001"
+        self.repeats = self.passes_every_header = False
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def close(self):
@@ -41,7 +38,9 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def forward(self, body):
-        headers = {name: value for name, value in self.headers.items() if name != "Connection"}
+        headers = dict(self.headers.items())
+        if not self.server.passes_every_header:
+            headers.pop("Connection", None)
         with contextlib.closing(http.client.HTTPConnection(self.server.node, timeout=TIMEOUT_S)) as node:
             node.request(self.command, self.path, body, headers)
             response = node.getresponse()
@@ -53,7 +52,8 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
         if path == proxy.victim and proxy.refusals:
             for _ in range(proxy.refusals.pop(0)):
                 self.forward(body)
-            status, headers, answer = 503, [], NO_QUORUM
+            error = {"code": proxy.refusal_code, "message": "no", "cause": "a test", "fix": "-", "outcome": "not_done"}
+            status, headers, answer = 503, [], json.dumps({"error": error}).encode()
         else:
             if path == proxy.victim and proxy.repeats:
                 self.forward(body)
@@ -140,6 +140,19 @@ class Proxies(Case):
         with self.fails(kvnode.OutcomeUnknownError, "KV-TX-005"):
             self.kv.incr(self.name)
         self.assertEqual(self.kv.get(self.name), 2)
+
+    def test_a_proxy_that_passes_every_header_on_is_recognised_by_its_name(self):
+        self.proxy.victim, self.proxy.repeats, self.proxy.passes_every_header = "kv/add_on_number", True, True
+        with self.fails(kvnode.OutcomeUnknownError, "KV-TX-005"):
+            self.kv.incr(self.name)
+
+    def test_a_login_that_ends_before_a_repetition_leaves_the_outcome_unknown(self):
+        self.proxy.victim, self.proxy.refusals, self.proxy.refusal_code = "kv/add_on_number", [1], "KV-ACC-002"
+        with self.fails(kvnode.OutcomeUnknownError, "KV-OP-002"):
+            self.kv.incr(self.name)
+        self.proxy.victim, self.proxy.refusals = "transactions/point", [0]
+        with self.fails(kvnode.AccessDeniedError, "KV-ACC-002"):
+            self.kv.incr(self.name)
 
     @slow
     def test_an_outage_after_a_repetition_is_never_reported_as_not_applied(self):

@@ -86,7 +86,8 @@ class Connection:
             if status >= 200:
                 break
         self.fields = fields
-        self.is_direct = self.is_direct or b"x-kvnode-direct" in fields
+        # nginx can be configured to pass the probe on, but it names itself, and a node does not.
+        self.is_direct = self.is_direct or (b"x-kvnode-direct" in fields and b"server" not in fields)
         length = b"0" if status in (204, 304) else fields.get(b"content-length")
         if length is not None and not LENGTH.fullmatch(length):
             raise ConnectionError("the response has a malformed length")

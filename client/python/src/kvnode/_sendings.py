@@ -2,12 +2,13 @@
 
 Invariants:
 1. A write passes a proxy only with a ticket, and gets another one only after the response that has used the last.
-2. If a node behind a proxy was unavailable, only that response proves that the write was not applied.
+2. If a node behind a proxy was unavailable or refused the login, only that response proves that nothing was applied.
 """
 
 from collections.abc import Awaitable, Callable
 
 from ._http import Connection
+from ._wire import UNAUTHENTICATED
 from .errors import Error, OutcomeUnknownError, UnavailableError
 
 TICKET_HEADER = "X-Kvnode-Ticket-Bin"
@@ -42,6 +43,9 @@ class Sendings:
         if TICKET_USED_HEADER in connection.fields:
             self.ticket, self._doubtful = "", None
         elif isinstance(error, UnavailableError) and not connection.is_direct:
+            self._doubtful = error
+        elif error.code == UNAUTHENTICATED and self.ticket:
+            # The login was valid when the point was read, so it may have been for an earlier sending too.
             self._doubtful = error
 
     def raise_if_in_doubt(self) -> None:

@@ -27,7 +27,7 @@ async def write(transport: Transport, method: str, request: Message) -> Message:
     try:
         return await transport.call(method, request, Effect.WRITE, tickets=new_ticket)
     except OutcomeUnknownError as error:
-        if error.code == COMMIT_UNKNOWN:
-            # The ring may have been restored, and would then refuse the other points too.
+        if error.code == COMMIT_UNKNOWN or isinstance(error.__cause__, AccessDeniedError):
+            # A restored ring would refuse the other points too. A login that has ended fails the next read of one.
             transport.points.clear()
         raise

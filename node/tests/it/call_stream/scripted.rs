@@ -332,6 +332,7 @@ async fn a_ticket_is_kept_until_it_was_used_and_only_then_is_a_refusal_certain()
         (vec![used(errors::NO_QUORUM)], Ok(1), Some(false)),
         (vec![refusal(errors::NO_QUORUM), used(errors::MEMORY_FULL)], not_done, Some(true)),
         (vec![refusal(errors::MEMORY_FULL)], unknown, None),
+        (vec![refusal(errors::UNAUTHENTICATED)], unknown, None),
         (vec![refusal(errors::COMMIT_UNKNOWN)], unknown, None),
         (vec![refusal(errors::VALUE_TOO_LONG)], not_done, None),
     ] {
