@@ -1,7 +1,7 @@
 //! Converts gRPC calls to and from JSON, using their descriptors. etcd's gateway and the JSON form of `kvnode.v1` share it.
 //!
 //! Invariants:
-//! 1. A response is converted one message level at a time, and its text is reserved before it grows.
+//! 1. A response is converted in place, without a tree, and its text is reserved before it grows.
 //! 2. A stream is converted only as fast as its client reads it.
 //!
 //! Source: protobuf's "ProtoJSON Format", with the field names of the `.proto` files. The exception is `kvnode.v1.Value`, which is
@@ -11,6 +11,7 @@ mod parse;
 mod read;
 mod response;
 mod response_reader;
+mod wire;
 mod write;
 
 pub use parse::Parsed;
@@ -20,8 +21,7 @@ pub use response_reader::ResponseReader;
 
 use prost::Message;
 use prost_reflect::DescriptorPool;
-use prost_types::field_descriptor_proto::{Label, Type};
-use prost_types::{DescriptorProto, FileDescriptorSet};
+use prost_types::FileDescriptorSet;
 use std::io;
 
 /// The message that is written as plain JSON.
@@ -50,8 +50,6 @@ pub type ExtraMembers = fn(&[u8]) -> Vec<(&'static str, serde_json::Value)>;
 #[derive(Clone, Debug)]
 pub struct Transcoder {
     descriptors: DescriptorPool,
-    /// The same messages with `bytes` in place of nested messages, so that decoding one builds no tree.
-    shallow: DescriptorPool,
     options: Options,
 }
 
@@ -60,28 +58,14 @@ impl Transcoder {
     pub fn new(descriptors: &[u8], options: Options) -> io::Result<Transcoder> {
         let mut files = FileDescriptorSet::decode(descriptors)?;
         files.file.iter_mut().for_each(|file| file.source_code_info = None);
-        let descriptors =
-            DescriptorPool::from_file_descriptor_set(files.clone()).map_err(io::Error::other)?;
-        files.file.iter_mut().flat_map(|file| &mut file.message_type).for_each(make_shallow);
-        let shallow = DescriptorPool::from_file_descriptor_set(files).map_err(io::Error::other)?;
-        Ok(Transcoder { descriptors, shallow, options })
+        let descriptors = DescriptorPool::from_file_descriptor_set(files).map_err(io::Error::other)?;
+        Ok(Transcoder { descriptors, options })
     }
 
     /// The API's services and messages.
     pub fn descriptors(&self) -> &DescriptorPool {
         &self.descriptors
     }
-}
-
-/// Turns the fields that hold messages into bytes, which have the same encoding. A map becomes a list of encoded entries.
-fn make_shallow(message: &mut DescriptorProto) {
-    for field in message.field.iter_mut().filter(|field| field.r#type() == Type::Message) {
-        field.set_type(Type::Bytes);
-        field.type_name = None;
-        // An empty message differs from a missing one, but empty bytes do only if they are optional.
-        field.proto3_optional = Some(field.label() != Label::Repeated);
-    }
-    message.nested_type.iter_mut().for_each(make_shallow);
 }
 
 #[cfg(test)]

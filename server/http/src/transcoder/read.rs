@@ -155,6 +155,12 @@ impl Transcoder {
             encode_bytes(field.number(), &uuid.to_be_bytes().to_vec(), message);
             return Ok(());
         }
+        if let (Json::String(text), Kind::String, false) = (&json, field.kind(), field.is_list())
+            && !text.is_empty()
+        {
+            prost::encoding::string::encode(field.number(), text, message);
+            return Ok(());
+        }
         let member = BTreeMap::from([(Plain::String(field.name().to_owned()), with_native_numbers(json))]);
         let options = DeserializeOptions::new().deny_unknown_fields(!self.options.ignores_unknown_fields);
         let parent = field.parent_message().clone();

@@ -1,23 +1,21 @@
 //! From protobuf to JSON text.
 
 use crate::text::{Pieces, Reserve, Text};
+use crate::transcoder::wire::{self, Content};
 use crate::transcoder::{Transcoder, VALUE};
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use errors::Diagnostic;
 use prost::Message;
-use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value as Field};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use proto::client_api::value_from_wire;
 use proto::scan::Schema;
 use proto::v1;
 use std::io::{self, Write};
 
-/// A member of a message's object.
-enum Member {
-    Field(FieldDescriptor),
-    Extra((&'static str, serde_json::Value)),
-}
+/// The number of `encoded_value` in a `kvnode.v1.Value`.
+const ENCODED_VALUE: u32 = 10;
 
 impl Transcoder {
     /// Converts an encoded message to JSON without line breaks, between two other texts.
@@ -36,94 +34,118 @@ impl Transcoder {
         reserve(message.len() + tally.decoded_bytes)?;
         Text::build(reserve, |text| {
             text.write_all(before.as_bytes())?;
-            self.write_message(kind, message, text)?;
+            self.write_message(kind, &message, text)?;
             text.write_all(after.as_bytes())
         })
     }
 
-    fn decode_shallow(&self, kind: &MessageDescriptor, message: Bytes) -> io::Result<DynamicMessage> {
-        let shallow = self.shallow.get_message_by_name(kind.full_name()).ok_or(io::ErrorKind::NotFound)?;
-        Ok(DynamicMessage::decode(shallow, message)?)
-    }
-
-    fn write_message(&self, kind: &MessageDescriptor, message: Bytes, text: &mut Text<'_>) -> io::Result<()> {
+    fn write_message(&self, kind: &MessageDescriptor, message: &[u8], text: &mut Text<'_>) -> io::Result<()> {
         if kind.full_name() == VALUE {
-            let value = value_from_wire(Some(v1::Value::decode(message)?)).map_err(io::Error::other)?;
-            return formats::json::write(&value, text);
+            return formats::json::write(&value_of(message)?, text);
+        }
+        let mut is_first = true;
+        let mut write_name = |name: &str, text: &mut Text<'_>| {
+            let start = if core::mem::take(&mut is_first) { "\"" } else { ",\"" };
+            text.write_all(start.as_bytes())?;
+            text.write_all(name.as_bytes())?;
+            text.write_all(b"\":")
+        };
+        text.write_all(b"{")?;
+        for field in kind.fields() {
+            let (field_kind, is_repeated) = (field.kind(), field.is_list() || field.is_map());
+            let default = Content::default_of(&field_kind);
+            let content = wire::last(message, field.number(), &field_kind)?;
+            let is_written = if field.supports_presence() {
+                content.is_some()
+            } else {
+                self.options.writes_defaults
+                    || content.is_some_and(|content| is_repeated || content != default)
+            };
+            if !is_written {
+                continue;
+            }
+            write_name(field.name(), text)?;
+            if is_repeated {
+                self.write_repeated(&field, message, text)?;
+            } else {
+                self.write_content(&field_kind, content.unwrap_or(default), text)?;
+            }
         }
         let extension = self.options.extended_messages.iter().find(|(name, _)| *name == kind.full_name());
-        let extra_members = extension.map(|(_, members)| members(&message)).unwrap_or_default();
-        let message = self.decode_shallow(kind, message)?;
-        let fields = kind.fields().filter(|field| {
-            message.has_field_by_number(field.number())
-                || self.options.writes_defaults && !field.supports_presence()
-        });
-        let members = fields.map(Member::Field).chain(extra_members.into_iter().map(Member::Extra));
-        write_all(text, b"{}", members, |member, text| match member {
-            Member::Field(field) => {
-                write!(text, "\"{}\":", field.name())?;
-                let content = message.get_field_by_number(field.number()).ok_or(io::ErrorKind::NotFound)?;
-                self.write_field(&field.kind(), &content, text)
-            }
-            Member::Extra((name, json)) => write!(text, "\"{name}\":{json}"),
-        })
+        for (name, json) in extension.map(|(_, members)| members(message)).unwrap_or_default() {
+            write_name(name, text)?;
+            write!(text, "{json}")?;
+        }
+        text.write_all(b"}")
     }
 
-    fn write_map_entry(&self, kind: &MessageDescriptor, entry: Bytes, text: &mut Text<'_>) -> io::Result<()> {
-        let entry = self.decode_shallow(kind, entry)?;
-        let part = |number| entry.get_field_by_number(number).ok_or(io::ErrorKind::NotFound);
-        // The keys of all maps are strings.
-        serde_json::to_writer(&mut *text, part(1)?.as_str().ok_or(io::ErrorKind::Unsupported)?)?;
-        text.write_all(b":")?;
-        self.write_field(&kind.map_entry_value_field().kind(), part(2)?.as_ref(), text)
+    fn write_repeated(&self, field: &FieldDescriptor, message: &[u8], text: &mut Text<'_>) -> io::Result<()> {
+        let (kind, mut is_first) = (field.kind(), true);
+        let brackets = if field.is_map() { b"{}" } else { b"[]" };
+        text.write_all(&brackets[..1])?;
+        wire::for_each(message, field.number(), &kind, |content| {
+            if !core::mem::take(&mut is_first) {
+                text.write_all(b",")?;
+            }
+            self.write_content(&kind, content, text)
+        })?;
+        text.write_all(&brackets[1..])
     }
 
-    /// `content` is from a shallow message, and `kind` is its real type.
-    fn write_field(&self, kind: &Kind, content: &Field, text: &mut Text<'_>) -> io::Result<()> {
-        match content {
-            Field::Bool(b) => write!(text, "{b}"),
-            Field::I32(n) => write!(text, "{n}"),
-            Field::U32(n) => write!(text, "{n}"),
-            Field::I64(n) => write!(text, "\"{n}\""),
-            Field::U64(n) => write!(text, "\"{n}\""),
-            Field::F32(n) => write_float(f64::from(*n), text),
-            Field::F64(n) => write_float(*n, text),
-            Field::String(s) => Ok(serde_json::to_writer(text, s)?),
-            Field::EnumNumber(n) => match kind.as_enum().and_then(|kind| kind.get_value(*n)) {
-                Some(value) => write!(text, "\"{}\"", value.name()),
-                None => write!(text, "{n}"),
-            },
-            Field::Bytes(bytes) => match kind.as_message() {
-                Some(nested) if nested.is_map_entry() => self.write_map_entry(nested, bytes.clone(), text),
-                Some(nested) => self.write_message(nested, bytes.clone(), text),
-                None => write!(text, "\"{}\"", Base64Display::new(bytes, &STANDARD)),
-            },
-            Field::List(elements) => {
-                let is_map = kind.as_message().is_some_and(MessageDescriptor::is_map_entry);
-                let brackets = if is_map { b"{}" } else { b"[]" };
-                write_all(text, brackets, elements, |element, text| self.write_field(kind, element, text))
+    /// The keys of all maps are strings.
+    fn write_map_entry(&self, kind: &MessageDescriptor, entry: &[u8], text: &mut Text<'_>) -> io::Result<()> {
+        for (field, separator) in [(kind.map_entry_key_field(), ":"), (kind.map_entry_value_field(), "")] {
+            let kind = field.kind();
+            let content = wire::last(entry, field.number(), &kind)?.unwrap_or(Content::default_of(&kind));
+            self.write_content(&kind, content, text)?;
+            text.write_all(separator.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    fn write_content(&self, kind: &Kind, content: Content<'_>, text: &mut Text<'_>) -> io::Result<()> {
+        let bytes = match content {
+            Content::Bits(bits) => return write_number(kind, bits, text),
+            Content::Delimited(bytes) => bytes,
+        };
+        match kind.as_message() {
+            Some(nested) if nested.is_map_entry() => self.write_map_entry(nested, bytes, text),
+            Some(nested) => self.write_message(nested, bytes, text),
+            None if matches!(kind, Kind::String) => {
+                Ok(serde_json::to_writer(text, str::from_utf8(bytes).map_err(io::Error::other)?)?)
             }
-            // A shallow message has neither.
-            Field::Message(_) | Field::Map(_) => Err(io::ErrorKind::Unsupported.into()),
+            None => write!(text, "\"{}\"", Base64Display::new(bytes, &STANDARD)),
         }
     }
 }
 
-/// Writes items between two brackets, separated by commas.
-fn write_all<T>(
-    text: &mut Text<'_>,
-    brackets: &[u8; 2],
-    items: impl IntoIterator<Item = T>,
-    write: impl Fn(T, &mut Text<'_>) -> io::Result<()>,
-) -> io::Result<()> {
-    text.write_all(&brackets[..1])?;
-    for (i, item) in items.into_iter().enumerate() {
-        if i > 0 {
-            text.write_all(b",")?;
-        }
-        write(item, text)?;
+/// The stored form needs no decoding, which would copy it once more.
+fn value_of(message: &[u8]) -> io::Result<store::Value> {
+    if let Some(Content::Delimited(stored)) = wire::last(message, ENCODED_VALUE, &Kind::Bytes)? {
+        return store::Value::try_from_bytes(stored).map_err(io::Error::other);
     }
-    text.write_all(&brackets[1..])
+    value_from_wire(Some(v1::Value::decode(message)?)).map_err(io::Error::other)
+}
+
+fn write_number(kind: &Kind, bits: u64, text: &mut Text<'_>) -> io::Result<()> {
+    let low = u32::try_from(bits & u64::from(u32::MAX)).unwrap_or(0);
+    let zigzag = (bits >> 1).cast_signed() ^ -(bits & 1).cast_signed();
+    match kind {
+        Kind::Bool => write!(text, "{}", bits != 0),
+        Kind::Int32 | Kind::Sfixed32 => write!(text, "{}", low.cast_signed()),
+        Kind::Sint32 => write!(text, "{zigzag}"),
+        Kind::Uint32 | Kind::Fixed32 => write!(text, "{low}"),
+        Kind::Int64 | Kind::Sfixed64 => write!(text, "\"{}\"", bits.cast_signed()),
+        Kind::Sint64 => write!(text, "\"{zigzag}\""),
+        Kind::Uint64 | Kind::Fixed64 => write!(text, "\"{bits}\""),
+        Kind::Float => write_float(f64::from(f32::from_bits(low)), text),
+        Kind::Double => write_float(f64::from_bits(bits), text),
+        Kind::Enum(values) => match values.get_value(low.cast_signed()) {
+            Some(value) => write!(text, "\"{}\"", value.name()),
+            None => write!(text, "{}", low.cast_signed()),
+        },
+        Kind::String | Kind::Bytes | Kind::Message(_) => Err(io::ErrorKind::InvalidData.into()),
+    }
 }
 
 fn write_float(n: f64, text: &mut Text<'_>) -> io::Result<()> {
