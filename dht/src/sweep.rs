@@ -73,6 +73,12 @@ fn span_of(target: &SweepTarget) -> KeyRange {
     }
 }
 
+/// What an entry counts towards a page. With a value, that is its memory, by which the caller limits its own page too.
+fn entry_bytes(found: &Found) -> usize {
+    let Some(value) = &found.item.value else { return found.item.size_bytes() };
+    size_of::<Found>() + found.item.key.as_bytes().len() + value.as_bytes().len()
+}
+
 /// A page under construction.
 #[derive(Debug)]
 struct PageDraft {
@@ -89,7 +95,7 @@ impl PageDraft {
     }
 
     fn add(&mut self, found: impl IntoIterator<Item = Found>, next: Option<Key>) {
-        self.merge.add(found.into_iter().map(|f| (f.item.key.clone(), f.item.size_bytes(), f)), next);
+        self.merge.add(found.into_iter().map(|f| (f.item.key.clone(), entry_bytes(&f), f)), next);
     }
 
     fn finish(self) -> SweepPage {

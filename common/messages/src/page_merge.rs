@@ -2,15 +2,14 @@
 //!
 //! Invariant: no partition has a key before the end of the page that the page lacks.
 
-use std::collections::BTreeMap;
 use store::Key;
 use store::collection::PageBudget;
 
-/// A page under construction. It never holds more than its limits and one partition's part.
+/// A page under construction. It never holds more than a quarter above its limits and one partition's part.
 #[derive(Debug)]
 pub struct PageMerge<T> {
-    /// Each entry with its size.
-    entries: BTreeMap<Key, (usize, T)>,
+    /// Each entry with its key and size. The parts are appended, and sorted only when they have outgrown the page.
+    entries: Vec<(Key, usize, T)>,
     bytes: usize,
     keys_max: usize,
     bytes_max: usize,
@@ -22,7 +21,7 @@ pub struct PageMerge<T> {
 impl<T> PageMerge<T> {
     /// A page of at most `keys_max` keys. Only a page of one key may exceed `bytes_max`.
     pub fn new(keys_max: usize, bytes_max: usize) -> PageMerge<T> {
-        PageMerge { entries: BTreeMap::new(), bytes: 0, keys_max, bytes_max, end: None, is_reversed: false }
+        PageMerge { entries: Vec::new(), bytes: 0, keys_max, bytes_max, end: None, is_reversed: false }
     }
 
     /// Chooses the order of an empty page.
@@ -54,17 +53,42 @@ impl<T> PageMerge<T> {
     pub fn add(&mut self, part: impl IntoIterator<Item = (Key, usize, T)>, end: Option<Key>) {
         self.end_at(end);
         for (key, bytes, entry) in part {
-            self.bytes += bytes;
-            // Two successive leaders may both have read a partition.
-            self.bytes -= self.entries.insert(key, (bytes, entry)).map_or(0, |(bytes, _)| bytes);
+            if !self.is_past_end(&key) {
+                self.bytes += bytes;
+                self.entries.push((key, bytes, entry));
+            }
         }
+        let exceeds = |amount: usize, max: usize| amount.saturating_sub(max) > max / 4;
+        if exceeds(self.entries.len(), self.keys_max) || exceeds(self.bytes, self.bytes_max) {
+            self.trim();
+        }
+    }
+
+    /// Sorts the entries, and drops those that do not fit.
+    fn trim(&mut self) {
+        let is_reversed = self.is_reversed;
+        self.entries.sort_by(|a, b| if is_reversed { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) });
+        // Two successive leaders may both have read a partition. The later part counts.
+        self.entries.dedup_by(|later, earlier| {
+            let is_same = later.0 == earlier.0;
+            if is_same {
+                core::mem::swap(later, earlier);
+            }
+            is_same
+        });
+        self.bytes = self.entries.iter().map(|(_, bytes, _)| bytes).sum();
         while self.is_too_long()
-            && let Some((dropped, (bytes, _))) =
-                if self.is_reversed { self.entries.pop_first() } else { self.entries.pop_last() }
+            && let Some((dropped, bytes, _)) = self.entries.pop()
         {
             self.bytes -= bytes;
-            self.end_at(Some(if self.is_reversed { dropped.successor() } else { dropped }));
+            if !self.is_past_end(&dropped) {
+                self.end = Some(if is_reversed { dropped.successor() } else { dropped });
+            }
         }
+    }
+
+    fn is_past_end(&self, key: &Key) -> bool {
+        self.end.as_ref().is_some_and(|end| (key < end) == self.is_reversed)
     }
 
     fn end_at(&mut self, end: Option<Key>) {
@@ -73,19 +97,15 @@ impl<T> PageMerge<T> {
     }
 
     fn is_too_long(&self) -> bool {
-        let last =
-            if self.is_reversed { self.entries.keys().next() } else { self.entries.keys().next_back() };
-        let is_past_end =
-            last.zip(self.end.as_ref()).is_some_and(|(last, end)| (last < end) == self.is_reversed);
-        is_past_end
+        self.entries.last().is_some_and(|(last, ..)| self.is_past_end(last))
             || self.entries.len() > self.keys_max
             || self.entries.len() > 1 && self.bytes > self.bytes_max
     }
 
     /// The entries in order, and the key at which the next page starts.
-    pub fn finish(self) -> (Vec<T>, Option<Key>) {
-        let entries = self.entries.into_values().map(|(_, entry)| entry);
-        (if self.is_reversed { entries.rev().collect() } else { entries.collect() }, self.end)
+    pub fn finish(mut self) -> (Vec<T>, Option<Key>) {
+        self.trim();
+        (self.entries.into_iter().map(|(_, _, entry)| entry).collect(), self.end)
     }
 }
 
@@ -122,6 +142,12 @@ mod tests {
         assert_eq!(merged(PageMerge::new(9, 1000).reversed(true), &parts), r#"edc Some("c")"#);
         assert!(merged(PageMerge::new(2, 1000).reversed(true), &parts).starts_with("ed Some"));
         assert_eq!(merged(PageMerge::new(2, 1000).reversed(true), &parts[..1]), "ea None");
+    }
+
+    #[test]
+    fn a_key_that_two_parts_have_counts_once() {
+        let parts: [(&[&str], _); 2] = [(&["a", "c"], None), (&["c", "b", "a"], None)];
+        assert_eq!(merged(PageMerge::new(3, 3), &parts), "abc None");
     }
 
     #[test]

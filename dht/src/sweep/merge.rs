@@ -88,7 +88,7 @@ impl<'a> Merge<'a> {
             }
             page.plan.keys_read += 1;
             if let Some(found) = self.found(p, first.0, &first.1) {
-                bytes += to_u64(found.item.size_bytes());
+                bytes += to_u64(super::entry_bytes(&found));
                 page.found.push(found);
             }
             if let Some(next) = advance(keys) {

@@ -189,10 +189,14 @@ impl Api {
             None => found.retain(|f| str::from_utf8(f.item.key.as_bytes()).is_ok()),
         }
         let revision = result.revision;
+        let unresolved: Vec<Found> = found.iter().filter(|f| f.is_unresolved).cloned().collect();
         let mut resolved =
-            stream::iter(found).map(|f| self.resolve(find, revision, f)).buffered(LOCKED_READS_MAX);
-        while let Some(found) = resolved.next().await {
-            let Some(found) = found? else { continue };
+            stream::iter(unresolved).map(|f| self.resolve(find, revision, f)).buffered(LOCKED_READS_MAX);
+        result.found.reserve(found.len());
+        for found in found {
+            let found =
+                if found.is_unresolved { resolved.next().await.transpose()?.flatten() } else { Some(found) };
+            let Some(found) = found else { continue };
             let bytes = result.memory.bytes() + find.size_bytes(&found);
             if bytes > PAGE_BYTES_MAX && !result.found.is_empty() {
                 result.memory.force(PAGE_BYTES_MAX.max(result.memory.bytes()));
@@ -206,9 +210,6 @@ impl Api {
 
     /// Reads and filters a key that its replica has left to the gateway.
     async fn resolve(&self, find: &Find, revision: u64, found: Found) -> Result<Option<Found>, ApiError> {
-        if !found.is_unresolved {
-            return Ok(Some(found));
-        }
         let (key, mut ttl) = (found.item.key, found.ttl);
         let item = if let Some(name) = &find.collection {
             let range = RangeQuery { revision, ..RangeQuery::of(KeyRange::one(key)) };

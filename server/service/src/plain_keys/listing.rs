@@ -294,23 +294,25 @@ impl Api {
     ) -> Result<(), ApiError> {
         // The outcome of a transaction may be recorded in a missing partition.
         let deadline = (!page.missing.is_empty()).then(|| self.partial_deadline());
-        let is_stale = listing.staleness.is_some();
+        let is_unresolved = |info: &KeyInfo| info.is_locked && listing.staleness.is_none();
         let resolve = |(key, info): (String, KeyInfo)| async move {
-            if !info.is_locked || is_stale {
-                let KeyInfo { version, value_bytes, ttl, .. } = info;
-                return (key, Some(Ok((version > 0).then_some((version, value_bytes, ttl)))));
-            }
             let read = until(deadline, self.read_locked(&key, &info)).await;
             let state = |entry: super::PlainEntry| {
                 (entry.version, ring::to_u64(entry.value.as_bytes().len()), entry.ttl.remaining())
             };
-            (key, read.map(|read| read.map(|entry| entry.map(state))))
+            read.map(|read| read.map(|entry| entry.map(state)))
         };
         let named = |info: KeyInfo| Some((core::str::from_utf8(info.key.as_bytes()).ok()?.to_owned(), info));
         let named: Vec<_> = keys.into_iter().filter_map(named).collect();
-        let mut reads = stream::iter(named).map(resolve).buffered(LOCKED_READS_MAX);
-        while let Some((key, read)) = reads.next().await {
-            match read.transpose()? {
+        let locked: Vec<_> = named.iter().filter(|(_, info)| is_unresolved(info)).cloned().collect();
+        let mut reads = stream::iter(locked).map(resolve).buffered(LOCKED_READS_MAX);
+        for (key, info) in named {
+            let state = if is_unresolved(&info) {
+                reads.next().await.flatten().transpose()?
+            } else {
+                Some((info.version > 0).then_some((info.version, info.value_bytes, info.ttl)))
+            };
+            match state {
                 Some(Some((version, value_bytes, ttl))) => {
                     page.keys.push(PlainKey { key, version, value_bytes, ttl })
                 }
