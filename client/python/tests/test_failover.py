@@ -315,8 +315,14 @@ class Network(Case):
                 self.send_error(404)
 
             def do_POST(self):
-                posts.append(self.rfile.read(int(self.headers["Content-Length"])))
-                self.send_error(504)
+                body = self.rfile.read(int(self.headers["Content-Length"]))
+                if self.path.endswith("/point"):
+                    self.send_response(200)
+                    self.end_headers()
+                    self.wfile.write(b'{"point": "AAAA", "lifetime_milliseconds": 10000}')
+                else:
+                    posts.append(body)
+                    self.send_error(504)
 
             def log_message(self, *_):
                 pass

@@ -371,10 +371,10 @@ class PlainKeys(Verbs, Case):
         transport = self.kv._inner._transport
         call = transport.call
 
-        async def refuse_the_second_batch(method, request, effect):
+        async def refuse_the_second_batch(method, request, effect, **more):
             if method == "kv/batch" and len(request["operations"]) == 1:
                 raise refusal
-            return await call(method, request, effect)
+            return await call(method, request, effect, **more)
 
         with mock.patch.object(transport, "call", refuse_the_second_batch):
             self.assertRaisesRegex(kvnode.OutcomeUnknownError, "2 keys were deleted", self.keys.delete_prefix, self.p)
@@ -386,10 +386,10 @@ class PlainKeys(Verbs, Case):
         transport = self.kv._inner._transport
         call = transport.call
 
-        async def refuse_large_batches(method, request, effect):
+        async def refuse_large_batches(method, request, effect, **more):
             if method == "kv/batch" and len(request["operations"]) > 2:
                 raise kvnode.UnavailableError("KV-REQ-007", "not enough memory", "cause", "fix")
-            return await call(method, request, effect)
+            return await call(method, request, effect, **more)
 
         with mock.patch.object(transport, "call", refuse_large_batches):
             self.assertEqual(self.keys.delete_prefix(self.p), 9)

@@ -26,6 +26,8 @@ class HttpProxy(http.server.ThreadingHTTPServer):
         self.refusals = []
         self.refusal_code = "KV-OP-001"
         self.repeats = self.passes_every_header = False
+        # The status with which it answers each victim itself.
+        self.status = None
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def close(self):
@@ -49,7 +51,9 @@ class Forwarder(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         proxy, body = self.server, self.rfile.read(int(self.headers.get("Content-Length", 0)))
         proxy.paths.append(path := self.path.removeprefix("/kvnode/v1/"))
-        if path == proxy.victim and proxy.refusals:
+        if path == proxy.victim and proxy.status:
+            status, headers, answer = proxy.status, [], b""
+        elif path == proxy.victim and proxy.refusals:
             for _ in range(proxy.refusals.pop(0)):
                 self.forward(body)
             error = {"code": proxy.refusal_code, "message": "no", "cause": "a test", "fix": "-", "outcome": "not_done"}
@@ -125,6 +129,11 @@ class Proxies(Case):
                 kv.incr("other/n")
             errors.append(str(caught.exception))
         self.assertEqual(*errors)
+
+    def test_a_proxy_that_refuses_points_passes_writes(self):
+        for count, status in enumerate((403, 404), start=1):
+            self.proxy.victim, self.proxy.status = "transactions/point", status
+            self.assertEqual((self.kv.incr(self.name), self.proxy.paths.count(self.proxy.victim)), (count, count))
 
     def test_a_client_without_an_http_proxy_needs_no_point(self):
         tunnel = self.closing(Proxy(shared_ring().endpoints[0]))

@@ -300,6 +300,11 @@ def no_response(node: Node, error: OSError) -> OutcomeUnknownError:
     return OutcomeUnknownError(code, message, f"{node.target}: {_describe(error)}", UNKNOWN_FIX)
 
 
+def is_not_routed(error: Error) -> bool:
+    """Whether it is the answer of a proxy that passes only the methods that it knows, unless that answers with 403."""
+    return error.facts.get("status") in ("404", "405")
+
+
 def no_slot(node: Node) -> UnavailableError:
     cause = f"{CONNECTIONS_MAX} other calls of this client are waiting for {node.target}"
     fix = "start fewer calls at once, or pass a longer timeout to Client"

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from typing import TypeVar, cast
 
 from . import _wire
-from ._attempt import ENDPOINT_REJECTED, Attempt, Plan, no_response, no_slot, parse
+from ._attempt import ENDPOINT_REJECTED, Attempt, Plan, is_not_routed, no_response, no_slot, parse
 from ._nodes import Node, Nodes
 from ._runtime import Work
 from ._socket import BYTES_PER_S_MIN
@@ -39,9 +39,8 @@ REQUEST_BYTES_MAX = (64 << 10) // 4
 CONTAINERS_MAX = 120
 # How long a node gets single calls after it has declined half of a request.
 DECLINED_PAUSE_S = 1.0
-# The same behind a proxy that passes only the methods that it knows. It answers others with 403 or with these.
+# The same behind a proxy that passes only the methods that it knows.
 PROXY_PAUSE_S = 60.0
-NOT_ROUTED_STATUSES = ("404", "405")
 # The same after the refusals of a request that its calls might not meet on their own.
 PAUSE_S_BY_REFUSAL = {
     ENDPOINT_REJECTED: PROXY_PAUSE_S,
@@ -131,7 +130,7 @@ def _pause_after(error: Error) -> float | None:
     """Returns for how long a node gets single calls, if the error is a refusal of the request as a whole."""
     if isinstance(error, NotAppliedError):
         return PAUSE_S_BY_REFUSAL.get(error.code)
-    return PROXY_PAUSE_S if error.facts.get("status") in NOT_ROUTED_STATUSES else None
+    return PROXY_PAUSE_S if is_not_routed(error) else None
 
 
 def _has_right_types(request: Message) -> bool:

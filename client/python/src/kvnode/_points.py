@@ -71,7 +71,7 @@ class Decider:
         if (cached := self._transport.points.get(self._cache_key)) is not None:
             return cached
         age = Stopwatch()
-        point, _ = await self._transport.timed_call(METHOD, self._field, Effect.READ, timeout_s)
+        point, _ = await self._transport.timed_call(METHOD, self._field, Effect.OPTIONAL_READ, timeout_s)
         self.remember(point, age)
         return str(point["point"])
 

@@ -1,7 +1,7 @@
 """What a write or a commit knows about its sendings, of which an HTTP proxy may make more than the client does.
 
 Invariants:
-1. A write passes a proxy only with a ticket, and gets another one only after the response that has used the last.
+1. A write through a proxy has a ticket if it can get one. It gets another only after the response that has used it.
 2. If a node behind a proxy was unavailable or refused the login, only that response proves that nothing was applied.
 """
 
@@ -14,7 +14,7 @@ from .errors import Error, OutcomeUnknownError, UnavailableError
 TICKET_HEADER = "X-Kvnode-Ticket-Bin"
 TICKET_USED_HEADER = b"x-kvnode-ticket-used"
 
-# Returns a new ticket within so many seconds. It is empty if every node will refuse the write.
+# Returns a new ticket within so many seconds. It is empty if the client may not read a point.
 TicketSource = Callable[[float], Awaitable[str]]
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from . import _wire
-from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Plan, Stream, of_read
+from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Plan, Stream, is_not_routed, of_read
 from ._cache import Cache
 from ._discovery import Discovery
 from ._nodes import Node, Nodes
@@ -48,6 +48,8 @@ class Effect(enum.Enum):
     """What a call changes, which decides whether it may be repeated."""
 
     READ = enum.auto()
+    # A read that its caller can do without, so it ends as soon as a proxy does not route it.
+    OPTIONAL_READ = enum.auto()
     IDEMPOTENT = enum.auto()
     WRITE = enum.auto()
     # A write whose outcome any node can tell, so that it need not wait for a silent one.
@@ -165,6 +167,8 @@ class Transport:
         receive: Callable[[Attempt], Work[T]],
         sendings: Sendings | None = None,
     ) -> T:
+        if is_optional := effect is Effect.OPTIONAL_READ:
+            effect = Effect.READ
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
         is_repeated = effect is Effect.REPEATED_COMMIT
         body, combiner = _wire.dumps(request), self._combiner
@@ -217,6 +221,8 @@ class Transport:
                     else:
                         result = await combiner.attempt(plan, text, deadline, limit_s, singly)
                 except Error as error:
+                    if is_optional and is_not_routed(error):
+                        raise
                     is_unknown = isinstance(error, OutcomeUnknownError)
                     if error.code == _wire.COMMIT_UNKNOWN or not (
                         is_unknown or is_repeated or _is_node_specific(error)

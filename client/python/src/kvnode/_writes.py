@@ -3,11 +3,12 @@
 import base64
 import os
 
+from ._attempt import ENDPOINT_REJECTED, is_not_routed
 from ._points import Decider
 from ._routes import routing_key
 from ._transport import Effect, Transport
 from ._wire import COMMIT_UNKNOWN, PERMISSION_DENIED, Message
-from .errors import AccessDeniedError, OutcomeUnknownError
+from .errors import AccessDeniedError, Error, OutcomeUnknownError
 
 
 async def write(transport: Transport, method: str, request: Message) -> Message:
@@ -17,11 +18,11 @@ async def write(transport: Transport, method: str, request: Message) -> Message:
         decider = Decider(transport, request.get("collection", ""), routing_key(request) or "")
         try:
             point = await decider.point_of_write(timeout_s)
-        except AccessDeniedError as error:
-            if error.code != PERMISSION_DENIED:
-                raise
-            # A user who may not read there may not write either, and the write's own error names the right permission.
-            return ""
+        except Error as error:
+            # The write's own error names the right permission. Or a proxy passes only some methods.
+            if error.code in (PERMISSION_DENIED, ENDPOINT_REJECTED) or is_not_routed(error):
+                return ""
+            raise
         return base64.b64encode(os.urandom(16) + base64.b64decode(point)).decode()
 
     try:
