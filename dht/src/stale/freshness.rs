@@ -125,15 +125,15 @@ impl FreshnessChecks {
         let interval = ctx.timeout(Timing::Freshness);
         if self.peers.len() <= ASKED_AT_ONCE_MAX {
             (self.follow_up_at, self.next) = (None, Some(ctx.now + interval));
+            if !self.peers.is_empty() {
+                ctx.members.send_digest_early(ctx.now);
+            }
             return self.peers.values_mut().for_each(|peer| peer.ask(ctx, self.check_id));
         }
         let (first, delay) = (quorums(ctx, replicas), interval / FOLLOW_UP_DIVISOR);
         self.follow_up_at = Some(ctx.now + delay);
         // The next check is early by that delay, so that its own follow-up is in time (invariant 4).
         self.next = Some(ctx.now + (interval - delay));
-        if first.is_none() && !self.peers.is_empty() {
-            ctx.members.send_digest_early(ctx.now);
-        }
         for (id, peer) in &mut self.peers {
             if first.contains(id) {
                 peer.ask(ctx, self.check_id);
