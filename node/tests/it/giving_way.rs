@@ -1,7 +1,8 @@
 //! Histories and watches give way to the writes that need their memory.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use crate::common::http2::{self, END_STREAM, RST_STREAM, SETTINGS, frame};
+use crate::common::folder::Folder;
+use crate::common::http2::{self, DATA, END_STREAM, HEADERS, RST_STREAM, SETTINGS, frame};
 use crate::common::launch::{self, Requests, TIMEOUT};
 use client::{Client, Value};
 use harness::process::Node;
@@ -9,6 +10,7 @@ use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use proto::v1;
 use std::io::Read;
+use std::iter::from_fn;
 use std::net::TcpStream;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,7 +27,12 @@ enum Place {
 }
 
 async fn small_node() -> (Node, Client) {
-    let node = launch::node_with(&["--max-memory", "128MiB", "--etcd-collection", "c"]);
+    small_node_with(&[]).await
+}
+
+async fn small_node_with(flags: &[&str]) -> (Node, Client) {
+    let node =
+        launch::node_with(&[&["--max-memory", "128MiB", "--etcd-collection", "c"][..], flags].concat());
     assert_eq!(node.run_cli(&["keep-history", "a/", "--for", "1h"]).0, Some(0));
     let kv = Client::connect([node.endpoint()]).await.unwrap();
     (node, kv)
@@ -58,13 +65,41 @@ fn put_large_json(node: &Node) {
 async fn a_history_gives_way_to_a_large_request() {
     for place in [Place::Plain, Place::Collection] {
         let (node, kv) = small_node().await;
-        launch::eventually("the history is large", async || {
-            put(&kv, place, MIB).await;
-            history_mib(&node) >= 50
-        })
-        .await;
+        fill_history(&node, &kv, place).await;
         put_large_json(&node);
     }
+}
+
+async fn fill_history(node: &Node, kv: &Client, place: Place) {
+    launch::eventually("the history is large", async || {
+        put(kv, place, MIB).await;
+        history_mib(node) >= 50
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_history_stays_for_the_messages_that_calls_without_a_login_announce() {
+    let folder = Folder::new("giving-way");
+    folder.user(&["add", "anonymous", "--write", "", "--administer"]);
+    let (node, kv) = small_node_with(&["--users", folder.path("users.toml").to_str().unwrap()]).await;
+    fill_history(&node, &kv, Place::Plain).await;
+    // Health checks are served without a login, so they do not run as that user.
+    let (call, length) = (http2::call(1, "/grpc.health.v1.Health/Check"), (3u32 << 20).to_be_bytes());
+    let prefix = frame(DATA, 0, 1, &[&[0][..], &length].concat());
+    let announcement = [http2::preface(), call, prefix].concat();
+    let mut sockets = Vec::new();
+    launch::eventually("a message is refused", async || {
+        let mut socket = http2::send(node.ip(), &announcement);
+        socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        let is_refused = from_fn(|| http2::read_frame(&mut socket)).any(|frame| frame.kind == HEADERS);
+        sockets.push(socket);
+        is_refused
+    })
+    .await;
+    assert!(sockets.len() > 2, "the messages have taken no memory");
+    assert!(history_mib(&node) >= 25, "{} MiB are left", history_mib(&node));
 }
 
 /// Whether the node has closed a connection or reset its stream.

@@ -183,7 +183,8 @@ impl Caller {
         })
     }
 
-    fn may_write_some_keys(&self) -> bool {
+    /// Whether the caller may write any key at all.
+    pub fn may_write_some_keys(&self) -> bool {
         let Principal::User { user, .. } = &self.principal else { return true };
         let writes_inside =
             |keys: &KeyPrefixes| !keys.write.is_empty() || keys.ranges.iter().any(|range| range.write);

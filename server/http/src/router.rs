@@ -100,6 +100,9 @@ impl Router {
             return self.refuse_for_other_ring(request);
         }
         let account = request.body().account.clone();
+        if self.server.api.info().access.has_users() {
+            account.expect_login();
+        }
         let held = account.hold(Class::Requests, uncounted_head_bytes(&request));
         let caller = match held.and_then(|()| account.log_in(self.authenticate(route, &request))) {
             Ok(caller) => caller,

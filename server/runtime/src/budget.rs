@@ -177,6 +177,8 @@ struct Demand {
     /// What the call holds already.
     call_bytes: usize,
     claim: Claim,
+    /// Whether the caller has no permission to write.
+    is_read_only: bool,
 }
 
 /// Memory that is assumed to have given way.
@@ -360,7 +362,7 @@ impl Budget {
 
     /// The narrowest holder whose share a demand exceeds, with that share.
     fn exceeded_share(&self, holdings: &Holdings, demand: Demand, freed: Freed) -> Option<(Holder, usize)> {
-        let Demand { holders, class, bytes, call_bytes, claim } = demand;
+        let Demand { holders, class, bytes, call_bytes, claim, .. } = demand;
         let held = self.held().saturating_sub(freed.watch_bytes);
         let own = |holder| {
             let own = holdings.get(&holder).copied().unwrap_or(0);

@@ -161,6 +161,8 @@ struct CallState {
     patience: Duration,
     /// The last refusal, if room is being made for it.
     awaited: Option<(Class, usize)>,
+    /// Whether the caller has no permission to write, or has yet to log in.
+    is_read_only: bool,
     builds_value_trees: bool,
     responds_with_text: bool,
     /// The name of its user, if there is an audit log.
@@ -202,8 +204,8 @@ impl Call {
             let is_concurrent = claim == Claim::Reply && state.responds_with_text;
             let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
             let holders = self.holders(state.tenant, class);
-            let bytes = new - old;
-            match budget.take(Demand { holders, class, bytes, call_bytes, claim }) {
+            let (bytes, is_read_only) = (new - old, state.is_read_only);
+            match budget.take(Demand { holders, class, bytes, call_bytes, claim, is_read_only }) {
                 Ok(overdrawn) => state.overdrawn += overdrawn,
                 Err(refusal) => {
                     state.awaited = refusal.is_making_room.then_some((class, bytes));
@@ -286,7 +288,8 @@ impl Account {
                 let bytes = state.counted[class.index()];
                 self.budget().release(call.holders(before, *class), *class, bytes, &mut state.overdrawn);
                 let (holders, call_bytes) = (call.holders(state.tenant, *class), state.counted.iter().sum());
-                let demand = Demand { holders, class: *class, bytes, call_bytes, claim: Claim::Forced };
+                let (claim, is_read_only) = (Claim::Forced, state.is_read_only);
+                let demand = Demand { holders, class: *class, bytes, call_bytes, claim, is_read_only };
                 state.overdrawn += self.budget().take(demand).unwrap_or(0);
             }
         }
@@ -347,8 +350,15 @@ impl Account {
     #[inline]
     pub fn charge_to_user(&self, caller: &Caller) {
         if caller.is_user() {
+            let is_read_only = !caller.may_write_some_keys();
+            self.0.state.lock().is_read_only = is_read_only;
             self.update_tenant(|tenant| tenant.user = identity(caller.name().as_bytes()));
         }
+    }
+
+    /// Declares that the node requires a login, which the call lacks so far. Nothing is lost for its sake until it has a user.
+    pub fn expect_login(&self) {
+        self.0.state.lock().is_read_only = true;
     }
 
     /// Charges the call to its user's share in a collection.

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. Nothing gives way to a call that would not fit anyway.
-//! 2. History gives way only to requests. Watches give way first, because they resume without loss.
+//! 2. History gives way only to the requests of callers that may write. Watches give way first, because they resume without loss.
 
 use super::stall::STALL_TIME;
 use super::{Account, Budget, Class, Demand, Freed, Holdings, wait_max};
@@ -56,8 +56,9 @@ impl Budget {
     /// A request is urgent when the stalled watches have had their time to end, and it still does not fit.
     #[cold]
     pub(super) fn make_room(&self, holdings: &Holdings, demand: Demand, is_urgent: bool) -> bool {
-        let is_request = demand.class == Class::Requests;
-        let history_bytes = if is_request { self.core.lock().history_bytes } else { 0 };
+        // Five bytes announce a message of any size. A caller that may write could displace history with data anyway.
+        let may_be_write = demand.class == Class::Requests && !demand.is_read_only;
+        let history_bytes = if may_be_write { self.core.lock().history_bytes } else { 0 };
         let watch_bytes = self.watch_bytes.load(Ordering::Relaxed);
         let history_needed = |watch_bytes| {
             let fits = |history_bytes: &usize| {
@@ -69,7 +70,7 @@ impl Budget {
         let Some(mut needed_bytes) = history_needed(watch_bytes) else { return false };
         let (shortage, now) = (&mut *self.shortage.lock(), Instant::now());
         shortage.stalled_watches_until = Some(now + SHORTAGE_TIME);
-        if is_request && is_urgent {
+        if may_be_write && is_urgent {
             match history_needed(0) {
                 Some(bytes) => needed_bytes = bytes,
                 None => shortage.slow_watches_until = Some(now + URGENCY_TIME),

@@ -97,6 +97,19 @@ async fn history_stays_for_a_response_or_a_request_that_cannot_fit_and_a_wait_fo
     assert_eq!(began.elapsed(), Duration::from_millis(2500));
 }
 
+#[test]
+fn history_stays_for_a_caller_that_may_not_write() {
+    let budget = budget_of(128 * MIB);
+    budget.exchange_usage(with_history(64 * MIB));
+    let [reader, stranger, writer] = ["jobs"; 3].map(|name| call(&budget, name));
+    reader.charge_to_user(&auth::Caller::nobody());
+    stranger.expect_login();
+    for (account, is_trimmed) in [(reader, false), (stranger, false), (writer, true)] {
+        assert!(account.hold(Class::Requests, 72 * MIB).is_err());
+        assert_eq!(budget.exchange_usage(with_history(64 * MIB)).history_bytes_max.is_some(), is_trimmed);
+    }
+}
+
 /// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns whether it has ended.
 fn watch(budget: &Arc<Budget>, bytes: usize, pause: Duration) -> impl Future<Output = bool> + use<> {
     let account = call(budget, "jobs");
