@@ -11,6 +11,7 @@ import (
 
 	statuspb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -66,9 +67,10 @@ type callStream struct {
 	attempt attempt
 	began   time.Time
 	cancel  context.CancelFunc
-	// It is closed when the opening has ended in any way. noConnection may then be read.
-	opened       chan struct{}
-	noConnection *Error
+	// It is closed when the opening has ended in any way. refusal may then be read.
+	opened chan struct{}
+	// Why it did not open, if a single call would meet the same.
+	refusal *Error
 	// It wakes the sender.
 	hasWork chan struct{}
 	// Whether it takes no more calls.
@@ -121,7 +123,7 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 	streams := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 	stream, err := n.newStream(ctx, s.cancel, s.link, streams, exchangeMethod, s.attempt.connectTimeout)
 	if err != nil {
-		s.noConnection = n.cannotOpen(s.link, err)
+		s.refusal = n.cannotOpen(s.link, err)
 		return nil
 	}
 	unanswered := time.AfterFunc(openingTimeout, s.cancel)
@@ -132,6 +134,9 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 		err = errors.New("the stream has ended at once")
 	}
 	isUnanswered := !unanswered.Stop()
+	if s.refusal = refusalOfEveryCall(n.address, err); s.refusal != nil {
+		return nil
+	}
 	// The client may have cancelled it for a reason of its own, which says nothing about the node.
 	if isUnanswered || ctx.Err() == nil {
 		// A node that has sent nothing at all is silent, and not behind a proxy that buffers.
@@ -146,6 +151,17 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 		s.bytesLeft = proxiedBytesMax
 	}
 	return stream
+}
+
+// refusalOfEveryCall returns a node's refusal of a stream, such as for a wrong token, unless it concerns only streams.
+func refusalOfEveryCall(address string, err error) *Error {
+	if code := status.Code(err); code == codes.OK || code == codes.Unimplemented || code == codes.ResourceExhausted {
+		return nil
+	}
+	if failure := afterSending(address, err); !failure.isUnknown && failure.Code != codeAccessRefused {
+		return failure
+	}
+	return nil
 }
 
 // awaitOpening leaves a call at least half of its time.

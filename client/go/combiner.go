@@ -108,8 +108,8 @@ func (c *combiner) try(ctx context.Context, a attempt, call *streamedCall, isSha
 	if a.isWrite && mayWait {
 		s.awaitOpening(ctx)
 	}
-	if isClosed(s.opened) && s.noConnection != nil && a.isWrite {
-		return s.noConnection.clone(), true
+	if isClosed(s.opened) && s.refusal != nil && a.isWrite {
+		return s.refusal.clone(), true
 	}
 	if !s.add(call) {
 		return nil, false

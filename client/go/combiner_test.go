@@ -417,6 +417,16 @@ func TestWithoutAStreamCallsAreSentSinglyAndWritesHaveTickets(t *testing.T) {
 	equal(t, []any{m.tickets.Load(), kv.combiner.shared}, []any{int64(1), (*callStream)(nil)})
 }
 
+func TestARefusedLoginIsTheErrorOfTheWriteThatWaitedForTheStream(t *testing.T) {
+	m, kv := newMock(t, Config{})
+	refusal := func(context.Context) error { return nodeError(codes.Unauthenticated, codeUnauthenticated, "not_done") }
+	m.refusal.Store(&refusal)
+	for i := 0; i < 2; i++ {
+		fails(t, kv.put(ctx, "a", 1)(), codeUnauthenticated, ErrAccessDenied)
+	}
+	m.hasGot(t, 0)
+}
+
 func TestARefusedCallIsRetriedAlone(t *testing.T) {
 	m, kv := newMock(t, Config{})
 	outcomes := kv.together(kv.put(ctx, "a", 1), kv.put(ctx, "b", 1))

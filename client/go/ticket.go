@@ -4,7 +4,7 @@ package kvnode
 //
 // Invariants:
 //  1. A write is sent singly only with a ticket, and gets another one only after the response that has used the last.
-//  2. If a node was unavailable for a single sending, only that response proves that the write was not applied.
+//  2. If a node was unavailable for a single sending, or refused its login, only that response proves that the write was not applied.
 
 import (
 	"context"
@@ -47,6 +47,10 @@ func (t *transport) callSingly(ctx context.Context, n *node, a attempt, r *retri
 		r.sendings = sendings{}
 	case failure.Code == codeCommitUnknown:
 		// The ring may have been restored, and would then refuse the other points too.
+		t.points.clear()
+	case failure.Code == codeUnauthenticated && a.ticket != "":
+		// The login was valid when the point was read. The next write reads another, and so gets a certain error.
+		r.doubtful = failure
 		t.points.clear()
 	case failure.kind == ErrUnavailable && failure.Code != codeCannotConnect:
 		r.doubtful = failure

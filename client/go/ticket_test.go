@@ -89,6 +89,17 @@ func TestAWriteWithATicketDoesNotMoveToAStream(t *testing.T) {
 	equal(t, valueOf(kv.KeySpace, key), int64(1))
 }
 
+func TestALoginThatEndsBeforeARepetitionLeavesTheOutcomeUnknown(t *testing.T) {
+	p, refusal := withoutStreams(t), nodeError(codes.Unauthenticated, codeUnauthenticated, "not_done")
+	kv := p.client(t)
+	p.inject("Kv/AddOnNumber", forwardOnce)
+	p.answer("Kv/AddOnNumber", refusal)
+	fails(t, errorOf(kv.Add(ctx, t.Name(), 1)), codeTimedOut, ErrOutcomeUnknown)
+	p.inject("Transactions/Point")
+	p.answer("Transactions/Point", refusal)
+	fails(t, errorOf(kv.Add(ctx, t.Name(), 1)), codeUnauthenticated, ErrAccessDenied)
+}
+
 func TestAnOutageAfterARepetitionIsNeverReportedAsNotApplied(t *testing.T) {
 	t.Parallel()
 	p, key, outage := withoutStreams(t), t.Name(), make([]error, 1000)
