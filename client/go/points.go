@@ -16,6 +16,7 @@ import (
 )
 
 const (
+	pointMethod     = "/kvnode.v1.Transactions/Point"
 	cachedPointsMax = 4096
 	// A reservation that is not released in this time expires by itself.
 	releaseTimeout = time.Second
@@ -99,13 +100,17 @@ func (t *transport) cachePoint(to decider, p point) {
 
 // fetchPoint calls Point, and remembers its answer.
 func (t *transport) fetchPoint(ctx context.Context, to decider, request *pb.PointRequest) (point, error) {
+	return t.callPoint(ctx, to, request, false)
+}
+
+func (t *transport) callPoint(ctx context.Context, to decider, request *pb.PointRequest, isOptional bool) (point, error) {
 	request.Decider = &pb.PointRequest_Key{Key: to.key}
 	if to.isCollection {
 		request.Decider = &pb.PointRequest_Collection{Collection: to.key}
 	}
-	sentAt := time.Now()
-	response, err := pb.NewTransactionsClient(t).Point(ctx, request)
-	if err != nil {
+	sentAt, response := time.Now(), &pb.CommitPoint{}
+	c := call{method: pointMethod, request: request, response: response, effect: read, isOptional: isOptional}
+	if err := t.complete(ctx, c); err != nil {
 		return point{}, err
 	}
 	p := newPoint(response, sentAt)

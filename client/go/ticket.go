@@ -3,7 +3,7 @@ package kvnode
 // Writes and commits that are sent singly. A proxy may repeat such a request, unlike a call on a stream.
 //
 // Invariants:
-//  1. A write is sent singly only with a ticket, and gets another one only after the response that has used the last.
+//  1. A single write has a ticket if it can get one. It gets another only after the response that has used it.
 //  2. If a node was unavailable for a single sending, or refused its login, only that response proves that the write was not applied.
 
 import (
@@ -34,8 +34,7 @@ func (t *transport) callSingly(ctx context.Context, n *node, a attempt, r *retri
 	}
 	if r.effect == write && r.ticket == "" {
 		var err error
-		// A user who may not read there may not write either, and the write's own error names the right permission.
-		if r.ticket, err = t.newTicket(ctx, r.request, r.key); err != nil && !hasCode(err, codePermissionDenied) {
+		if r.ticket, err = t.newTicket(ctx, r.request, r.key); err != nil {
 			return nil, err.(*Error)
 		}
 	}
@@ -59,13 +58,18 @@ func (t *transport) callSingly(ctx context.Context, n *node, a attempt, r *retri
 }
 
 // newTicket returns a new ID with a point of the write's own partition, so that the write depends on no other.
+// It is empty if the client may not read a point.
 func (t *transport) newTicket(ctx context.Context, request proto.Message, key string) (string, error) {
 	in, hasCollection := request.(interface{ GetCollection() string })
 	to := decider{key: key, isCollection: hasCollection && in.GetCollection() != ""}
 	id, err := newCommitID()
 	p, isCached := t.points.get(t.pointKey(to))
 	if err == nil && !isCached {
-		p, err = t.fetchPoint(ctx, to, &pb.PointRequest{})
+		p, err = t.callPoint(ctx, to, &pb.PointRequest{}, true)
+	}
+	// The write's own error names the right permission. Or a proxy passes only some methods.
+	if hasCode(err, codePermissionDenied) || hasCode(err, codeAccessRefused) || hasCode(err, codeNotKvnode) {
+		return "", nil
 	}
 	if err != nil {
 		return "", err

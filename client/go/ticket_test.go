@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 func repeat(forward func()) bool {
@@ -98,6 +99,16 @@ func TestALoginThatEndsBeforeARepetitionLeavesTheOutcomeUnknown(t *testing.T) {
 	p.inject("Transactions/Point")
 	p.answer("Transactions/Point", refusal)
 	fails(t, errorOf(kv.Add(ctx, t.Name(), 1)), codeUnauthenticated, ErrAccessDenied)
+}
+
+func TestAProxyThatRefusesPointsPassesWrites(t *testing.T) {
+	p := withoutStreams(t)
+	kv := p.client(t)
+	for i, code := range []codes.Code{codes.PermissionDenied, codes.Unimplemented} {
+		p.inject(pointCall)
+		p.answer(pointCall, status.Error(code, "not listed"))
+		equal(t, []any{must(kv.Add(ctx, t.Name(), 1)).Value, p.count(pointCall)}, []any{int64(i + 1), 1})
+	}
 }
 
 func TestAnOutageAfterARepetitionIsNeverReportedAsNotApplied(t *testing.T) {

@@ -90,6 +90,8 @@ type call struct {
 	key string
 	// If set, the exchange lasts until this ends, and the call's own context only limits the retries.
 	lifetime context.Context
+	// Whether its caller can do without it, so that it ends as soon as a proxy does not know it.
+	isOptional bool
 	// For a repetition: the failure that has left the outcome unknown.
 	lost *Error
 }
@@ -294,7 +296,7 @@ func (r *retries) endsWith(failure *Error) bool {
 	if r.effect == repetition {
 		return failure.Code == codeCommitUnknown
 	}
-	return !failure.isTransient || failure.isUnknown && r.isWrite()
+	return !failure.isTransient || failure.isUnknown && r.isWrite() || r.isOptional && failure.Code == codeNotKvnode
 }
 
 func (r *retries) grown(d time.Duration) time.Duration {
