@@ -192,8 +192,7 @@ impl DhtNode {
                 freshness::on_check(ctx, &self.replicas, from, check_id, None)
             }
             Message::FreshnessDigest { check_id, digest } => {
-                freshness::on_check(ctx, &self.replicas, from, check_id, Some(digest));
-                self.freshness.on_peer_check(ctx, &mut self.replicas);
+                freshness::on_check(ctx, &self.replicas, from, check_id, Some(digest))
             }
             Message::FreshnessMatch { check_id } => {
                 self.freshness.on_match(&mut self.replicas, from.id, check_id)

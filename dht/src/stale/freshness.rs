@@ -80,17 +80,6 @@ impl FreshnessChecks {
         }
     }
 
-    /// Begins the next check along with a peer's, if it is due soon. The nodes of a small ring thus check at the same moment,
-    /// and a node's answer shares a packet with its question.
-    pub(crate) fn on_peer_check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let soon = ctx.now + ctx.timeout(Timing::Freshness) / 2;
-        let is_regular = self.last + ctx.timeout(Timing::Freshness) / 2 <= ctx.now;
-        if self.peers.len() <= ASKED_AT_ONCE_MAX && is_regular && self.next.is_some_and(|at| at <= soon) {
-            self.next = Some(ctx.now);
-            self.handle_timeout(ctx, replicas);
-        }
-    }
-
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         self.follow_up_at.or(self.next)
     }
@@ -125,9 +114,6 @@ impl FreshnessChecks {
         let interval = ctx.timeout(Timing::Freshness);
         if self.peers.len() <= ASKED_AT_ONCE_MAX {
             (self.follow_up_at, self.next) = (None, Some(ctx.now + interval));
-            if !self.peers.is_empty() {
-                ctx.members.send_digest_early(ctx.now);
-            }
             return self.peers.values_mut().for_each(|peer| peer.ask(ctx, self.check_id));
         }
         let (first, delay) = (quorums(ctx, replicas), interval / FOLLOW_UP_DIVISOR);

@@ -60,16 +60,10 @@ impl Members {
     }
 
     /// How long a member may be silent before it is pinged. The two sides of a pair use different values, so
-    /// that one pings first and the other does not need to. A side that soon needs an answer anyway goes first.
+    /// that one pings first and the other does not need to.
     fn ping_after(&self, id: NodeId) -> Duration {
         let interval = self.config.ping_interval;
-        if id < self.me.node.id {
-            interval
-        } else if self.get(id).is_some_and(|m| m.next_ping(&self.config) <= m.last_contact + interval * 2) {
-            interval - interval / 8
-        } else {
-            interval + interval / 8
-        }
+        if id < self.me.node.id { interval } else { interval + interval / 8 }
     }
 
     /// The next deadline if the detector is idle: no probe is unanswered and no urgent update is queued.
@@ -115,14 +109,7 @@ impl Members {
             self.check_detours(now);
         }
         if now >= self.schedule.digest {
-            self.anti_entropy(now);
-        }
-    }
-
-    /// Sends the next digest early, because the caller is about to send each member a message, whose packet it can share.
-    pub fn send_digest_early(&mut self, now: Time) {
-        if self.schedule.step.is_some() && self.schedule.digest < now + self.config.digest_interval {
-            self.refresh();
+            self.schedule.digest = now + self.config.digest_interval;
             self.anti_entropy(now);
         }
     }
@@ -332,17 +319,14 @@ impl Members {
         }
     }
 
-    /// Expires old entries, then sends one random member a digest. An unmonitored one also gets a ping, to measure the round trip.
+    /// Expires old entries, then sends one random member a digest, and a ping to measure the round-trip time.
     fn anti_entropy(&mut self, now: Time) {
-        self.schedule.digest = now + self.config.digest_interval;
         self.table.forget(&self.config, now);
         self.round_trip_max =
             self.iter().filter(|m| m.is_in_ring()).filter_map(|m| m.round_trip).max().unwrap_or_default();
         for id in self.sample(1, self.me.node.id) {
             let Some(to) = self.get(id).map(|m| m.info.node) else { continue };
-            if !self.schedule.is_monitored(id) {
-                self.ping(now, id);
-            }
+            self.ping(now, id);
             self.send_digest(now, to);
         }
     }
