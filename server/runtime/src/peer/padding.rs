@@ -8,8 +8,8 @@ use tokio::time::Instant;
 
 /// The least time between a full-size packet and a padded write.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// At most one in this many writes is padded. An idle link to a neighbour carries about six writes a second.
-const WRITES_MIN: u32 = 64;
+/// At most one in this many writes is padded. An idle link to a neighbour carries about eight writes a second.
+const WRITES_MIN: u32 = 128;
 
 /// What a connection has written since its last full-size packet.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_link_gets_a_full_packet_each_second_and_an_idle_one_about_every_ten_seconds() {
-        assert_eq!([padded(10, 40), padded(160, 40), padded(10_000, 40), padded(250, 2000)], [60, 5, 0, 0]);
+    fn a_busy_link_gets_a_full_packet_each_second_and_an_idle_one_every_sixteen_seconds() {
+        assert_eq!([padded(5, 40), padded(125, 40), padded(10_000, 40), padded(250, 2000)], [60, 3, 0, 0]);
     }
 }
