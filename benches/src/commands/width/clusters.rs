@@ -67,7 +67,7 @@ impl System {
     /// Their CPU time beyond the idle use.
     pub(super) fn busy_ms_since(&self, before: &ThreadTimes, began: Instant) -> Res<f64> {
         let used: Duration = self.times()?.since(before).sum();
-        Ok((used.as_secs_f64() - self.idle_share * began.elapsed().as_secs_f64()) * 1e3)
+        Ok((used.as_secs_f64() - self.idle_share * began.elapsed().as_secs_f64()).max(0.0) * 1e3)
     }
 }
 
@@ -183,6 +183,8 @@ impl Clusters {
             for run in 0..runs {
                 self.fill(via.loader(), &call.key(run), call.items).await?;
             }
+        } else if call.operation == Operation::Export {
+            self.fill(via.loader(), &call.key(0), call.items).await?;
         } else if call.operation == Operation::ListLeases {
             etcd::grant_leases(&self.servers(via).channels[0], call.items)
                 .await

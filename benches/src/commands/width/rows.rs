@@ -138,7 +138,7 @@ pub(super) const ROWS: &[Row] = &[
     row("page of N", Operation::Page, &[(10, 15), (1000, 6)], LISTING),
     row("count N keys", Operation::Count, &[(10, 60), (KEYS, 6)], LISTING),
     row("indexed find of N", Operation::Find, &[(0, 60), (100, 30)], &[Rust]),
-    row("export N keys", Operation::Export, &[(10, 15), (KEYS, 1)], &[CommandLine]),
+    row("export N keys", Operation::Export, &[(10, 15), (20_000, 1)], &[CommandLine]),
     row("transaction of N reads", Operation::ReadMany, &[(2, 60), (100, 15)], ALL),
     row("transaction of N reads", Operation::ReadMany, &[(1000, 3)], LONG),
     row("transaction of N reads", Operation::ReadMany, &[(999, 3)], &[JsonRpc]),
@@ -207,10 +207,12 @@ impl Call {
                 format!("{WATCHED}document")
             }
             // N is a power of ten, so leading zeros select that many keys.
-            Operation::List | Operation::StaleList | Operation::Count | Operation::Export => {
+            Operation::List | Operation::StaleList | Operation::Count => {
                 format!("{LOADED}{}", "0".repeat(7 - items.to_string().len()))
             }
             Operation::Page | Operation::ReadMany => LOADED.to_owned(),
+            // An export has the keys of all collections too, so it needs a prefix that only plain keys have.
+            Operation::Export => format!("exported/{items}/"),
             Operation::Find => INDEXED.to_owned(),
             Operation::WriteMany => "written/".to_owned(),
             Operation::DeletePrefix => "deleted/".to_owned(),
