@@ -120,7 +120,7 @@ pub(super) async fn serve(
                 }
                 Poll::Ready(Some(Err(e))) => return Poll::Ready(Err(e)),
                 Poll::Ready(None) => return Poll::Ready(Ok(())),
-                Poll::Pending => {}
+                Poll::Pending => calls.router.client.accounts.note_turn(context.waker()),
             }
             if !is_closing {
                 is_expired = is_expired || Pin::new(&mut expired).poll(context).is_ready();

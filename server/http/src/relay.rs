@@ -102,8 +102,7 @@ async fn send_events(
     let is_large = data.len() > PIECE_BYTES;
     loop {
         let mut stall = None;
-        let given_way =
-            poll_fn(|context| stall.get_or_insert_with(Stall::begin).poll_end(watch.budget(), true, context));
+        let given_way = poll_fn(|context| stall.get_or_insert_with(Stall::begin).poll_stream(watch, context));
         let has_capacity = tokio::select! {
             biased;
             granted = wait_for_capacity(stream, data.len()) => granted.map(|()| true)?,

@@ -73,12 +73,7 @@ impl ClientStream {
     ) -> Poll<io::Result<T>> {
         match &self.accounts {
             Some(accounts) if written.is_pending() && accounts.open_watches() > 0 => {
-                let is_alone = accounts.open_watches() >= accounts.open_calls();
-                let ended = self.stall.get_or_insert_with(Stall::begin).poll_end(
-                    accounts.budget(),
-                    is_alone,
-                    context,
-                );
+                let ended = self.stall.get_or_insert_with(Stall::begin).poll_socket(accounts, context);
                 ended.map(|()| {
                     Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read its watch"))
                 })

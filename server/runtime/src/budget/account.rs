@@ -42,6 +42,8 @@ struct Origin {
     tenant: Mutex<Tenant>,
     /// How many of the open calls are watches.
     watches: AtomicUsize,
+    /// While there are any: how often the connection's task has had a turn, and what wakes it.
+    turns: Mutex<(usize, Option<Waker>)>,
 }
 
 /// A client's connection, which opens an account for each call.
@@ -87,8 +89,18 @@ impl Connection {
     }
 
     /// The budget that its calls draw on.
-    pub fn budget(&self) -> &Budget {
+    pub(super) fn budget(&self) -> &Budget {
         &self.origin.budget
+    }
+
+    /// Notes that the connection's task, which `waker` wakes, has sent and received what it could.
+    #[inline]
+    pub fn note_turn(&self, waker: &Waker) {
+        if self.open_watches() > 0 {
+            let (count, task) = &mut *self.origin.turns.lock();
+            *count = count.wrapping_add(1);
+            task.get_or_insert_with(|| waker.clone());
+        }
     }
 
     /// Opens the account of a call. The call counts as open while the account or one of its grants exists.
@@ -303,6 +315,15 @@ impl Account {
         if state.counted[Class::Responses.index()] == 0 && !self.0.is_watch.swap(true, Ordering::Relaxed) {
             self.0.origin.watches.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Wakes the task of the watch's connection, and returns how many [turns](Connection::note_turn) it has had.
+    pub(super) fn ask_for_turn(&self) -> usize {
+        let (count, task) = &mut *self.0.origin.turns.lock();
+        if let Some(task) = task.take() {
+            task.wake();
+        }
+        *count
     }
 
     /// Whether the call is a watch.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use core::fmt::Write;
 use core::future::poll_fn;
 use core::iter::from_fn;
+use core::task::Waker;
 use messages::Request;
 use std::sync::Arc;
 use store::Key;
@@ -112,21 +113,36 @@ fn history_stays_for_a_caller_that_may_not_write() {
 
 /// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns whether it has ended.
 fn watch(budget: &Arc<Budget>, bytes: usize, pause: Duration) -> impl Future<Output = bool> + use<> {
-    let account = call(budget, "jobs");
+    let connection = Connection::new(budget);
+    let account = connection.begin_call();
     account.begin_watch();
     let grant = account.force(Class::Responses, bytes);
     async move {
         let (_grant, began) = (grant, Instant::now());
         while began.elapsed() < Duration::from_secs(60) {
             let mut stall = Stall::begin();
-            if timeout(pause, poll_fn(|context| stall.poll_end(account.budget(), true, context)))
-                .await
-                .is_ok()
-            {
+            if timeout(pause, poll_fn(|context| stall.poll_socket(&connection, context))).await.is_ok() {
                 return true;
             }
         }
         false
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_is_not_stalled_while_its_connection_gets_no_turn() {
+    let connection = Connection::new(&budget_of(128 * MIB));
+    let account = connection.begin_call();
+    account.begin_watch();
+    let (_grant, mut stall) = (account.force(Class::Responses, 40 * MIB), Stall::begin());
+    for has_turns in [false, true] {
+        let ended = poll_fn(|context| {
+            if has_turns {
+                connection.note_turn(Waker::noop());
+            }
+            stall.poll_stream(&account, context)
+        });
+        assert_eq!(timeout(Duration::from_secs(2), ended).await.is_ok(), has_turns);
     }
 }
 
