@@ -165,7 +165,8 @@ func (c *combiner) noteOpening(err error, isUnanswered bool) {
 	defer c.mutex.Unlock()
 	c.wasUnanswered = isUnanswered
 	switch code := status.Code(err); {
-	case err == nil:
+	// A broken connection says nothing about streams, so the next call opens another.
+	case err == nil, code == codes.Unavailable && !isUnanswered:
 	// A proxy may allow only the methods that it knows.
 	case isUnanswered, code == codes.Unimplemented, code == codes.PermissionDenied:
 		c.singlyUntil = time.Now().Add(singlyAfterUnsupported)

@@ -427,6 +427,15 @@ func TestARefusedLoginIsTheErrorOfTheWriteThatWaitedForTheStream(t *testing.T) {
 	m.hasGot(t, 0)
 }
 
+func TestABrokenOpeningDoesNotPauseStreams(t *testing.T) {
+	m, kv := newMock(t, Config{})
+	broken := func(context.Context) error { return status.Error(codes.Unavailable, "the connection broke") }
+	m.refusal.Store(&broken)
+	ok(kv.put(ctx, "singly", 1)())
+	equal(t, kv.pausedFor() < -patience, true)
+	m.hasGot(t, 1)
+}
+
 func TestARefusedCallIsRetriedAlone(t *testing.T) {
 	m, kv := newMock(t, Config{})
 	outcomes := kv.together(kv.put(ctx, "a", 1), kv.put(ctx, "b", 1))
