@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(Schema::get().scan(BATCH, &[0x0a, 2, 0x32, 2, 0x12, 0]), Err(ScanError::Truncated));
     }
 
-    /// A stream of requests is not scanned.
+    /// A stream of requests is not scanned. That of calls is never decoded as a whole: `packed` takes one call at a time.
     #[test]
     fn no_stream_of_requests_has_repeated_messages() {
         fn is_flat(schema: &Schema, kind: usize) -> bool {
@@ -316,7 +316,10 @@ mod tests {
             for service in &file.service {
                 for method in service.method.iter().filter(|m| m.client_streaming()) {
                     let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    assert!(is_flat(schema, schema.requests[&path]), "{path}");
+                    assert!(
+                        path == crate::packed::EXCHANGE || is_flat(schema, schema.requests[&path]),
+                        "{path}"
+                    );
                 }
             }
         }

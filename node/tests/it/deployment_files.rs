@@ -56,6 +56,9 @@ fn grace_periods(path: &str, text: &str) -> Vec<u64> {
         || text.contains("stop_grace_period: ") && !path.ends_with(".md")
     {
         vec![shortest(text, "stop_grace_period: ", 10)]
+    } else if path.ends_with("templates/wait.yaml") {
+        // This pod runs a command, and no node.
+        Vec::new()
     } else if text.contains("volumeClaimTemplates:") || text.contains("terminationGracePeriodSeconds: ") {
         vec![shortest(text, "terminationGracePeriodSeconds: ", 30) - shortest(text, "sleep: { seconds: ", 0)]
     } else if path.ends_with(".service") && text.contains("kvnode --") {
