@@ -1,5 +1,9 @@
 //! All collections of one partition.
 //!
+//! A *collection* is a named key space with revisions and leases, as in etcd. A *staged copy* is the hidden collection into
+//! which a restore loads its keys. The *ring's own collection* is a hidden one with the cluster's users and settings. A
+//! collection is *unsettled* while it has tombstones left to store or history left to free.
+//!
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 //! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
@@ -84,7 +88,8 @@ pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
     /// The highest revision of any dropped collection, or else the version after which the ring has started.
     pub(crate) dropped: Index,
-    /// Whether it is the latter. Like revision 1 in etcd, that revision has no events, and so is not compacted.
+    /// Whether `dropped` is the ring's first version. Like revision 1 in etcd, that revision has no events, and so is not
+    /// compacted.
     is_at_first_version: bool,
     totals: Totals,
     /// The first invariant that any collection has violated.

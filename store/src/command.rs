@@ -1,5 +1,10 @@
 //! The commands in a partition's log, and their results.
 //!
+//! A *gateway* is the node that has received a client's request. A *conclusion* is the entry that commits a transaction, and a
+//! *fence* records that a commit ID is *denied*, so that a delayed copy of the commit is not applied. A commit with a *point*
+//! carries a log position from before it was first sent (`records::once`). A *feature level* is the version of the command set
+//! that the whole ring may use.
+//!
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
 //!
@@ -236,7 +241,8 @@ pub enum Action {
     },
     /// Replaces `Commit` and `Decide` from feature level 4 on. It needs no earlier locks in this partition.
     Conclude(Box<Conclusion>),
-    /// `Resolve` for a declared repetition, from feature level 4 on. It does not mistake a forgotten ID for one that never committed.
+    /// `Resolve` for a commit that its client has marked as repeated, from feature level 4 on. It does not mistake a forgotten
+    /// ID for one that never committed.
     Fence {
         /// The commit ID.
         id: CommitId,
@@ -282,7 +288,7 @@ pub enum CommandResult {
     Closed,
     /// The result of [`Action::Prepare`] or of a conclusion. It is small, and never truncated.
     Evaluated(Box<Evaluated>),
-    /// The commit with this ID was not applied now, but may have been before the IDs that the partition still has.
+    /// The commit was not applied now. It may have been applied earlier, because the partition may have forgotten its ID.
     Forgotten,
     /// [`Command::OpenNamedSession`] is refused, and always will be: the session may have been closed.
     NameSpent {

@@ -1,5 +1,8 @@
 //! The changes that take the state at one cut to exactly the state at a later one.
 //!
+//! A *cut* is the state of all partitions at one instant, and a *delta* is an incremental backup from one cut to the next. If
+//! the deletions in some scope are not known, the delta *lists* that scope: whatever it does not name there counts as deleted.
+//!
 //! Invariant: the changes of one delta are in no particular order, and at most one of them names a given key, lease or quota.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".

@@ -1,4 +1,7 @@
 //! The encoding of the items that [`crate::digest`] hashes, and the end of a slice.
+//!
+//! Replicas detect divergence by hashing their state as a sequence of named *items*. A *slice* is the items that one step
+//! hashes, and a *listing* shows the items of a slice whose hashes differ.
 
 use crate::key::Key;
 use crate::value::Value;

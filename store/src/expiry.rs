@@ -1,5 +1,8 @@
 //! Expiry timers of a partition: for leases, keys with a TTL, abandoned restores, and the history of collections.
 //!
+//! A *checkpoint* is a log entry that records remaining times. A *long* TTL is one above the interval between checkpoints. A
+//! *round* is one bounded batch of commands. To *purge* is to free history that is already compacted.
+//!
 //! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
 //! every timer from its last logged remaining time, or in full if there is none, so nothing expires early after a
 //! failover or a stall. The exception is a forward jump of the leader's clock that is too short to detect (under a
@@ -56,6 +59,7 @@ pub enum Expiring {
 #[derive(Clone, Copy, Debug)]
 struct ExpiryTimer {
     deadline: Time,
+    /// Whether the expiry was proposed. `deadline` is then the time at which it is proposed again.
     is_proposed: bool,
     /// Whether a remaining time of this lease is logged or proposed, and no renewal after it.
     is_checkpointed: bool,
@@ -63,11 +67,13 @@ struct ExpiryTimer {
     renewal_index: Index,
 }
 
-/// A checkpoint of the leases that is being logged in rounds.
+/// A checkpoint of the leases that is being logged in rounds, as of the time `at`. With `only_long`, it leaves out the leases
+/// whose TTL is within the checkpoint interval.
 #[derive(Debug)]
 struct LeasePass {
     at: Time,
     only_long: bool,
+    /// The collection and the ID of the last lease that was visited.
     after: Option<(Key, LeaseId)>,
 }
 
@@ -83,6 +89,7 @@ pub struct ExpiryTimers {
     checks: BTreeSet<(Time, Expiring)>,
     /// Set while some keys or leases may lack their timers.
     starting: Option<Started>,
+    /// The last check that the search for obsolete timers has examined.
     swept_up_to: Option<(Time, Expiring)>,
     lease_pass: Option<LeasePass>,
     key_starts: KeyStarts,
@@ -91,7 +98,7 @@ pub struct ExpiryTimers {
     next_checkpoint: Option<Time>,
     /// The last deadline of a key with such a TTL.
     long_keys_until: Time,
-    /// The same for leases.
+    /// The last deadline of a lease with such a TTL.
     long_leases_until: Time,
     /// Samples of each collection's revision over time, for time-based compaction.
     revision_samples: BTreeMap<Key, VecDeque<(Time, Index)>>,
@@ -208,7 +215,8 @@ impl ExpiryTimers {
         self.key_starts.age_ms(now, version)
     }
 
-    /// Whether the next renewal of this lease has to be logged.
+    /// Whether the next renewal of this lease has to be logged. Otherwise a new leader would resume from the shorter remaining
+    /// time in the log, and end the lease early (invariant 2).
     pub fn is_checkpointed(&self, lease: &Expiring) -> bool {
         self.timers.get(lease).is_some_and(|timer| timer.is_checkpointed)
     }
@@ -345,6 +353,7 @@ impl ExpiryTimers {
                 commands.push(Command::CheckpointKeyAges { ages });
             }
         }
+        // A pass that is still running continues from its position, and covers short TTLs if either request wants them.
         let pass = self.lease_pass.get_or_insert(LeasePass { at, only_long, after: None });
         (pass.at, pass.only_long) = (at, only_long && pass.only_long);
         commands.extend(self.more_checkpoints(records, bytes_max));
@@ -371,6 +380,7 @@ impl ExpiryTimers {
                 continue;
             };
             let left = if timer.is_proposed { Duration::ZERO } else { timer.deadline.since(at) };
+            // A lease with its full TTL left needs no checkpoint.
             if left < ttl {
                 timer.is_checkpointed = true;
                 // Rounding up keeps the lease from expiring early (invariant 1).
@@ -399,6 +409,7 @@ impl ExpiryTimers {
             }
             if let Some(first) = first {
                 let last = records.collections().get(name).revision();
+                // The later revisions need a sample too, or they would never be compacted if the collection stays idle.
                 if samples.is_empty() && first < last {
                     samples.push_back((now, last));
                 }

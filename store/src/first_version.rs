@@ -1,5 +1,8 @@
 //! The version at which a new, restored or salvaged ring starts.
 //!
+//! Clients keep versions and fencing tokens for longer than a ring may live, so a ring must not issue those of an earlier one
+//! again. A partition is *salvaged* by a forced recovery, which continues it from one replica after its quorum was lost.
+//!
 //! It comes from the wall clock, because that is all that such a ring shares with those whose versions are lost.
 
 use crate::record::Index;

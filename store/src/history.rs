@@ -1,5 +1,8 @@
 //! The replicated history of a partition: the changes of plain keys, and the revisions of collections, that a rule selects.
 //!
+//! A *rule* selects keys or collections by a prefix, and has a *queue* of their changes, the *events*. A *trim* discards old
+//! events. The *floor* is the log index after which a queue is complete, so a watcher can resume only from there on.
+//!
 //! It is part of the partition's state, so it is in snapshots and digests. It is in no backup.
 //!
 //! Invariants:
@@ -133,6 +136,7 @@ impl History {
         self.revision = rules.revision;
         let mut former = core::mem::replace(&mut self.queues, Vec::with_capacity(rules.all.len()));
         for rule in &rules.all {
+            // A rule that is out of order or covered by another is skipped (invariant 4). A logged command must not panic.
             if !self.admits(rule) {
                 continue;
             }
@@ -148,7 +152,7 @@ impl History {
         former.iter_mut().for_each(|removed| removed.clear(garbage));
     }
 
-    /// Whether this rule may follow the last one.
+    /// Whether this rule may follow the last one: it must sort after that rule, and not be covered by it.
     pub(crate) fn admits(&self, rule: &Rule) -> bool {
         let follows =
             |last: &Queue| last.rule.name() < rule.name() && !last.rule.covers(rule.scope, &rule.prefix);

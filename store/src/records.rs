@@ -1,5 +1,10 @@
 //! The state machine of one partition: its keys, collections, client sessions and transaction state.
 //!
+//! *Plain keys* are those outside collections. A *gateway* is the node that has received a client's request, and it numbers its
+//! writes in a *client session* so that retries are recognised. A transaction across partitions *locks* its keys, and one
+//! partition records its *decision* to commit or abort (`crate::transaction`). A *pin* is a copy-on-write view that a backup or
+//! a client's snapshot reads (`records::backup`).
+//!
 //! Invariants:
 //! 1. The same commands in the same order give the same state and the same results at every replica.
 //! 2. A record's version is the index of the entry that wrote it, or that locked the key for the write, plus
@@ -60,7 +65,7 @@ use std::collections::BTreeMap;
 
 /// Approximate memory of a key's TTL, with the timer that a leader keeps for it.
 const TTL_BYTES: usize = 200;
-/// What they take beyond that, in trees whose nodes are half empty.
+/// The memory that a TTL and its timer take beyond `TTL_BYTES`, in trees whose nodes are half empty.
 const TTL_OVERHEAD_BYTES: usize = 150;
 /// Approximate memory of a decision or a commit ID.
 const OUTCOME_BYTES: usize = 64;
@@ -77,10 +82,12 @@ pub struct Records {
     pub(crate) sessions: ClientSessions,
     /// The exclusive locks.
     pub(crate) locks: BTreeMap<Key, Lock>,
+    /// Shared locks and the other state of transactions that exists only from feature level 4 on.
     pub(crate) tx_state: Option<Box<TxState>>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
-    /// The IDs of commits without a point, which a client may retry for as long as they are here.
+    /// The recent commit IDs, by which a client's retry is recognised. The IDs of commits that also carry a log position
+    /// (`records::once`) are in `tx_state` instead.
     pub(crate) commits: CommitIds,
     /// The last entry that removed a key.
     pub(crate) removed: Index,
@@ -93,6 +100,7 @@ pub struct Records {
     locks_bytes: usize,
     pub(crate) versioning: Versioning,
     pub(crate) placement_override: Vec<NodeId>,
+    /// The snapshots that this replica is sending to other nodes.
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
     pub(crate) pins: Vec<Pin>,
     pub(crate) garbage: Garbage,
@@ -229,7 +237,7 @@ impl Records {
         &self.collections
     }
 
-    /// The changes that rules keep.
+    /// The recorded changes of the keys and collections that a history rule selects.
     #[inline]
     pub fn history(&self) -> &History {
         &self.history
@@ -266,8 +274,8 @@ impl Records {
             + for_retries.saturating_sub(IDLE_BYTES)
     }
 
-    /// The memory that it takes beyond [`Records::bytes`]. It stops new writes, but never keeps
-    /// existing data from a node.
+    /// The memory that the state takes beyond `Records::bytes`. It counts when a node admits new writes, but not when a node
+    /// decides whether it has room for existing data.
     #[inline]
     pub fn overhead_bytes(&self) -> usize {
         self.records.rounding_bytes()
@@ -368,6 +376,7 @@ impl Records {
         }
         let index = self.version_at(index);
         match command {
+            // Nothing expires or is compacted while a restore has closed the partition. TTLs start to run when it opens.
             Command::Expire { .. }
             | Command::ExpireLease { .. }
             | Command::Compact { .. }
@@ -415,6 +424,8 @@ impl Records {
                 CommandResult::Done { version: index, value: None }
             }
             Command::CheckpointKeyAges { ages } => {
+                // Ages are logged for versions that exist already. Without a key that has a TTL, there is nothing to keep them
+                // for.
                 if !KeyAge::are_ordered(ages) || ages.last().is_some_and(|age| age.up_to >= index) {
                     self.violate("the ages of keys are out of order, or cover later versions");
                 } else if !self.expiring.is_empty() {
@@ -480,7 +491,8 @@ impl Records {
     fn execute(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match action {
             Action::Restore { id, step } => self.restore(index, *id, step),
-            // It was proposed before the restore closed the partition. The gateway retries it in a new session.
+            // The action was proposed before the restore closed the partition, and the gateway retries it in a new session. The
+            // ring's own collection, which has its users and settings, is not restored and stays open.
             _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(index, collection, *above),
             Action::Administer { collection, step } => self.administer(index, collection, step),
@@ -514,6 +526,8 @@ impl Records {
                 let edited = self.change_collection(collection, |c, observer| c.edit(index, edit, observer));
                 CommandResult::Edited(Box::new(edited))
             }
+            // Here and in the two kinds of conclusion below, a recorded outcome is answered first. A retry of a finished commit
+            // thus neither waits for a lock nor conflicts with its own writes.
             Action::Commit { keys, op } => self
                 .recorded_outcome(*op)
                 .or_else(|| self.find_lock(action))

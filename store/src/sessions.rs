@@ -1,5 +1,8 @@
 //! Client sessions, which make retried operations idempotent. Each gateway has its own in each partition.
 //!
+//! A *gateway* is the node that has received a client's request and forwards it to the partition's leader. It numbers its
+//! operations within its session, and *acknowledges* the results that it has received, so that the partition can drop them.
+//!
 //! Invariants:
 //! 1. A sequence number is applied once. Retries get the cached result until the gateway acknowledges it.
 //! 2. No operation at or below the acknowledged sequence number is applied.
@@ -93,7 +96,8 @@ pub(crate) enum SeqStatus {
 pub struct ClientSessions {
     open: BTreeMap<Index, ClientSession>,
     results_bytes: usize,
-    /// It exists from the first named session on, so that closing a session has its earlier effect below feature level 5.
+    /// The names that must not be opened again. It is `None` until the first named session, so that closing a session keeps its
+    /// earlier effect below feature level 5.
     pub(crate) spent_names: Option<Box<SpentNames>>,
 }
 

@@ -1,5 +1,10 @@
 //! Snapshots of a partition, sent in chunks while writes continue.
 //!
+//! A snapshot copies a replica to another node. Its *metadata* is all state other than keys and values, such as sessions, locks
+//! and leases. Large metadata is sent in *parts*, and a *round* of parts carries what has changed since the round before
+//! (`snapshot_metadata`). A *deferred* deletion is a large one that has taken effect, but whose tombstones are not all stored
+//! yet.
+//!
 //! The sender iterates over the keys in order. If a key changes after it was sent, the sender sends it again
 //! in the same stream. The metadata follows the keys, and the snapshot equals the sender's state at the
 //! moment when the last chunk was built. The sender keeps no frozen copy of the keys, and no write waits.
@@ -33,8 +38,8 @@ use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// At first, the last chunk may have the limit on metadata divided by 2 to this power. That doubles with each round of
-/// parts, so that a snapshot ends although the metadata keeps changing.
+/// In the first round, the last chunk may carry only an eighth of the limit on metadata: the limit divided by 2 to this power.
+/// The allowance doubles with each round, so that a snapshot ends although the metadata keeps changing.
 const ROUNDS_TO_LIMIT: u32 = 3;
 
 /// Approximate bytes that still fit into a chunk.
@@ -165,6 +170,7 @@ impl Records {
                 self.collections.get(name).history_wire_bytes(key, *since)
             }
         });
+        // `plain_from` is `None` once all plain keys are sent. `resume_at` is the last collection and key that were sent.
         let (plain_from, resume_at) = match &out.sent_up_to {
             None => (Some(Bound::Unbounded), None),
             Some(SnapshotCursor::Key(last)) => (Some(Bound::Excluded(last)), None),
@@ -247,11 +253,14 @@ impl Records {
                 (self.whole_metadata(out.leases.is_none()), out.metadata_bytes_max, out.parts.rounds);
             let last_bytes_max = limit >> ROUNDS_TO_LIMIT.saturating_sub(rounds);
             whole.truncate_results(limit);
+            // Only metadata of which no round was sent can travel whole. That form also has to list the leases itself, and
+            // cannot encode the state of later feature levels.
             let fits = rounds == 0 && whole.size_bytes() <= last_bytes_max;
             if fits && out.leases.is_none() && !whole.needs_parts() {
                 return Form::Whole(Box::new(whole));
             } else if rounds > ROUNDS_TO_LIMIT {
-                // The results change faster than they can be sent.
+                // The rounds have not converged even at the full limit. Cached results that change faster than they can be sent
+                // are truncated, which makes the next difference small.
                 whole.truncate_results(SMALL_RESULT_BYTES);
             }
             if let Some(last) = out.parts.begin_round(whole, last_bytes_max) {

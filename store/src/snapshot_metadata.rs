@@ -1,8 +1,15 @@
 //! The state of a partition other than its keys and values, and its two encodings in a snapshot.
 //!
-//! Small metadata travels whole in the last chunk, which every release can read. Otherwise it is a table of items that
-//! travels in parts. The sender remembers the table that it has sent, and sends what differs from the current one in
-//! rounds, until a difference is small enough for the last chunk.
+//! Leases are a special case. The sender lists them in its table, unless there are so many that `crate::snapshot` streams them
+//! like keys. The receiver installs each lease in its collection on arrival, so its table never has a lease, and invariant 1 is
+//! about the other items. `transaction` explains locks, decisions and commit IDs, and `sessions` explains sessions and their
+//! cached results.
+//!
+//! A snapshot copies a replica to another node in chunks (`crate::snapshot`). Small metadata travels *whole* in the last chunk,
+//! which every release can read. Otherwise the metadata becomes a *table* of named items, and travels in *parts*, one in each
+//! chunk. The state keeps changing meanwhile, so the sender works in *rounds*. In each round, it compares the current table
+//! with the one that it has sent, and sends the difference. The snapshot ends when a difference is small enough for the last
+//! chunk.
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
@@ -51,16 +58,23 @@ impl SnapshotMetadata {
     }
 }
 
-/// All metadata of a partition.
+/// All metadata of a partition. Its encoding is frozen, so the fields with `serde(skip)` travel in other ways: `versioning` and
+/// `placement_override` in the variants of `encoding`, and the others only in parts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Whole {
+    /// The open client sessions, by ID.
     pub(crate) sessions: Vec<(Index, ClientSession)>,
     pub(crate) locks: Vec<KeyLock>,
+    /// The decisions of transactions, by the coordinator's session and sequence number.
     pub(crate) decisions: Vec<((Index, u64), Decision)>,
+    /// Each commit ID, with the version of the entry that recorded it and whether the commit was applied.
     pub(crate) commits: Vec<(CommitId, (Index, bool))>,
+    /// The version of the last removal of a plain key.
     pub(crate) removed: Index,
+    /// Each key with a TTL, with the version that started the TTL and the TTL in milliseconds.
     pub(crate) expiring: Vec<(Key, (Index, u64))>,
     pub(crate) collections: Vec<CollectionMetadata>,
+    /// The revision at which new collections start, from `Collections::encoded_start`.
     pub(crate) collections_dropped: Index,
     #[serde(skip)]
     pub(crate) versioning: Versioning,
@@ -102,16 +116,22 @@ pub(crate) enum ItemName {
     Lease(Key, LeaseId),
     Quota(Key),
     Transactions,
+    /// A transaction that holds locks on keys of this partition.
     Holder(TxId),
     SharedLock(Key, TxId),
+    /// A key whose TTL has run out while a transaction had locked it.
     ExpiredKey(Key),
+    /// The names of client sessions that must not be opened again (`sessions::named`).
     SpentNames,
+    /// The ID of a commit that `records::once` applies at most once.
     OnceCommit(CommitId),
     History,
     /// Events of the queue with this ID. They are in no table.
     Events(u64),
 }
 
+/// The content of an item. Variants are encoded by position, so a lease or a quota with a newer option has a variant of its
+/// own: `LeaseForKeys` and `KeyQuota`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Partition { removed: Index, dropped: Index, versioning: Versioning, placement_override: Vec<NodeId> },
@@ -242,6 +262,7 @@ impl Whole {
         }
     }
 
+    /// The sender's table. It has the leases that `self` lists, which are none if the snapshot streams them separately.
     fn into_table(self) -> Table {
         let Whole { removed, collections_dropped: dropped, versioning, placement_override, .. } = self;
         let mut all =
@@ -298,13 +319,15 @@ impl Whole {
         all.into_iter().collect()
     }
 
-    /// `None` if the table is not that of any state. A receiver keeps leases out of its table.
+    /// Rebuilds the metadata from the receiver's table, or returns `None` if its items do not fit together. The collections in
+    /// the result list no leases, because `IncomingSnapshot` has installed those already and has kept them out of the table.
     pub(crate) fn from_table(table: Table) -> Option<Whole> {
         if !table.contains_key(&ItemName::Partition) {
             return None;
         }
         let mut whole = Whole::default();
         let mut once_ids = Vec::new();
+        // The table is sorted by name, so a session or a collection is rebuilt before the items that belong to it.
         for named in table {
             match named {
                 (
@@ -366,6 +389,7 @@ impl Whole {
         Some(whole)
     }
 
+    /// Adds an item of `TxState`. Returns `None` for any other item, or if the name and the content are of different kinds.
     fn add_txn_item(&mut self, named: (ItemName, Item)) -> Option<()> {
         let tx_state = self.tx_state.get_or_insert_default();
         match named {
@@ -393,7 +417,9 @@ impl Whole {
 pub(crate) struct PartSender {
     /// The receiver's table once it has all of `unsent`.
     table: Table,
+    /// The changes of the current round that have yet to be sent.
     unsent: VecDeque<ItemChange>,
+    /// The number of rounds that have begun.
     pub(crate) rounds: u32,
 }
 
@@ -403,9 +429,12 @@ impl PartSender {
         !self.unsent.is_empty()
     }
 
-    /// The part that tells the receiver a collection's revisions ahead of the rounds, unless it knows of the collection.
+    /// A part with only a collection's revision and compaction revision, which is sent while the collection's keys are still
+    /// being sent. The receiver needs the compaction revision to know which of the versions that follow have events.
     pub(crate) fn announce(&mut self, metadata: CollectionMetadata) -> Option<Part> {
         let name = ItemName::Collection(metadata.name);
+        // During a round, `table` is ahead of the receiver, and the round's parts must arrive first. A collection that is in
+        // the table needs no announcement, because it was announced or was part of a round.
         if self.has_unsent() || self.table.contains_key(&name) {
             return None;
         }
@@ -444,8 +473,9 @@ impl PartSender {
     }
 }
 
-/// The metadata's encoding is frozen as that of an `Option`. A partition that was restored or raised needs one more
-/// field, and gets a third variant. One with a placement override gets a fourth.
+/// The encoding of a chunk's metadata. Its first two variants are frozen as those of an `Option<Whole>`. A partition that was
+/// restored, or whose versions were raised by an offset (`crate::restore`), needs one more field, and gets a third variant. One
+/// with a placement override gets a fourth, and a part is the fifth.
 pub(crate) mod encoding {
     use super::{Form, NodeId, Part, SnapshotMetadata, Versioning, Whole};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};

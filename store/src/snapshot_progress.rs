@@ -1,4 +1,7 @@
 //! How far an outgoing snapshot has got. Writes update it, and [`crate::snapshot`] builds chunks from it.
+//!
+//! A snapshot sends keys in order while writes continue. A write to a key that was sent already *marks* that key as changed,
+//! and the snapshot then sends it again.
 
 use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, LeaseId};
 use crate::garbage::Garbage;
@@ -54,7 +57,7 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// The same for a lease.
+    /// Records that a lease has changed. That matters only if leases are sent like keys, and this one was sent already.
     pub(crate) fn mark_lease(&mut self, name: &Key, id: LeaseId) {
         if let Some(leases) = &mut self.leases
             && leases.sent_up_to.as_ref().is_some_and(|last| (name, id) <= (&last.0, last.1))
@@ -63,7 +66,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// The same for all keys and leases of a collection. Returns false if they are too many, so that the snapshot has to end.
+    /// Marks all keys and leases of a collection as changed. Returns false if they are too many, so that the snapshot has to
+    /// end.
     pub(crate) fn mark_collection(&mut self, name: &Key, collection: &Collection) -> bool {
         let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
         if collection.item_count() > MARKED_ITEMS_MAX {

@@ -1,5 +1,8 @@
 //! The steps and states of a standby's partition. `records::standby` applies them.
 //!
+//! A *standby* is a ring that stays closed to clients and applies the backups of another ring, its *source*. A *point* is the
+//! source's state in one of those backups.
+//!
 //! A *stage* is one attempt to take the standby to another point of its source. Stages are numbered in ascending order, and each
 //! step names its stage as the `run` of its `RestoreId`. A point is named by the stage that has led to it.
 

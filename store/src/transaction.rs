@@ -1,5 +1,9 @@
 //! The state that two-phase commit keeps in a partition: locks and decisions.
 //!
+//! The *coordinator* is the node that runs a transaction, and the *participants* are the partitions of its keys. A *write
+//! intent* is the write that a key gets if the transaction commits. The *decision* is the record that it has committed or
+//! aborted.
+//!
 //! A lock carries the write intent and names the partition that records the decision, so any node that meets
 //! it can finish the transaction without its coordinator. The version that it installs is the index of the
 //! entry that took the lock, which is safe because the key has no other writer until the lock is released.

@@ -1,5 +1,9 @@
 //! Frees compacted history.
 //!
+//! A deletion is *deferred* if it has taken effect, but its tombstones are not all stored yet. A collection is *settled* when
+//! it has no tombstones left to store and no purged history left to free. The *log of revisions*, `changes`, lists the keys
+//! that each revision has changed.
+//!
 //! Each log entry of a collection *purges* one batch of compacted revisions. The batches are part of the entry's frozen effect,
 //! because they decide when an empty collection is dropped. A replica frees a large batch later, in slices.
 //!
@@ -19,6 +23,7 @@ const BULK_REVISIONS_MAX: usize = 64;
 /// Purged revisions that have yet to be freed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Purge {
+    /// The revisions before this one are purged.
     before: Index,
     /// The compaction revision at the time.
     compacted: Index,
@@ -36,13 +41,15 @@ impl Collection {
     /// The revision to compact at, if the history exceeds `max`. Its size is known only while the collection is settled.
     pub fn retention_compaction_point(&self, max: HistoryLimits) -> Option<Index> {
         let len = self.changes.revision_count();
+        // `over` is the number of the oldest revisions to compact.
         let over = if !self.is_settled() {
             return None;
         } else if len > max.revisions {
             // A tenth of the limit is left free, so that the next write does not need another compaction.
             len - max.revisions / 10 * 9
         } else if self.bytes().saturating_sub(self.data_bytes() + CHANGE_BYTES * self.len()) > max.bytes {
-            // Half of the revisions could include the start of that deletion, although it fits and must stay undoable.
+            // The history is too large in bytes, so half of it is compacted. But a few revisions with very many changes may end
+            // with one bulk deletion, which must stay readable so that it can be undone. Then only one revision is compacted.
             if len <= BULK_REVISIONS_MAX && self.changes.len() >= BULK_CHANGES_MIN { 1 } else { len / 2 }
         } else {
             return None;
@@ -86,6 +93,7 @@ impl Collection {
     pub(super) fn purge_before(&mut self, before: Index, observer: &mut dyn Observer) {
         let mut steps = if self.is_settled() { IMMEDIATE_KEYS_MAX } else { 0 };
         self.purged = before;
+        // This purge includes a pending one with the same compaction revision, and replaces it.
         self.purges.pop_back_if(|last| last.compacted == self.compacted);
         self.purges.push_back(Purge { before, compacted: self.compacted });
         self.continue_purges(&mut steps, observer);

@@ -1,4 +1,7 @@
 //! Range reads of a collection at one revision, in pages of bounded size.
+//!
+//! A scan visits the *stored* keys, which include deleted ones whose history is still kept. It can pass a *run*, which is a
+//! whole subtree of keys, in one step if it only has to count them (`collection::scan`).
 
 use super::item::{CollectionItem, KeyRange};
 use super::scan::{Scan, Scanned};
@@ -113,7 +116,8 @@ impl RangeQuery {
         self.create_revision != (0, 0) || self.mod_revision != (0, 0)
     }
 
-    /// How many of the first stored keys of a scan lie beyond the limit of a descending read, as far as `visits_max` steps show.
+    /// For a descending read with a limit, the number of stored keys at the start of the range that cannot be in the result.
+    /// Returns 0 for any other read, or if `visits_max` steps from the end do not find enough keys.
     fn keys_beyond_limit(&self, scan: &Scan<'_>, visits_max: u64) -> usize {
         if self.limit == 0 || self.order != (RangeOrder { by: OrderBy::Key, is_descending: true }) {
             return 0;

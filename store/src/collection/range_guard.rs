@@ -16,7 +16,8 @@ pub struct RangeGuard {
     pub span: KeyRange,
     /// The number of its keys.
     pub keys: u64,
-    /// The revision at which it was listed. A count has none, and holds whichever keys the range has.
+    /// The revision at which the range was listed. A transaction that has only counted the keys has none, and requires only the
+    /// same number of keys.
     pub revision: Option<Index>,
 }
 

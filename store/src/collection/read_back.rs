@@ -1,7 +1,8 @@
 //! Limits how much of its own writes a transaction reads.
 //!
-//! A transaction that puts 1,000 keys and then reads their range 1,000 times is small, but has a million items in its result.
-//! A replica checks a transaction's ranges against the state before it, and that check is frozen. So gateways apply this limit.
+//! A transaction that puts 1,000 keys and then reads their range 1,000 times is small, but has a million items in its result. A
+//! replica's own limit misses that, because it checks the ranges against the state before the transaction. That check is part
+//! of a logged command's effect, and so cannot change. The node that receives the request therefore applies this limit.
 
 use super::{CollectionItem, Op, RESULT_BYTES_MAX, Txn};
 use crate::key::Key;

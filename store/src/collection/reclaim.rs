@@ -1,5 +1,9 @@
 //! What a collection's history costs, and how far to compact it when memory is short.
 //!
+//! A compaction makes old revisions unreadable, and a *purge* then frees them (`collection::purge`). A *release* also frees the
+//! values that the latest revision has replaced, which a purge leaves. A collection is *settled* when it has no tombstones left
+//! to store and no purged history left to free.
+//!
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
 
@@ -13,6 +17,7 @@ const EXAMINED_MAX: usize = 10_000;
 impl Collection {
     /// Bytes of history that compaction or `Collection::release` may still free.
     pub fn history_bytes(&self) -> usize {
+        // Everything up to the latest revision was freed already.
         if self.released == self.revision {
             return 0;
         }

@@ -1,5 +1,8 @@
 //! The keys that each revision of a collection has changed, in order.
 //!
+//! A *sub-revision* orders the changes within one revision. A *deferred* deletion is a large one whose tombstones are stored
+//! after later revisions may have been written.
+//!
 //! It is a sorted list in chunks. Writes append to it, while snapshots and deferred deletions insert anywhere.
 //!
 //! Invariants:

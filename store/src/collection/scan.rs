@@ -1,4 +1,8 @@
 //! Scans a range of a collection at one revision. Runs of deleted keys, and of keys that are only counted, take one step.
+//!
+//! A *run* is a subtree of the map of keys. Its *summary* has its number of live keys and its newest revision, so a scan need
+//! not enter it. A *deferred* deletion has taken effect, but has not stored all its tombstones, so the summaries still count
+//! its keys.
 
 use super::history::Histories;
 use super::{Collection, KeyRange, KeyVersion, VersionRef};

@@ -1,4 +1,7 @@
 //! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
+//!
+//! A snapshot copies a replica to another node. The encoding of `CollectionMetadata` is frozen, so its newer fields are skipped
+//! here, and travel as separate items, in *parts* (`snapshot_metadata`).
 
 use super::{Collection, CollectionQuota, KeyHistory, KeyVersion, LeaseId, VersionRef};
 use crate::key::Key;
@@ -37,10 +40,10 @@ pub struct CollectionMetadata {
     /// The logged remaining times of leases, which only metadata in parts can carry.
     #[serde(skip)]
     pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
-    /// The same holds for the leases that end with their keys.
+    /// The leases that end with their last key. Only metadata in parts can carry them.
     #[serde(skip)]
     pub(crate) ending_with_keys: BTreeSet<LeaseId>,
-    /// The same holds for the quota.
+    /// The quota, which only metadata in parts can carry.
     #[serde(skip)]
     pub(crate) quota: CollectionQuota,
 }

@@ -1,4 +1,7 @@
 //! Changes of a standby's collection. They have no events, so each key has exactly one version.
+//!
+//! A *standby* is a ring that stays closed to clients and applies the backups of another ring, its *source*
+//! (`records::standby`).
 
 use super::history::KeyTotals;
 use super::lease::REVIVED;

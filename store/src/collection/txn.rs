@@ -242,11 +242,13 @@ pub(super) struct TxnPlan<'a> {
     pub(super) steps: Vec<(&'a Op, Option<TxnPlan<'a>>)>,
 }
 
-/// Which keys count towards [`KEYS_MAX`].
+/// Which keys count towards `KEYS_MAX`. The kind of the logged edit decides that, because the effect of a command never
+/// changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScanLimit {
     /// Deleted keys count until they are purged. A descending range also counts the bytes of the keys beyond its limit.
     StoredKeys,
+    /// Only keys that exist at the revision of the read count.
     LiveKeys,
 }
 
@@ -296,7 +298,8 @@ impl Collection {
         let mut check = TxnCheck { new_leases: pending.new_leases, ..TxnCheck::new(txn, limit) };
         let checked = self.check(&plan, &mut check);
         if check.has_too_many_stored && !self.purges.is_empty() {
-            // The result must not depend on how much this replica has freed.
+            // Purged keys that this replica has not freed yet were counted too. The result must be the same at every replica,
+            // so this frees them and checks again.
             let mut steps = usize::MAX;
             self.settle(&mut steps, pending.observer);
             return self.txn(pending, txn, limit);
@@ -396,6 +399,7 @@ impl Collection {
         if range.projection == Projection::Count {
             return Ok(());
         }
+        // With `StoredKeys`, a descending range counts the bytes of all its keys, so its limit is ignored (0).
         let limit =
             if check.limit == ScanLimit::StoredKeys && range.order.is_descending { 0 } else { range.limit };
         let (budget, mut bytes) = (PageBudget { keys_max: u64::MAX, ..check.left }, 0);

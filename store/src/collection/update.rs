@@ -1,5 +1,7 @@
 //! Updates: writes that compute a key's new value from its current one, as those of plain keys do.
 //!
+//! *Plain keys* are the keys outside collections, and `crate::change` defines their changes, such as an increment or a patch.
+//!
 //! Invariants:
 //! 1. All new values of a transaction are computed before it writes anything, so a refusal changes nothing.
 //! 2. The limits on that work depend only on the entry and on the keys that it names.

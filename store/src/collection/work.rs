@@ -1,4 +1,8 @@
-//! The cost of editing a collection, in the unit of `records::work`.
+//! Estimates the cost of editing a collection before the edit is applied. The unit is the *byte of work* of `records::work`,
+//! which takes at most about 4 ns.
+//!
+//! *Pending* entries are those that are proposed but not applied yet, and may add keys first. A *note* is the result of a range
+//! comparison that the leader has computed in advance. A *deferred* deletion has not stored all its tombstones yet.
 
 use super::purge::PURGE_BATCH_MAX;
 use super::{
@@ -89,7 +93,7 @@ impl Estimate<'_> {
                 && !self.collection.is_deleting()
             {
                 let changed = self.collection.changes.since(note.revision.saturating_add(1));
-                // The key that violates the comparison may change.
+                // The key that has violated the comparison may change, and the keys from there on must then be scanned.
                 let rest =
                     note.rest.clone().map_or(0, |from| self.keys(&KeyRange { from, ..compare.span.clone() }));
                 keys = keys.min(rest + RUN_KEYS * (1 + self.added + changed.take(ADDED_KEYS_MAX).count()));

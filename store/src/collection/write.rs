@@ -1,4 +1,7 @@
 //! Adds versions to the keys of a collection, and keeps its counters, its leases and its log of revisions in step.
+//!
+//! A *deferred* deletion is a large one that has taken effect, but stores its tombstones later. The *log of revisions* lists
+//! the keys that each revision has changed, and a *sub-revision* orders the changes within one revision.
 
 use super::history::{JOINT_BIT, KeyTotals};
 use super::revision_log::ChangedKey;
@@ -33,7 +36,7 @@ pub(super) struct PendingRevision<'a> {
     pub(super) changes: u32,
     /// Whether its commit also writes plain keys.
     pub(super) is_joint: bool,
-    /// The leases that its first put with each of them grants, with their TTLs in seconds.
+    /// New leases, with their TTLs in seconds. Each is granted by the first put that names it.
     pub(super) new_leases: &'a [(LeaseId, u64)],
     pub(super) observer: &'a mut dyn Observer,
     /// The leases that end with their keys, and have lost one.
@@ -136,7 +139,7 @@ impl Collection {
             if let Some(before) = live {
                 let totals = KeyTotals::of(key, before);
                 self.stored = self.stored.without(totals);
-                // The ID may have been granted again since a deferred deletion.
+                // A deferred tombstone can be older than the lease that now has this ID. That lease never counted this key.
                 if let Some(former) = self
                     .leases
                     .get_mut(&before.lease)

@@ -1,4 +1,7 @@
 //! The locks that an action needs.
+//!
+//! These are the locks that transactions take on plain keys during a commit (`crate::transaction`). A *conclusion* is the
+//! action that commits a transaction: `Conclude` or `ConcludeOnce`.
 
 use super::Action;
 use crate::key::Key;

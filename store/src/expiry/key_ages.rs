@@ -1,5 +1,8 @@
 //! When the TTLs of plain keys began, as a staircase over their versions. It gives the ages that a leader logs.
 //!
+//! A new leader resumes each TTL from its logged age. Later writes have higher versions, so no time is needed for each key: a
+//! *step* covers a range of versions, and has a time by which all their TTLs had begun.
+//!
 //! Neighbouring steps are merged as they age, so their number grows with the logarithm of the oldest age.
 //!
 //! Invariants:
@@ -66,7 +69,8 @@ impl KeyStarts {
     fn merged(&self, now_ms: i64, precision: i64) -> Vec<Step> {
         let mut kept: Vec<Step> = Vec::new();
         for step in &self.0 {
-            // The keys of the last step began after the step before it.
+            // The keys of the last kept step began after `before`. So merging that step into this one takes at most the time
+            // between `before` and this step from their age.
             if let [.., before, _] = kept[..]
                 && step.began_ms.saturating_sub(before.began_ms)
                     <= now_ms.saturating_sub(step.began_ms) / precision

@@ -1,5 +1,8 @@
 //! Starts the timers of a new leader, and removes obsolete ones, in slices.
 //!
+//! A partition can have too many TTLs to handle at once, so each call does a limited number of *steps*. A timer is *obsolete*,
+//! or stale, if its key was overwritten or its lease has ended. A *sweep* removes such timers.
+//!
 //! A timer starts from its last logged remaining time whenever its turn comes. So it can be late, but never early.
 
 use super::{EarlierSamples, Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
@@ -96,7 +99,7 @@ impl ExpiryTimers {
         if excess == 0 {
             return false;
         }
-        // These have timers too, but cost more to count.
+        // Restores in progress and the leases of the ring's own collection have timers too, but cost more to count.
         excess > collections.staged().count() + collections.get(&Key::new(RING_COLLECTION)).lease_count()
     }
 

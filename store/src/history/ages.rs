@@ -46,7 +46,8 @@ impl EventAges {
         self.opened = now;
     }
 
-    /// Gives the events of one sample the time of the next. It chooses the one whose events then lose the least part of their age.
+    /// Removes one sample, whose events get the time of the next. It chooses the sample whose events lose the smallest fraction
+    /// of their age.
     fn merge(&mut self, now: Time) {
         let loss = |place: &usize| {
             let (before, next) = (self.samples[place - 1].0, self.samples[place + 1].0);

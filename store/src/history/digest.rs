@@ -1,5 +1,8 @@
 //! The items of a history that replicas compare. A partition without rules has none.
 //!
+//! Replicas detect divergence by hashing their state as a sequence of named *items* (`crate::digest`). `crate::history`
+//! explains rules, queues and floors.
+//!
 //! The names of items must ascend, and events are not ordered by key. So numbers name the items, and a key is hashed into their fields.
 
 use super::{Cause, History, Loss, Scope};
@@ -38,6 +41,7 @@ impl History {
     pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         // The writer still has the name of the last collection.
         to.collection = Key::new(b"");
+        // Item 0 has the revision, and the queues are numbered from 1. A slice that begins later has passed item 0.
         if self.revision > 0 && from.id[0] == 0 {
             to.item(b"", [0; 3], &[self.revision, self.started], b"")?;
         }

@@ -1,5 +1,8 @@
 //! The events of one rule in one partition.
 //!
+//! A *rule* selects the keys whose changes, the *events*, are kept (`crate::history`). A *floor* is the log index after which
+//! no event is missing. A *hot* key is one of a few that take most of the queue's bytes.
+//!
 //! A trim discards the oldest events of all keys, or only those of some hot keys. In the second case, the events that it passes over
 //! move to a second list, and a *gap* remembers what each hot key has lost. After a trim of `hot` up to entry 14:
 //!

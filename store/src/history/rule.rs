@@ -1,4 +1,7 @@
 //! The rules that say which keys and collections have a history.
+//!
+//! A history is a bounded list of recent changes, the *events*, from which a watcher can resume (`crate::history`). The rules
+//! are stored in the *ring's own collection*, a hidden one for settings, so the revisions here are those of that collection.
 
 use crate::key::Key;
 use crate::record::Index;

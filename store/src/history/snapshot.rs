@@ -1,5 +1,8 @@
 //! A history in a snapshot.
 //!
+//! A snapshot copies a replica to another node. Each history *rule* has a *queue* of events in two lists, whose events are
+//! numbered consecutively. *Floors* and *gaps* say up to which log index events were discarded (`history::queue`).
+//!
 //! Events never change, so the sender streams each list of them from a cursor, however long it is. The rules and the floors follow with the
 //! other metadata, and tell the receiver which of the events that it has got are still kept.
 
@@ -160,7 +163,7 @@ impl IncomingHistory {
     pub(crate) fn install(&mut self, list: u64, run: EventRun) -> usize {
         let events = self.lists.entry(list).or_default();
         let bytes_before = events.bytes();
-        // Nothing frees the garbage of a snapshot that is incomplete.
+        // The events are dropped at once, because nothing would free the garbage of an incomplete snapshot in slices.
         events.discard_before(run.kept_from, &mut Garbage::default());
         let discarded_bytes = bytes_before - events.bytes();
         self.is_broken |= run.from != events.end();

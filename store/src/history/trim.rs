@@ -1,5 +1,8 @@
 //! Chooses and applies the trims that discard old events.
 //!
+//! A queue's *floor* is the log index after which no event is missing. A *gap* is a higher floor for one key. The *spared*
+//! events are those of other keys that a trim of hot keys has passed over.
+//!
 //! If a few keys hold most of a queue's bytes, a trim for bytes or memory discards only their events. So a hot key costs its own
 //! history, and not that of the other keys in its partition. See [`super::queue`] for an example.
 

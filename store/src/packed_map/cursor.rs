@@ -1,4 +1,7 @@
 //! A scan of a packed map from either end, which can pass over whole subtrees.
+//!
+//! A *rank* is an entry's position in the whole map. Each subtree has a *summary* of its entries, from which the caller decides
+//! whether to skip it.
 
 use super::leaf::Leaf;
 use super::tree::{Node, Summary, Tree};

@@ -1,5 +1,8 @@
 //! A few consecutive entries of a packed map.
 //!
+//! Each key has a *slot*. A small value is *packed* into the leaf's one buffer of bytes, and a large one is *shared*: it keeps
+//! its own reference-counted allocation.
+//!
 //! Invariants:
 //! 1. The slots are in key order. Their values are in any order, and without gaps.
 //! 2. Each buffer has little unused capacity, also after removals.
@@ -44,6 +47,7 @@ pub(super) struct Leaf<F> {
     slots: Vec<Slot<F>>,
     packed: Vec<u8>,
     shared: Vec<Value>,
+    /// For each key with several versions, those after the oldest.
     #[allow(clippy::box_collection, reason = "most leaves have none, and pay only for a pointer")]
     newer: Option<Box<Vec<Vec<Version<F>>>>>,
 }

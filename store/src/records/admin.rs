@@ -1,5 +1,7 @@
 //! Quotas, and the deletion and restore of one collection while the partition serves.
 //!
+//! A *guard* is a commit's condition that its client still holds a lock or a lease (`transaction::once`).
+//!
 //! A restore loads a staged copy, which is a collection under a reserved name. Snapshots carry it like any other, and
 //! clients cannot address it. One entry then puts it in the collection's place.
 //!
@@ -107,8 +109,10 @@ impl Records {
         let quota = former.quota;
         let mut restored = self.collections.replace(&staged_name(name), None).unwrap_or_default();
         self.resend_collection(&staged_name(name), &restored);
+        // A quota that is set now takes precedence over the one in the backup.
         restored.quota = quota.or(restored.quota);
-        // The keys take this entry's version. They have no events, so the first readable revision must be a later one.
+        // The keys take this entry's version as their modification revision (invariant 3). They have no events, so the
+        // collection's first readable revision must be a later one.
         let revision = self.raise_version(version, version.saturating_add(1));
         restored.set_mod_revisions(version);
         restored.restart_at(revision);

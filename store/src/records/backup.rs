@@ -1,5 +1,9 @@
 //! Backups: a copy-on-write view of a partition at one log index.
 //!
+//! That view is a *pin*. A backup pins all partitions at one instant, and tries again in a later *round* if that fails. A
+//! *link* is one backup of a chain: a full base, or a delta (`backup::delta`). A transaction stores its write in a key's lock
+//! before it commits, so a reader *resolves* each pinned lock by saying whether its transaction had committed.
+//!
 //! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its former state, so the
 //! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
 //!
@@ -33,7 +37,7 @@ const PINS_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Pin {
     id: PinId,
-    /// Otherwise it belongs to the cut of a snapshot.
+    /// Whether a backup reads this pin. Otherwise a client's snapshot reads it, and it covers only plain keys (`backup::cut`).
     is_of_backup: bool,
     summary: PinSummary,
     locks: BTreeMap<Key, Lock>,
@@ -64,6 +68,7 @@ impl Pin {
         });
     }
 
+    /// Records which version had started a key's TTL, if a later write has kept that TTL and the pin can contain that write.
     fn save_ttl_start(&mut self, key: &Key, version: Index, started: Index) {
         if started < version
             && version <= self.summary.version_max
@@ -73,7 +78,7 @@ impl Pin {
         }
     }
 
-    /// Whether it reads this collection from the current state.
+    /// Whether the pin reads this collection from the current state, and so has to save its keys and leases before they change.
     fn follows(&self, name: &Key) -> bool {
         self.is_of_backup && is_of_clients(name) && !self.kept.contains_key(name)
     }
@@ -264,6 +269,7 @@ impl Records {
         after: Option<&'a BackupPosition>,
     ) -> impl Iterator<Item = (BackupPosition, Option<BackupEntry>)> {
         let all = Some(Bound::Unbounded);
+        // Pages have the leases first, then the plain keys, then the keys of collections. `None` skips a kind that is done.
         let (leases_from, keys_from, items_from) = match after {
             None => (all, all, all),
             Some(BackupPosition::Lease(name, _)) => (Some(Bound::Included(name)), all, all),

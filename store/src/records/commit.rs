@@ -1,5 +1,10 @@
 //! The steps of a commit: prepare, conclude and fence.
 //!
+//! A transaction *prepares* in a partition by validating and locking its keys there. Its *conclusion* is the entry that commits
+//! it, in the *decision partition*. A client may send a commit several times under one *commit ID*, and each copy is a
+//! *sending*. A *fence* records an ID as denied, so that no delayed sending is applied. IDs are forgotten after a while, and
+//! the *horizon* says how far. A *read point* is the log position at which the transaction read. See `docs/design/commits.md`.
+//!
 //! Invariants:
 //! 1. A conclusion validates its keys, installs its writes and records the decision in one step, or does none of that.
 //! 2. A missing commit ID proves something only to a transaction that read after the latest forgotten one was recorded.
@@ -45,8 +50,9 @@ impl Records {
         {
             return Vec::new();
         }
-        // Such a denial needs no fence, but the same proof as any other. A restore can bring the key's version
-        // back, and leaves a horizon only where there is such state.
+        // This conflict is reported without a log entry, so it needs the proof that no sending has had an outcome
+        // (`find_verdict`). A restore can bring the key's old version back. It then has to raise the horizon, which exists only
+        // in `tx_state`.
         if let Action::ConcludeOnce(conclusion) = action
             && (self.tx_state.is_none() || self.find_verdict(&conclusion.ticket, chosen).is_some())
         {
@@ -96,10 +102,12 @@ impl Records {
         }
         let CommitTicket { id, read, is_repeated } = conclusion.ticket?;
         let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
-        // A transaction may take any time before its first sending, unless a repetition can have overtaken that.
+        // A sending that the client has marked as repeated must have read after every forgotten ID. A first sending may come
+        // from a slow transaction, so only the forgotten IDs that a repetition may have recorded count against it.
         let forgotten = if is_repeated { horizon.ids } else { horizon.repeated_ids };
         match self.commits.status(&id) {
             IdStatus::Committed => Some(CommandResult::Committed),
+            // The ID cannot have been forgotten, so the commit is new. Without a read point, there is nothing to check.
             IdStatus::Missing if read.is_none_or(|read| self.was_read_after(read, forgotten)) => None,
             IdStatus::Denied | IdStatus::Missing => Some(CommandResult::Conflict(Vec::new())),
         }

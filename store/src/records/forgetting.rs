@@ -1,4 +1,8 @@
 //! Forgets commit IDs, and tells a leader how to do that in slices.
+//!
+//! A partition records the ID of each commit, so that it recognises a client's retry. It forgets old IDs, and keeps only its
+//! *horizon*: the version of the entry that recorded the newest forgotten ID. A commit with a *point* carries a log position
+//! from before it was first sent, which is compared with the horizon (`records::once`).
 
 use super::Records;
 use crate::record::Index;

@@ -1,5 +1,8 @@
 //! Records the events of a partition's history while entries are applied.
 //!
+//! An *event* is one change of a key or a collection. A *rule* selects by prefix which of them are recorded, and each rule has
+//! a *queue* of events (`crate::history`). A `place` is the position of a queue in the list of queues.
+//!
 //! Invariants:
 //! 1. Every change that a client or a timer makes to a plain key passes through [`Records::with_event`].
 //! 2. A restore of the partition records nothing, and restarts every queue.

@@ -1,5 +1,9 @@
 //! Takes and releases the locks of transactions.
 //!
+//! A *holder* is a transaction that has locked a plain key during its commit. An exclusive lock carries a *write intent*: the
+//! write that is installed if the transaction commits (`crate::transaction`). `TxState` has the shared locks and the other
+//! state that was added with feature level 4, the version of the command set that introduced `Action::Prepare`.
+//!
 //! Invariants:
 //! 1. A key has one exclusive lock, or any number of shared ones.
 //! 2. `TxState` exists only after a command of feature level 4, so released commands keep their effects before that.
@@ -122,6 +126,7 @@ impl Records {
             self.release_bytes(exclusive_bytes(&key, &lock));
             let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };
             let is_expiry = intent == Intent::Delete && self.has_expired(&key);
+            // If the key has expired under the lock and this transaction does not write it, it is deleted now.
             self.on_unlocked(index, &key, intent == Intent::Keep);
             let cause = if is_expiry { Cause::Expiry } else { Cause::Transaction(Some(*tx)) };
             self.install(index, lock.version, &key, &intent, cause);

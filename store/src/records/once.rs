@@ -1,4 +1,9 @@
-//! The conclusion and the fence of a commit with a point.
+//! Applies a commit at most once, however often and however late its client sends it.
+//!
+//! Each copy of the request is a *sending*, and all have the same commit ID. The *conclusion* is the log entry that checks and
+//! applies the commit. A *denial* is the outcome that the commit is not applied, and a *fence* is an entry that only records a
+//! denial. The partition forgets old IDs, and its *horizon* is the position that recorded the newest forgotten one. A
+//! *salvage*, or forced recovery, continues the log from one replica and may lose IDs.
 //!
 //! A commit carries a *point*: a position that this log had reached before the commit was first sent. Its ID can only
 //! have been recorded later. So if nothing after the point is forgotten, a missing ID proves that the commit is new.
@@ -79,7 +84,8 @@ impl Records {
                 return CommandResult::Conflict(changed);
             }
         };
-        // A failed operation may rest on an outdated read of the collection, so that is reported first.
+        // An update of a plain key may have been refused only because the transaction read outdated data in the collection. So
+        // the collection is checked in any case, and its denial is reported first.
         let in_collection = match collection.as_ref().map(|part| (part, self.check_collection(part))) {
             Some((_, Err(denial))) => Some(Err(denial)),
             // The edit cannot be undone, so it runs only when nothing else can deny the commit.
@@ -88,6 +94,7 @@ impl Records {
             }
             Some(_) | None => None,
         };
+        // `Evaluation::TooLarge` alone takes neither branch. Nothing was evaluated, so the commit has no outcome yet.
         if evaluated.evaluation == Evaluation::Refused || matches!(in_collection, Some(Err(_))) {
             self.record_verdict(index, ticket, false);
         } else if evaluated.evaluation == Evaluation::Complete {
@@ -112,7 +119,7 @@ impl Records {
             }
             // A lease that a restore has brought back had ended before, so its holder must not pass.
             Guard::Lease(id) => collection.lease(*id).is_some_and(|lease| !lease.is_revived()),
-            // A retry can succeed after a changed range, so that is a conflict.
+            // Ranges are checked below. A changed range is a conflict and not a lost guard, because a retry can succeed.
             Guard::Range(_) => true,
         };
         if let Some(lost) = part.guards.iter().find(|guard| !is_held(guard)) {

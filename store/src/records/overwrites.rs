@@ -1,4 +1,6 @@
 //! Recognises the writes that replace plain values without making them larger.
+//!
+//! A node that is short of memory uses this to tell such writes from those that add data (`dht::replication::memory`).
 
 use super::Records;
 use crate::change::{Change, ValueChange};

@@ -1,5 +1,9 @@
 //! Restores: loading a backup's entries into a partition that is closed to clients.
 //!
+//! The *ring's own collection* is a hidden one with the cluster's users and settings. A *standby* is a ring that stays closed
+//! to clients while it applies another ring's backups (`records::standby`). A *forced recovery* continues a partition that has
+//! lost its quorum from one replica.
+//!
 //! A version is the index of a log entry plus an offset. The offset puts the versions of a new ring above those of earlier
 //! rings, and those of a restored partition above those of the ring that the backup came from.
 //!
@@ -132,7 +136,7 @@ impl Records {
         if !was_open || self.is_restoring() {
             self.history.restart(self.applied, &mut self.garbage);
         }
-        // Watchers list the keys again.
+        // A restore does not report each key that it changes. An empty change log makes watchers list the keys again.
         self.change_log = ChangeLog::starting_at(self.applied);
         CommandResult::Done { version, value: None }
     }

@@ -1,6 +1,10 @@
 //! The work that commands leave for later, and the local state that follows a collection: snapshots, pins, reports and
 //! the change log.
 //!
+//! Here a *snapshot* is a copy of the replica that is being sent to another node, and a *pin* is a copy-on-write view that a
+//! backup reads. *Reports* are the replaced values of `records::replaced`, and the *change log* serves watches and incremental
+//! backups.
+//!
 //! A command takes its whole effect when it is applied. If it deletes or frees much, the replica is *unsettled* until
 //! [`Records::settle`] has caught up. No result depends on when that happens.
 
@@ -150,7 +154,8 @@ impl Records {
         }
     }
 
-    /// Tells the outgoing snapshots of a collection that comes or goes as a whole, and ends those that had better start again.
+    /// Makes the outgoing snapshots send a collection again that is added or removed as a whole. If the collection is too large
+    /// for that, a snapshot that may have sent some of it is ended.
     pub(super) fn resend_collection(&mut self, name: &Key, collection: &Collection) {
         for ended in self.outgoing.extract_if(.., |snapshot| !snapshot.mark_collection(name, collection)) {
             ended.discard(&mut self.garbage);

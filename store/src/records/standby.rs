@@ -1,5 +1,10 @@
 //! A standby's partition: it is closed to clients, and moves from one saved point of its source to the next.
 //!
+//! A *standby* is a ring that applies the backups of another ring, its *source*, until a *promotion* opens it to clients. A
+//! *stage* is one numbered attempt to reach the next backup: `Begin` starts it, `Stage` collects its changes, and `Apply`
+//! installs them in slices. A *point* is the state of one backup, and is named by the stage that led to it. Point 0 means that
+//! there is none yet.
+//!
 //! The changes of a stage wait in a collection under a reserved name, so snapshots, digests and the memory limit cover them.
 //!
 //! Invariants:
@@ -85,9 +90,11 @@ impl Records {
         let done = |version| CommandResult::Done { version, value: None };
         let state = match (self.versioning.restore, step) {
             (RestoreState::Standby(state), _) => state,
+            // Only a partition without clients' data can become a standby's, because the first stage clears it.
             (RestoreState::None, StandbyStep::Reset { first_version }) if !self.is_in_use() => {
                 return done(self.begin_stage(version, (0, stage), *first_version));
             }
+            // These steps are repeated after the promotion, and have succeeded before.
             (RestoreState::Finished(id), StandbyStep::Apply | StandbyStep::Promote { .. })
                 if id == stage_id(stage) =>
             {
@@ -97,18 +104,23 @@ impl Records {
                 return CommandResult::Aborted;
             }
         };
+        // A forced recovery since the stage began may have lost some of its changes (invariant 3).
         let is_current = stage == state.stage && state.recovery_id == recovery_id(self.applied);
+        // The partition is idle unless it has applied only a part of a stage, which leaves its data between two points.
         let is_idle = state.phase != StagePhase::Committed || state.point == state.stage;
         match step {
+            // A repeated start must not discard the changes that the stage has collected.
             StandbyStep::Reset { .. } | StandbyStep::Begin { .. } if is_current => done(version),
             StandbyStep::Reset { first_version } if stage > state.stage => {
                 done(self.begin_stage(version, (0, stage), *first_version))
             }
+            // The changes of a stage are relative to a point, so the partition must hold exactly that point.
             StandbyStep::Begin { point, first_version }
                 if stage > state.stage && *point == state.point && *point > 0 && is_idle =>
             {
                 done(self.begin_stage(version, (*point, stage), *first_version))
             }
+            // The first load has no point to preserve, so its changes take effect at once.
             StandbyStep::Stage(changes) if is_current && state.phase == StagePhase::Loading => {
                 changes.iter().for_each(|change| self.apply_change(version, change));
                 done(version)
@@ -118,12 +130,14 @@ impl Records {
                 done(version)
             }
             StandbyStep::Apply if stage == state.point => done(version),
-            // Once it has begun to apply a stage, the log has had all its changes.
+            // A stage that is partly applied continues even after a forced recovery, because all its changes precede its first
+            // `Apply` in the log.
             StandbyStep::Apply if is_current || stage == state.stage && !is_idle => {
                 let is_complete = self.apply_slice(version);
                 let point = if is_complete { stage } else { state.point };
                 self.versioning.restore =
                     RestoreState::Standby(StandbyState { point, phase: StagePhase::Committed, ..state });
+                // `Committed` tells the caller that more slices are left.
                 if is_complete { done(version) } else { CommandResult::Committed }
             }
             StandbyStep::Promote { first_version, now_ms }
@@ -258,6 +272,7 @@ impl Records {
         let first = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
         let locks: Vec<_> =
             self.collections.of_clients().map(|(name, c)| (name.clone(), c.lock_items())).collect();
+        // Each key of a lock gets a new fencing token from `first` on, so as many versions are skipped as one collection needs.
         let tokens = locks.iter().map(|(_, items)| ring::to_u64(items.len())).max().unwrap_or(0);
         let version = self.raise_version(first, first.saturating_add(tokens));
         for (name, items) in locks {
@@ -268,6 +283,7 @@ impl Records {
                 self.replace_item(version, &name, &item.key, Some(&item));
             }
         }
+        // A standby stores each key's Unix time of expiry in place of its TTL. This turns it into the remaining TTL.
         let mut expired = Vec::new();
         for (key, (_, time_ms)) in &mut self.expiring {
             *time_ms = time_ms.saturating_sub(now_ms);

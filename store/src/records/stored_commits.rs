@@ -1,6 +1,9 @@
 //! The commit steps that only stored logs still hold: `Commit`, `Lock` and `Decide`. No coordinator proposes them, but replicas
 //! stop at different entries, so translating them would make replicas diverge. Their effects are frozen.
 //!
+//! These steps belong to the commit protocol from before feature level 4, which `records::commit` has replaced. A *coordinator*
+//! is the node that runs a transaction. `op` is the commit ID, by which a client's repeated request is recognised.
+//!
 //! `Resolve` dates from the same protocol, and is still proposed. So is a `Commit` without keys, which carries acknowledgements.
 
 use super::Records;
@@ -12,6 +15,7 @@ use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
 use ring::PartitionId;
 
+/// Each key, with the state in which the transaction read it and the write that it intends.
 type Keys = [(Key, ObservedState, Intent)];
 
 impl Records {

@@ -152,7 +152,8 @@ impl Change {
             }
             Change::Patch { patch, .. } => {
                 let (passes, budget) = match patch {
-                    // A move searches the document twice, and is charged for once.
+                    // A `move` searches the document twice, but the patch's own budget counts only one search. So both numbers
+                    // are doubled.
                     Patch::Operations(list) => {
                         (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX)
                     }

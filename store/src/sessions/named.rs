@@ -1,5 +1,8 @@
 //! Keeps a *named* session, whose ID its gateway has chosen, from being opened again after it was closed.
 //!
+//! A *gateway* is a node that forwards clients' writes. A session's name has its ID, a *nonce* that rises with each session of
+//! that gateway, and a generation. A name is *spent* once it can no longer open a session.
+//!
 //! A gateway sends its first writes right behind the opening. A late copy of both would otherwise apply them a second time.
 //! A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the list, and refuses
 //! every *generation* that it has seen instead. A gateway that is refused for this reason continues with a later generation.
@@ -21,6 +24,7 @@ pub(crate) struct SpentNames {
     closed: BTreeMap<NodeId, u64>,
     /// No name of this or an earlier generation is admitted.
     pub(super) generation_floor: u64,
+    /// The highest generation of any name that was admitted.
     generation_max: u64,
 }
 

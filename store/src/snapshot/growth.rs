@@ -1,4 +1,7 @@
 //! How much a write adds to a snapshot that is being sent. That can be far more than the size of its log entry.
+//!
+//! The *remainder* of a snapshot is what it has yet to send. A write adds to it, because a key that changes after it was sent
+//! is sent again. An *event* is the record of a change that `crate::history` keeps, and a snapshot carries those too.
 
 use crate::change::Change;
 use crate::collection::{Collection, Op, Txn};
@@ -36,7 +39,7 @@ impl Records {
 fn rewritten_item_bytes(collection: &Collection, txn: &Txn) -> usize {
     let of_op = |op: &Op| match op {
         Op::Update(update) => kept_bytes(&update.change, collection.value(&update.key)),
-        // It changes only the lease.
+        // This put changes only the lease, but its new version repeats the stored value.
         Op::Put(put) if put.value.is_none() => collection.value(&put.key).map_or(0, |v| v.as_bytes().len()),
         Op::Txn(nested) => rewritten_item_bytes(collection, nested),
         Op::Put(_) | Op::Range(_) | Op::Delete { .. } => 0,

@@ -1,4 +1,8 @@
 //! The receiving side of a snapshot.
+//!
+//! A snapshot copies a replica in numbered chunks (`crate::snapshot`). The keys come first, and a later chunk may replace them.
+//! The *metadata*, which is all other state, arrives whole in the last chunk, or in *parts* that each change a table of items
+//! (`snapshot_metadata`).
 
 use super::SnapshotChunk;
 use crate::collection::{IncomingCollection, KeyHistoryChunk, Lease};
@@ -55,6 +59,7 @@ impl IncomingSnapshot {
             let collection = self.collections.entry(collection).or_default();
             self.replaced_bytes += collection.install_history(&key, since, versions);
         }
+        // A chunk without metadata is never the last one. From here on, `None` means that the table of parts is inconsistent.
         let metadata = match chunk.metadata?.0 {
             Form::Whole(whole) => Some(*whole),
             Form::Part(part) => {
@@ -84,6 +89,7 @@ impl IncomingSnapshot {
     /// Applies one change of the metadata. Leases and events go to their owners at once, and the rest into
     /// the table.
     fn install_item(&mut self, change: ItemChange) {
+        // The compaction revision tells the collection which of the versions that arrive later have events.
         if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
             self.collections.entry(name.clone()).or_default().set_compacted(*compacted);
         }

@@ -1,5 +1,8 @@
 //! What a transaction asks of one partition, and what the partition answers.
 //!
+//! The *coordinator* is the node that runs the transaction. It sends each partition the `Accesses` of the keys there. One
+//! partition, the *decision partition*, gets them in the `Conclusion`: the entry that also records the commit.
+//!
 //! Each operation of a transaction depends on one key only. A partition can therefore evaluate small operations in
 //! the entry that locks their keys, which saves the coordinator a round of reads and a round of writes.
 

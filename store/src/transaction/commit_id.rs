@@ -1,4 +1,9 @@
 //! What tells a commit ID that was never recorded from one that a partition has forgotten.
+//!
+//! A client may send a commit several times under one ID, and each copy is a *sending*. A *repetition* is a sending that the
+//! client has marked as not the first. The *decision partition* records the ID with the commit's outcome, and forgets it after
+//! a while. A missing ID proves that a commit is new only if its transaction read after the newest forgotten ID was recorded
+//! (`records::commit`).
 
 use super::CommitId;
 use crate::record::Index;
@@ -29,7 +34,7 @@ pub struct CommitTicket {
 pub(crate) struct CommitHorizon {
     /// The version of the latest entry whose ID is forgotten.
     pub(crate) ids: Index,
-    /// The same for IDs that a repetition may have recorded. Their first sendings can still be on their way.
+    /// Like `ids`, but only for IDs that a repetition may have recorded. Their first sendings can still be on their way.
     pub(crate) repeated_ids: Index,
     /// The version of the latest entry of a repetition.
     pub(crate) last_repetition: Index,

@@ -23,7 +23,7 @@ pub const CHANGED_KEYS_MAX: usize = 16;
 /// The most bytes that a guard or a read encodes to, without its key.
 const ITEM_OVERHEAD_BYTES: usize = 24;
 
-/// What all sendings of one commit have in common.
+/// What all copies of one commit's request have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnceTicket {
     /// The commit ID.
@@ -32,7 +32,7 @@ pub struct OnceTicket {
     pub point: ReadPoint,
 }
 
-/// The entry that commits or denies a transaction, in its decision partition.
+/// The entry that applies a transaction or *denies* it, in its decision partition. A denied commit is never applied later.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnceConclusion {
     /// The commit's ID and point.

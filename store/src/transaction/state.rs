@@ -1,4 +1,7 @@
 //! The replicated state of transactions that exists only from feature level 4 on.
+//!
+//! A *feature level* is the version of the command set that a whole ring may use. `records::locks` and `records::commit` change
+//! this state.
 
 use super::TxId;
 use super::commit_id::CommitHorizon;
@@ -9,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A transaction that has taken locks with `Action::Prepare`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holder {
+    /// When the transaction first started, by the coordinators' logical clock. Older transactions have priority.
     pub(crate) started_us: u64,
+    /// The keys on which it has shared locks.
     pub(crate) shared: BTreeSet<Key>,
 }
 
@@ -21,6 +26,7 @@ pub(crate) struct TxState {
     pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
     /// The locked keys whose TTL has expired.
     pub(crate) expired: BTreeSet<Key>,
+    /// The latest time of the coordinators' clock that this partition has seen.
     pub(crate) clock_us: u64,
     pub(crate) horizon: CommitHorizon,
     /// The IDs of commits with a point.

@@ -8,7 +8,9 @@ pub struct ValueRef<'a>(Source<'a>);
 
 #[derive(Clone, Copy, Debug)]
 enum Source<'a> {
+    /// A small value, whose bytes lie in a buffer with others (`packed_map`).
     Packed(&'a [u8]),
+    /// A value with its own reference-counted allocation.
     Shared(&'a Value),
 }
 

@@ -69,6 +69,7 @@ impl Builder {
             let ends = starts.iter().skip(1).copied().chain([out.len()]);
             let mut members: Vec<_> =
                 starts.iter().zip(ends).map(|(&start, end)| (name(start), start..end)).collect();
+            // The sort is stable and `dedup_by_key` keeps the first of equal names, so reversing makes the last one stay.
             members.reverse();
             members.sort_by_key(|(name, _)| *name);
             members.dedup_by_key(|(name, _)| *name);
@@ -80,7 +81,7 @@ impl Builder {
         self.members.truncate(object.members);
     }
 
-    /// Begins an element of a list, or the value of a member.
+    /// Begins an element of a list, or the value of a member. It reserves one byte for the length, which is not known yet.
     pub fn begin_child(&mut self) -> Mark {
         self.begin(0)
     }

@@ -1,5 +1,8 @@
 //! The pins of snapshots for clients. They save only plain keys, because a collection has its own history.
 //!
+//! A transaction stores its write in a key's lock before it commits. *Resolving* a pin's locks gives each locked key that write
+//! if the transaction had committed at the cut.
+//!
 //! A *cut* is a consistent state of the whole ring, and a *pin* keeps one partition's part of it readable. It copies nothing at first:
 //! the first write to a key after the cut saves the key's former state in the pin.
 //!
@@ -37,8 +40,8 @@ impl Records {
         summary
     }
 
-    /// Gives the keys that were locked at the cut the writes of the transactions that had committed, which are in order.
-    /// `id` is that of a snapshot's cut, or of a link's pins.
+    /// Gives the keys that were locked at the cut the writes of the transactions in `committed`, which must be sorted. `id`
+    /// names the cut of a client's snapshot, or the pins of one backup in a chain (`backup::delta`).
     pub fn resolve_cut(&mut self, id: u64, committed: &[TxId]) {
         let is_meant = |pin: &Pin| pin.is_of_cut(id) || pin.link.is_some() && pin.id.backup == id;
         let Some(pin) = self.pins.iter_mut().find(|pin| is_meant(pin)) else { return };

@@ -1,5 +1,10 @@
 //! The pins of a chain of backups, and the changes that take an earlier cut to such a pin.
 //!
+//! A *chain* is a full backup, the *base*, and the *deltas* that follow it. Each is a *link*, and is taken at a *cut*: one
+//! instant in all partitions. A *pin* keeps a partition's state at a cut readable (`records::backup`), and a *mark* is the
+//! partition's log position at the earlier cut. If the deletions in some scope are not known, the delta *lists* that scope: it
+//! names all that exists there, and whatever it does not name counts as deleted.
+//!
 //! Writes are found by their versions, and a collection's deletions by their tombstones. Whatever leaves no trace in the state comes
 //! from the change log: before the first change is read, the pin saves the deleted plain keys and the changed leases that the log
 //! names. It has saved the locked keys from the start. Where the log or a history has a gap, the delta lists all that exists.
@@ -35,6 +40,7 @@ const SEARCH_BYTES: usize = 64;
 /// What the pin of a base or a delta has beyond that of a backup.
 #[derive(Debug)]
 pub(super) struct LinkPin {
+    /// Whether the keys that were locked at the cut have got the writes of the transactions that had committed.
     pub(super) is_resolved: bool,
     /// The version of the last removal of a plain key.
     removed: Index,
@@ -70,6 +76,8 @@ impl Records {
     pub fn progress(&self, index: Index) -> PartitionProgress {
         let version = self.version_at(index);
         let writes = self.locks.values().filter(|lock| lock.intent != Intent::Keep);
+        // Every later write of a plain key has a version above the watermark. A transaction's write gets the version of its
+        // lock, so the watermark stays below each pending write.
         let watermark = writes.map(|lock| lock.version.saturating_sub(1)).fold(version, Index::min);
         PartitionProgress {
             mark: PartitionMark { index, version, watermark },
@@ -233,7 +241,8 @@ impl<'a> DeltaReader<'a> {
 
     /// Whether the history of a collection may lack a deletion since the earlier cut.
     fn lists_items(&self, name: &Key, collection: &Collection) -> bool {
-        // An empty one may only stand for a collection that was removed.
+        // A compaction since the earlier cut may have removed tombstones. And an empty collection may be only the stand-in for
+        // one that was removed as a whole, which leaves no tombstones.
         collection.compacted() > self.since.version.saturating_add(1)
             || self.plan.restates(name) && collection.item_count() == 0
     }

@@ -1,4 +1,9 @@
-//! What a delta takes from the change log. That is read first, and in pages like the rest, because it is not sorted by name.
+//! The first phase of a delta, which finds the removals and the changes of leases in the replica's change log. That log is not
+//! sorted by name, so it is read completely, in pages, before the delta yields its first change.
+//!
+//! A *delta* has the changes between an earlier backup and a *pin*, which is a frozen view of the partition. The change log is
+//! bounded, so it can have a *gap*. The delta then *lists* all that exists instead of naming what was deleted
+//! (`backup::delta`).
 
 use super::super::{Records, SAVED_KEY_BYTES, lease_entry};
 use super::SEARCH_BYTES;
@@ -36,7 +41,8 @@ impl LogProgress {
         }
         let mut reached = start;
         for (index, change) in log.after(start).take_while(|(index, _)| *index <= end) {
-            // The changes of one entry stay together.
+            // Progress is kept as a log index, so a page can end only between two entries. It takes at least one entry, so that
+            // the delta advances.
             if page.is_full() && start < reached && reached < *index {
                 *self = LogProgress::After(reached);
                 return ControlFlow::Break(());
