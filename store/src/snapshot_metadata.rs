@@ -1,15 +1,15 @@
 //! The state of a partition other than its keys and values, and its two encodings in a snapshot.
 //!
-//! Leases are a special case. The sender lists them in its table, unless there are so many that `crate::snapshot` streams them
-//! like keys. The receiver installs each lease in its collection on arrival, so its table never has a lease, and invariant 1 is
-//! about the other items. `transaction` explains locks, decisions and commit IDs, and `sessions` explains sessions and their
-//! cached results.
-//!
 //! A snapshot copies a replica to another node in chunks (`crate::snapshot`). Small metadata travels *whole* in the last chunk,
 //! which every release can read. Otherwise the metadata becomes a *table* of named items, and travels in *parts*, one in each
 //! chunk. The state keeps changing meanwhile, so the sender works in *rounds*. In each round, it compares the current table
 //! with the one that it has sent, and sends the difference. The snapshot ends when a difference is small enough for the last
 //! chunk.
+//!
+//! Leases are a special case. The sender lists them in its table, unless there are so many that `crate::snapshot` streams them
+//! like keys. The receiver installs each lease in its collection on arrival, so its table never has a lease, and invariant 1 is
+//! about the other items. `transaction` explains locks, decisions and commit IDs, and `sessions` explains sessions and their
+//! cached results.
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.

@@ -1,10 +1,10 @@
 //! The pins of snapshots for clients. They save only plain keys, because a collection has its own history.
 //!
-//! A transaction stores its write in a key's lock before it commits. *Resolving* a pin's locks gives each locked key that write
-//! if the transaction had committed at the cut.
-//!
 //! A *cut* is a consistent state of the whole ring, and a *pin* keeps one partition's part of it readable. It copies nothing at first:
 //! the first write to a key after the cut saves the key's former state in the pin.
+//!
+//! A transaction stores its write in a key's lock before it commits. *Resolving* a pin's locks gives each locked key that write
+//! if the transaction had committed at the cut.
 //!
 //! Invariant: after its locks are resolved, a pin gives the same state of each key whenever it is read.
 //!
