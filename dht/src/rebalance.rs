@@ -1,5 +1,11 @@
 //! Rebalancing: the leader of a partition reconfigures its membership towards the target placement.
 //!
+//! The *targets* are the nodes that should hold a partition, and `present` lists those that do. A *holder* is a node that the
+//! placement gives replicas. An *override* is a logged list of targets that replaces the computed ones (`overrides`). A *learner*
+//! receives a snapshot before it becomes a member. A partition is *disputed* if its replicas differ and no majority shows which
+//! is right (`disputes`). The *overlap* of some nodes counts their pairs that share a zone or a process, and so would fail
+//! together.
+//!
 //! The ring only proposes a placement, and Paxos decides it. A wrong view of the ring therefore costs a
 //! needless move, but never data. This one mechanism handles joins, leaves, moves, the replacement of dead
 //! nodes and the reversal of false suspicions.
@@ -57,6 +63,7 @@ const SWEEP_SLICE_PAUSE: Duration = Duration::from_millis(2);
 /// Tracks the partitions led by this node that may need rebalancing.
 #[derive(Debug, Default)]
 pub(crate) struct Rebalancer {
+    /// The partitions that are not known to be at their target placement.
     pending: BTreeSet<PartitionId>,
     /// The pending partitions that have changed since their last check. The others wait for `next_sweep`.
     changed: BTreeSet<PartitionId>,
@@ -123,7 +130,7 @@ impl Rebalancer {
             self.schedule(ctx.placement.changed_at() + ctx.config.rebalance_delay);
         }
         // An override moves a partition without a new placement version. A member that has missed its removal still
-        // follows a live node, so nothing else would make it ask.
+        // follows a live node, so nothing else would make it ask the others whether it is still a member.
         if self.overrides_version != ctx.placement.overrides().version() {
             self.overrides_version = ctx.placement.overrides().version();
             self.schedule_stray_check(ctx);
@@ -151,7 +158,8 @@ impl Rebalancer {
         }
         self.next_check = None;
         let stable_at = ctx.placement.changed_at() + ctx.config.rebalance_delay;
-        // Members often change in bursts, and a move for an intermediate placement would be undone.
+        // Members often change in bursts, and a move for an intermediate placement would be undone. Only the very first check
+        // (`checked_version` is 0) does not wait.
         if stable_at > ctx.now && self.checked_version > 0 {
             return self.schedule(stable_at);
         }
@@ -261,17 +269,20 @@ impl Rebalancer {
             }
         }
         blocked::substitute(ctx, p, transfers, &mut targets);
-        // A backup's cut needs a moment without moves. A leader that is about to exit has a deadline, and cannot wait.
+        // A backup needs a moment without moves to capture all partitions at one instant (its cut). The removal of a dead member
+        // does not wait for that (invariant 1), and neither does a leader that is about to exit, which has a deadline.
         if p.is_awaiting_cut(ctx.now)
             && !present.iter().any(|n| ctx.process.is_dead(n.id))
             && !ctx.member(ctx.me.id).avoids_leading
         {
             return RebalanceProgress::Pending;
         }
-        // When the holders agree again, the placement gets a new version, which queues the partition again.
+        // The placement is provisional while the holders compute different targets, and they could then move a partition back and
+        // forth. When they agree again, the placement gets a new version, which queues the partition again.
         if targets.is_empty() || ctx.is_placement_provisional() && can_wait(ctx, &present, &targets) {
             return RebalanceProgress::Done;
         }
+        // While nodes keep joining, the next join may undo this move. It is put off only if all present members are healthy.
         let awaits_arrivals = self.arrivals.are_expected(ctx.now)
             && can_wait(ctx, &present, &targets)
             && present.iter().all(|n| ctx.member(n.id).takes_replicas());
@@ -280,7 +291,8 @@ impl Rebalancer {
         for n in learners.iter().filter(|n| !is_in(&targets, n)) {
             p.log.remove_learner(n.id);
         }
-        // A node that is to be the only member proposes that change itself, which proves that it is alive.
+        // If all targets are members already, at most the leadership has to move. That also holds if the partition shrinks to one
+        // other node: that node takes the lead and proposes the change itself, which proves that it is alive.
         let needs_only_transfer =
             targets.len() == present.len() || targets.len() == 1 && !is_in(&targets, &ctx.me);
         if !has_dead(ctx, &present) && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
@@ -289,6 +301,7 @@ impl Rebalancer {
         }
         // A leaving leader keeps a partition that has learners, because a successor would send their snapshots again.
         let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
+        // It still hands over if its disk has stalled. With `must_lead`, new members have to get a copy of this node's replica.
         if !must_lead && (!has_learners || !is_leaving(ctx, ctx.me.id) || ctx.is_disk_stalled()) {
             self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
         }
@@ -298,6 +311,7 @@ impl Rebalancer {
             return RebalanceProgress::Pending;
         }
         self.send_snapshots(ctx, replicas, transfers, id, &targets);
+        // The next membership may have another leader, which needs the remaining times of the TTLs.
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         let is_proposed = self.propose_step(ctx, p, transfers, &present, &targets);
@@ -308,6 +322,7 @@ impl Rebalancer {
             replicas.mark_unsent(id);
             return RebalanceProgress::Pending;
         }
+        // No step is possible yet. If targets without room keep blocking a partition that lacks no member, the move is cancelled.
         let full = self.full_targets(ctx, transfers, id, &present, &targets);
         if !full.is_empty() && is_complete(ctx, &present, &targets) {
             self.blocked_since.insert(id, blocked_since);
@@ -390,7 +405,7 @@ impl Rebalancer {
         let Some(mut steps) = self.required_steps(ctx, id, present, targets) else {
             return p.log.reconfigure_towards(&ctx.process, targets, is_healthy).is_some();
         };
-        // The leader goes last, so that each snapshot is sent once.
+        // The leader replaces itself last, because its successor would know no learners and would send their snapshots again.
         steps.retain(|next| is_in(next, &ctx.me) || !transfers.has_transfer(id));
         steps.sort_by_key(|next| !is_in(next, &ctx.me));
         for next in steps {
@@ -442,12 +457,15 @@ impl Rebalancer {
         };
         let (served, mut missing): (Vec<&NodeRef>, Vec<_>) = targets.iter().partition(|n| has_copy(n));
         let others = p.log.members().nodes.iter().filter(|n| targets.iter().all(|t| t.id != n.id));
+        // The copies that are, or will soon be, on nodes that stay in the ring. The fewer there are, the sooner a transfer
+        // starts.
         let mut copies = served.into_iter().chain(others).filter(|n| ctx.member(n.id).stays()).count();
         missing.retain(|n| ctx.member(n.id).is_responsive());
         // A last copy goes to a node without room only if no target has any, and then to the emptiest.
         missing.sort_by_key(|n| (!has_room(load(n), p.records.bytes())).then(|| load(n).per_mille_with(0)));
         for to in missing {
             let (load, is_healthy) = (load(to), ctx.member(to.id).takes_replicas());
+            // A last copy is one without which the data would be lost, so it is sent even to a node without room (invariant 5).
             if is_healthy && (has_room(load, p.records.bytes()) || copies == 0 && is_last_copy(ctx, p)) {
                 let may_start = self.throttle.try_start(ctx, &p.log.members().nodes);
                 if may_start {
@@ -502,7 +520,7 @@ fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId)
     p.records.placement_override().contains(&to) && is_complete(ctx, &p.log.members().nodes, targets)
 }
 
-/// Whether a move is no repair, so that a delay costs the partition no replica. A leader that is about to stop has no time.
+/// Whether a move restores no missing replica, so that it can be delayed safely. A leader that is about to stop cannot delay it.
 fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
     !has_dead(ctx, present)
         && (present.len() == targets.len() || ctx.is_disputed_size(present.len()))

@@ -1,5 +1,9 @@
 //! Frees retained log, change logs, the history of collections and the events of rules when memory is short.
 //!
+//! A *change log* is a replica's local list of recent changes, which serves watches of plain keys. A *rule* selects keys whose
+//! changes are kept as *events*, in one *queue* for each partition. A *compaction* discards old revisions of a collection, and a
+//! *trim* discards old events of a queue.
+//!
 //! Each node enforces its own limit, as leader or follower. It trims its logs by itself. History is
 //! replicated state, so the node asks the partition's leader for a compaction or a trim.
 //!
@@ -70,6 +74,8 @@ impl Reclaim {
         }
         self.next_pass = ctx.now + PASS_INTERVAL;
         let bytes_max = replicas.reclaimable_bytes_max(ctx);
+        // These demands for room are now part of `bytes_max`. A write that still lacks room sets its demand again when it is
+        // retried.
         (replicas.deferred_bytes, ctx.memory.history_bytes_max) = (0, None);
         trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4));
         if replicas.reclaimable_bytes() <= bytes_max {
@@ -83,6 +89,7 @@ impl Reclaim {
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
         let log_bytes_max =
             target.saturating_sub(history_bytes).max(target / 4) + spared_log_bytes(ctx, replicas);
+        // If the trimming has stopped early to bound its work, the next pass continues it before any history is given up.
         if !replicas.trim_logs(log_bytes_max) {
             return;
         }
@@ -123,6 +130,8 @@ impl Reclaim {
                         Action::Edit { collection: name, edit: CollectionEdit::Compact { revision } };
                     gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
                 }
+                // No revision is left to compact, but the replica may still hold the values that the latest revision has
+                // replaced.
                 None => replicas.release_history(id, &name),
             }
         }

@@ -1,6 +1,10 @@
 //! All replicas on this node: routes Paxos messages to them, and runs their elections, leadership checks and
 //! batched replication.
 //!
+//! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. A *leadership check* is
+//! like Raft's ReadIndex. A *tick* is a leader's periodic check for lagging members. *Target* members are those that the
+//! placement chooses. A *damaged* replica has kept its log and votes but lost its records, and waits for a snapshot.
+//!
 //! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one
 //! of three sets: those without a leader, those with a lagging member, and those with pending reads.
 //!
@@ -261,7 +265,8 @@ impl Replicas {
         true
     }
 
-    /// Restarts a partition from the local replica, with this node as only member. Its log and its versions continue after these.
+    /// Restarts a partition from the local replica, with this node as only member. Its log continues after `start_index`, and the
+    /// versions of its values after `version`.
     /// Returns its number of keys.
     pub(crate) fn force_recover(
         &mut self,
@@ -274,6 +279,7 @@ impl Replicas {
         if let Some(p) = self.remove(ctx, id) {
             records = p.records;
             records.report_replaced(false);
+            // The lost members may have decided these entries, so they are kept.
             for (index, entry) in p.log.undecided() {
                 if let paxos::EntryPayload::Apply(command) = &entry.command {
                     records.apply(index, command);
@@ -336,12 +342,15 @@ impl Replicas {
 
     /// Handles an attempt that need not wait.
     fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
+        // A backup reads its frozen view of the records on the node that made it, which need not lead any more.
         if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
             return;
         }
         if self.awaits_handover(ctx, id, &op) {
             return self.hold_for_handover(id, caller, op);
         }
+        // The entry that releases a committed transaction's locks may wait to be sent with the next one (`finishes`). An
+        // operation that would see those locks has the waiting entries proposed first.
         if matches!(op, PartitionOp::FinishTx(tx, true) if self.defer_finish(ctx, id, caller, tx)) {
             return;
         } else if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
@@ -382,7 +391,7 @@ impl Replicas {
                     self.flush_queue.reading.push(id);
                 }
                 if p.has_unsent {
-                    // The read may have ended a backup's hold.
+                    // The read may have ended a hold, during which a backup makes writes wait. Those writes are now proposed.
                     self.flush_queue.proposed.push(id);
                 }
             }
@@ -560,6 +569,8 @@ impl Replicas {
                 ctx.totals.elections_won += 1;
                 p.led_until = Some(Time(u64::MAX));
                 p.start_expiry(ctx);
+                // A member whose data directory was repaired may have lost the end of the log. The versions skip ahead, so that
+                // none of the lost ones is used again.
                 if let Some(first) = ctx.version_after_repair(&p.log.members().nodes)
                     && p.records.version_at(p.log.chosen()) < first
                 {
@@ -631,6 +642,7 @@ impl Replicas {
                     self.elections.insert(id, now + ctx.config.suspect_after + self.election_wait(ctx, id));
                     continue;
                 }
+                // If this node has asked another member to campaign in its place, it gives that member time to win.
                 if !self.may_campaign(ctx, id) {
                     let wait = if self.delegate_election(ctx, id) {
                         ctx.config.suspect_after
@@ -657,6 +669,8 @@ impl Replicas {
                 self.tick(ctx, id);
             }
             self.answer_reads(ctx);
+            // These reads are still unconfirmed, so their leadership check may be lost. The votes for an empty `Accept` confirm
+            // them too.
             for id in self.flush_queue.reading.clone() {
                 self.drive(ctx, id, |p, ctx, out| p.log.send_empty_accepts(&ctx.process, out));
             }

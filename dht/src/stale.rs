@@ -1,5 +1,9 @@
 //! Stale reads at the gateway: finds a replica that may answer, without a quorum.
 //!
+//! The *gateway* is the node that received the client's request. A replica's *age* is the time since it was last known to be
+//! current (`freshness`), and a read may set a limit on it. A read that *prefers a current answer* starts with the linearizable
+//! read alone. *Hedging* means asking the next node before the previous one has answered.
+//!
 //! The local replica answers at once if it can. Otherwise the nodes that should have a replica are asked in turn, with
 //! hedging, and if none of them has one, some other members. A linearizable read runs beside that once a replica has
 //! turned out too old or the candidates are used up. Its answer has the age zero.
@@ -169,6 +173,7 @@ impl PendingRead {
             return None;
         }
         self.awaited.retain(|n| can_ask(ctx, n.id));
+        // No candidate has a replica, not even one that is too old. The replicas may be on nodes outside the target placement.
         if self.awaited.is_empty() && self.stage == Stage::Replicas && !self.is_behind {
             self.stage = Stage::Others;
             let asked = ctx.target_members(self.partition);
@@ -178,7 +183,8 @@ impl PendingRead {
             others.into_iter().for_each(|other| self.ask(ctx, other));
         }
         if self.awaited.is_empty() {
-            // Only the linearizable read is left.
+            // Only the linearizable read is left. It gets very little time if no other node is live, and the full deadline only
+            // if the client prefers a current answer.
             if ctx.live_members().all(|m| m.node.id == ctx.me.id) {
                 self.deadline = self.deadline.min(ctx.now + HEDGE_DELAY);
             } else if !self.staleness.prefers_current {
@@ -188,6 +194,7 @@ impl PendingRead {
         None
     }
 
+    /// The error of a read that has run out of time. It is `TooStale` only if the age of the replicas was the obstacle.
     fn failure(&self, now: Time) -> Failure {
         match self.staleness.age_max {
             Some(age_max) if self.is_behind && self.age_min.is_none_or(|age| age > age_max) => {
@@ -290,6 +297,7 @@ impl StaleReads {
         let now = node.ctx.now;
         while let Some((_, id)) = self.wakeups.first().copied().filter(|(at, _)| *at <= now) {
             let Some(mut read) = self.take(id) else { return };
+            // A read that has asked only the leader still tries the local replica before it fails.
             let reply = if now >= read.deadline && read.stage != Stage::Leader {
                 Some(Reply::Failed(read.failure(now)))
             } else {

@@ -11,8 +11,9 @@ const WAIT_MAX: u32 = 100;
 /// The latest series of joins.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
+    /// The number of nodes in the placement at its last change.
     holders: usize,
-    /// When its first node and its last one joined.
+    /// When the first node of the series joined, and when the latest one did.
     series: Option<(Time, Time)>,
     waits_until: Time,
 }

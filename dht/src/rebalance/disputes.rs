@@ -1,5 +1,8 @@
 //! The members of a disputed partition. Its replicas differ, and any of them may be the only good one.
 //!
+//! The *targets* are the nodes that the placement chooses for the partition. A *holder* is a node that the placement gives
+//! replicas, so a member that is neither is about to lose its replica.
+//!
 //! A new member gets a copy of the leader's replica. Let A, B and C be the members, with A as the leader, and let only C be
 //! right. If D replaced C in the usual way, all members would agree on the damage, and the dispute would end unnoticed.
 //! So C stays, whatever the placement says. If C has to leave, it first becomes the leader, and D gets a copy of its replica.
@@ -41,7 +44,8 @@ pub(super) struct DisputedHandovers {
 }
 
 impl DisputedHandovers {
-    /// Replaces the way to `targets` with one that loses as few of the replicas as it can.
+    /// Chooses the next step in place of the usual move to `targets`, so that as few of the differing replicas as possible are
+    /// lost.
     pub(super) fn next_step(&mut self, ctx: &Context, p: &Partition, targets: &[NodeRef]) -> DisputedStep {
         let (membership, present) = (p.log.members().index, &p.log.members().nodes);
         // A request to take the lead counts only within its membership, and only while it is repeated below.
@@ -52,7 +56,7 @@ impl DisputedHandovers {
         };
         let (leaving, down): (Vec<NodeRef>, Vec<NodeRef>) =
             present.iter().filter(|n| !stays(n)).partition(|n| ctx.member(n.id).votes(Vote::Now));
-        // See invariant 2.
+        // The quorum matters more than the dispute (invariant 2).
         if !down.is_empty() {
             return DisputedStep::Change(replaced(ctx, p, targets, &down));
         }
@@ -70,6 +74,7 @@ impl DisputedHandovers {
         }
         let since = asked.map_or(ctx.now, |(_, since)| since);
         self.asked.insert(p.id, (membership, since));
+        // The leaving member gets a failover's time to take the lead, and is then replaced anyway (invariant 3).
         if ctx.now.since(since) < ctx.timeout(Timing::Failover) {
             DisputedStep::PassLead(next.id)
         } else {

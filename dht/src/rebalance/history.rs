@@ -1,5 +1,8 @@
 //! Chooses the partitions whose history has to be compacted so that a new replica fits its node.
 //!
+//! *History* is the old revisions and events that a replica keeps beside its live data. A node has a *shortage* if it has room
+//! for the live data of a replica, but not for its history as well.
+//!
 //! A compaction cannot be undone, and a node's reported load lags behind the replicas that it drops and receives. So only
 //! one partition for each node is chosen at a time, and only when its shortage has lasted.
 
@@ -24,7 +27,9 @@ struct Shortage {
 /// The replicas that would fit their nodes with less history.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryShortages {
+    /// The one partition that is chosen for each receiving node.
     chosen: BTreeMap<NodeId, Shortage>,
+    /// The partitions to compact now, each with the bytes of history that it may keep.
     due: Vec<(PartitionId, usize)>,
 }
 
@@ -50,7 +55,8 @@ impl HistoryShortages {
     }
 }
 
-/// Half of the room that the live data leaves, if it fits. The other half is for the writes during the transfer.
+/// The history that a replica may keep: half of the room that its live data leaves at the receiver. The other half is for the
+/// writes during the transfer. `None` if not even the live data fits.
 fn history_bytes_max(load: Load, p: &Partition) -> Option<usize> {
     let live_bytes = p.records.bytes().saturating_sub(p.records.history_bytes());
     let room_bytes = (load.data_bytes_max / 1000 * REPLICA_ROOM_PER_MILLE).checked_sub(load.data_bytes)?;

@@ -1,4 +1,8 @@
 //! Moves the leadership of a partition to the member that should have it.
+//!
+//! A member's *rank* says how well it would lead, and lower is better (`LeaderRank`). A member is *outranked* if another is
+//! faster, nearer to the rest, or in the zone that should lead. Among equal ranks, the placement's order decides, which *spreads*
+//! the leaders evenly over the nodes. A transfer that only does that is *paced*: it waits for a *turn*.
 
 use crate::context::Context;
 use crate::context::disk::SYNC_MAX;
@@ -84,13 +88,14 @@ impl LeaderBalancer {
     ) -> bool {
         let candidates = ctx.leader_order(id, targets);
         let own_rank = ctx.member(ctx.me.id).rank();
-        // Among impaired members, leadership stays where it is.
+        // A candidate has to rank better than `DiskFull`, or else better than this node. So among equally impaired members,
+        // leadership stays where it is. Among equally healthy ones, the first candidate wins.
         let is_better = |n: &NodeRef| ctx.member(n.id).rank() < own_rank.max(LeaderRank::DiskFull);
         let leader =
             candidates.clone().min_by_key(|n| ctx.member(n.id).rank()).filter(is_better).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
             // Keep polling a suspected member that should lead: its return does not change the placement version.
-            // That of an absent one does.
+            // The return of an absent member (a durable node that is down) does change it, so such a member needs no polling.
             let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
             let first = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
             return first.is_none_or(|m| m.is_responsive());
@@ -117,7 +122,7 @@ impl LeaderBalancer {
         false
     }
 
-    /// Whether a paced transfer may proceed. A turn lasts long enough for the checkpoint of the partition's TTLs.
+    /// Whether a paced transfer may proceed. A turn lasts long enough to log the remaining times of the partition's TTLs first.
     fn take_turn(&mut self, ctx: &Context, id: PartitionId, to: NodeId) -> bool {
         let turn = 2 * ctx.timeout(Timing::LeaderTransfer(to));
         if self.turns.get(&id).is_some_and(|t| ctx.now.since(*t) < turn) {
@@ -195,5 +200,7 @@ fn stand_in(
 fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
     let must_go = ctx.peers.is_stopping || ctx.disk.is_full() || ctx.members.me().state != MemberState::Alive;
     let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);
+    // A leader that must go always hands over. Otherwise a quorum has to vote without delay. If this node's own disk hangs, a
+    // quorum whose syncs are not overdue is enough.
     must_go || ctx.has_quorum(&p.log, Vote::Reliably) || is_stuck && ctx.has_quorum(&p.log, Vote::Now)
 }

@@ -1,6 +1,10 @@
 //! Load balancing: a node that is short of memory sheds partitions, and large collections and the leaders of busy ones
 //! spread out.
 //!
+//! To *shed* a replica is to give it to an emptier node. An *override* is a list of members in a partition's log that replaces
+//! the computed placement. A partition is *busy* if its collections get at least `busy_rate` operations a second, and a node's
+//! *leader load* is the sum of the rates of the busy partitions that it leads. A *round* is one call of `maintain`.
+//!
 //! The computed placement balances the number of partitions, but collections make partitions unequal. The loaded
 //! node picks a receiver by its gossiped load and makes an offer. The receiver checks the offer against its exact
 //! load, and the partition's leader records the move as an override ([`super::overrides`]). [`super::shedding`] has the moves
@@ -142,6 +146,7 @@ impl LoadBalancer {
             let sum = activity.rate.saturating_mul(3).saturating_add(rate);
             // Rounding towards the new rate lets the average reach it.
             activity.rate = if rate > activity.rate { sum.div_ceil(4) } else { sum / 4 };
+            // Only a rate far below the busy one counts as quiet, so that an override is not removed and then needed again.
             if !p.log.is_leader() || activity.rate > busy_rate(ctx) / 4 {
                 activity.quiet_since = ctx.now;
             }
@@ -154,6 +159,7 @@ impl LoadBalancer {
         if self.next_leadership_move > ctx.now {
             return;
         }
+        // Each offer is (the higher of the two loads after the move, the receiver's load after it, rate, partition, receiver).
         let mut offers = Vec::new();
         for (p, rate) in self.busy(ctx, replicas) {
             let members = overrides::settled_members(ctx, p).unwrap_or_default();
@@ -251,6 +257,7 @@ impl LoadBalancer {
                     (Offer { from: from.id, partition, leader, bytes }, self.load(ctx, replicas));
                 self.shedding.on_collections_offer(ctx, replicas, room, offer, (load, own));
             }
+            // At the leader: `from` has accepted the offer of `sender`, and takes its place among the members.
             BalanceMessage::MoveReplica { partition, from: sender } => {
                 let replace = |members: &mut [NodeRef]| {
                     for member in members.iter_mut().filter(|n| n.id == sender) {
@@ -276,6 +283,7 @@ impl LoadBalancer {
                     send(ctx, from, BalanceMessage::MoveLeadership { partition });
                 }
             }
+            // At the leader: `from` has accepted its offer of the leadership.
             BalanceMessage::MoveLeadership { partition } => {
                 // The order of the members determines the preferred leader, so the override only reorders them.
                 let promote = |members: &mut [NodeRef]| {

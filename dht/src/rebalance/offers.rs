@@ -1,4 +1,6 @@
 //! What the offers of replicas and of leaderships have in common.
+//!
+//! To even out the load, a node *offers* a replica or a leadership to a less loaded node, once in each *round* (`super::load`).
 
 use crate::context::Context;
 use core::time::Duration;
@@ -14,7 +16,7 @@ pub(super) fn send(ctx: &mut Context, to: NodeRef, message: BalanceMessage) {
     ctx.send(to, Message::Balance(Box::new(message)));
 }
 
-/// Whether this node may make or accept an offer now.
+/// Whether this node may make or accept an offer now. While nodes compute different placements, another one could undo the move.
 pub(super) fn may_move(ctx: &Context) -> bool {
     ctx.phase == Phase::Member && !ctx.is_placement_provisional()
 }

@@ -54,13 +54,15 @@ pub(super) fn is_proposed(p: &Partition) -> bool {
 /// A partition's target members, if these are its members and all respond.
 pub(super) fn settled_members(ctx: &Context, p: &Partition) -> Option<Vec<NodeRef>> {
     let (targets, present) = (ctx.target_members(p.id), p.log.members());
+    // The targets are computed from this node's copy of the override, so that copy has to match the partition's records.
     let is_settled = ctx.placement.overrides().members(p.id) == p.records.placement_override()
         && targets.len() == present.nodes.len()
         && targets.iter().all(|n| present.contains(n.id) && ctx.member(n.id).is_responsive());
     is_settled.then_some(targets)
 }
 
-/// Whether a partition with the members `present` survives as much with `next`, and the placement accepts those.
+/// Whether `next` shares no more zones and processes than `present` (invariant 2), and an override would yield exactly `next`.
+/// The placement ignores an override that is spread worse than the computed members, and replaces nodes that take no replicas.
 pub(super) fn is_allowed(ctx: &Context, id: PartitionId, present: &[NodeRef], next: &[NodeRef]) -> bool {
     let ids: Vec<NodeId> = next.iter().map(|n| n.id).collect();
     ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.computed().overridden(id, &ids) == next

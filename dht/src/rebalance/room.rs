@@ -1,5 +1,9 @@
 //! Whether a node has room for another replica.
 //!
+//! A node normally takes replicas until 85 % of its memory for data is used, and the rest is its *reserve*. The reserve is *open*
+//! while the replicas of a restarted node are restored. A *promise* is room that a node sets aside when it accepts a fuller
+//! node's offer of a replica (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
+//!
 //! Invariants:
 //! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored,
 //!    and for those that it has promised to take from a fuller node.
@@ -44,7 +48,7 @@ pub(crate) enum FillStage {
     Joined,
     /// It waits for replicas, and has found under-replicated partitions.
     Restoring,
-    /// It has once had nothing to wait for.
+    /// It has had all its replicas at least once since it joined.
     Filled,
 }
 

@@ -1,5 +1,9 @@
 //! When a move of a replica or a leadership makes the load more even.
 //!
+//! A partition's *rate* is the operations per second on its collections. A node's *leader load* is the sum of the rates of the
+//! busy partitions that it leads. A node's *reserve* is the part of its memory for data above the usual limit for new replicas
+//! (85 %).
+//!
 //! Invariant: after a move the receiver is less loaded than the sender was before it, by a margin. Under a constant load,
 //! moves therefore end.
 
@@ -13,7 +17,7 @@ use ring::Load;
 const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
 /// The same for a leadership and the sender's rate. It is closer, because such a move copies no data and has only R - 1 receivers.
 const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
-/// Leaders that spread by rate count from this fraction of the busy rate on.
+/// A partition counts towards its leader's load once its rate is the configured `busy_operations_per_second` divided by this.
 const COUNTED_RATE_DIVISOR: u64 = 5;
 
 /// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below that
@@ -32,7 +36,7 @@ pub(super) fn has_capacity(config: &Config, load: Load, bytes: u64, sender_per_m
 /// The used share of a node's memory for data after adding `more_bytes`, finely enough for a nearly empty node.
 pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
     let used = (u128::from(load.data_bytes) + u128::from(more_bytes)) << 48;
-    // A node without a limit has the highest one that keeps every byte visible.
+    // The share is a fixed-point number with 48 fractional bits. A larger limit is capped, so that each byte still changes it.
     used / u128::from(load.data_bytes_max.clamp(1, 1 << 48))
 }
 

@@ -1,6 +1,9 @@
 //! Moves replicas from fuller nodes to emptier ones. A node that is short of memory *sheds* any partition, and another only
 //! those with large collections.
 //!
+//! An *override* is a list of members in a partition's log that replaces the computed placement. The *targets* are the nodes that
+//! should hold a partition, after any override. A *round* is one pass of the load balancer, once a second.
+//!
 //! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
 //!
 //! ```text
@@ -66,6 +69,7 @@ impl Shedding {
         load: Load,
         disputed: &[PartitionId],
     ) {
+        // Replicas that this node has already shed are about to go, so they do not count.
         let own = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
         let used_per_mille = own.per_mille_with(0);
         let is_short = used_per_mille > ctx.config.shed_above_per_mille;
@@ -103,8 +107,11 @@ impl Shedding {
             // A node takes only one large collection in each round, so the two best receivers take turns.
             self.tried.drain(..self.tried.len().saturating_sub(1));
         } else if self.last_offered.is_some_and(|id| !is_target(ctx, id)) {
+            // This node is no longer a target of the partition that it offered last, so that offer was accepted.
             self.tried.clear();
         }
+        // The lowest key wins. It is (the receiver's place in `tried`, with `None` first; the higher share of the two nodes after
+        // the move; the receiver's share after it).
         let mut offers = Vec::new();
         for p in candidates.into_iter().filter(|p| !disputed.contains(&p.id)) {
             let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
@@ -189,6 +196,7 @@ fn is_target(ctx: &Context, id: PartitionId) -> bool {
     is_in(&ctx.target_members(id), &ctx.me)
 }
 
+/// Whether a node reports that it has had no room for some of its replicas.
 fn is_refusing(ctx: &Context, id: NodeId) -> bool {
     ctx.member_info(id).and_then(|m| m.health.as_ref()).is_some_and(|health| health.replicas_refused > 0)
 }
@@ -211,6 +219,7 @@ fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
         present.nodes.len() > targets.len() || targets.iter().any(|n| !present.contains(n.id) && blocks(n))
     };
     let refuses = is_refusing(ctx, ctx.me.id);
+    // No replica may be about to leave (the first arm), and none about to arrive without a promise (the second).
     ctx.partitions.all().all(|id| match replicas.get(id) {
         Some(p) => is_target(ctx, id) || is_blocked(p),
         None => refuses || room.is_promised(id) || !is_target(ctx, id),

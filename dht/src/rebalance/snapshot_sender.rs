@@ -1,5 +1,10 @@
 //! The sending side of snapshot transfers: produces chunks while the link and the receiver's window have room.
 //!
+//! A *lane* is the stream of snapshot messages to one node, and its *window* limits the bytes that are not acknowledged. A
+//! *probe* is an empty chunk that asks for an ack. A *first copy* is a snapshot of a partition that has no copy on a node that
+//! stays in the ring. It is also the *last copy* if the data would be lost without it. Writes *outrun* a transfer if they add
+//! data as fast as it is sent. To *build ahead* is to build the remaining chunks before the link has room for them (`chase`).
+//!
 //! The transfers to one node share a lane, and take turns chunk by chunk. Those of the partitions with the fewest copies start first.
 //! All lanes may share one link, so no further copy starts on any of them while a partition lacks its first.
 //!
@@ -51,7 +56,7 @@ pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
     ctx.config.snapshot_timeout * (OUTAGE_TIMEOUTS - 1) + ctx.timeout(Timing::SnapshotChunk(id))
 }
 
-/// Whether a transfer with a suspected node has come too far to start again.
+/// Whether a transfer continues although its peer is suspected: it has run for so long that a restart would cost too much.
 pub(super) fn outlasts_suspicion(ctx: &Context, id: NodeId, began: Time) -> bool {
     !ctx.member(id).is_gone() && ctx.now.since(began) > ctx.config.snapshot_timeout
 }
@@ -78,7 +83,7 @@ pub(crate) enum Purpose {
 impl Purpose {
     const FIRST_COPY: Purpose = Purpose::Learner { other_copies: 0 };
 
-    /// Transfers start in this order.
+    /// Transfers start in this order, lowest first. A lagging member ranks like a partition that has one other copy.
     fn rank(self) -> usize {
         match self {
             Purpose::CatchUp => 1,
@@ -355,7 +360,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Builds chunks ahead as far as memory allows. History gives way to them, and they give way to data.
+    /// Builds chunks ahead as far as memory allows. History is compacted to make room for them, and they are dropped to make room
+    /// for data. The headroom is the memory for data that is still free.
     fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let ahead_bytes = self.ahead_bytes();
         let mut transfers = self.destinations.values().flat_map(|d| d.running.values());
@@ -436,6 +442,7 @@ impl SnapshotSender {
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas, node: NodeId) {
         let Some(d) = self.destinations.get_mut(&node) else { return };
         d.wanted.clear();
+        // A transfer survives only if it is old and partly sent, and its receiver is not gone for good.
         let lost =
             d.running.iter().filter(|(_, t)| !(t.is_under_way() && outlasts_suspicion(ctx, node, t.began)));
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {

@@ -1,6 +1,9 @@
 //! The receiving side of snapshot transfers, which bring a partition's records and log state to a learner, or to a
 //! member that needs truncated entries.
 //!
+//! A *learner* is a future member of a partition. A *last copy* is a replica without which the partition's data would be lost. A
+//! *probe* is an empty chunk with which the sender asks for an ack.
+//!
 //! The sender pushes chunks, and the receiver acknowledges how many it has. The last chunk gives
 //! the log index of the snapshot. The receiver keeps its old replica until the snapshot is complete.
 //!
@@ -60,9 +63,10 @@ impl IncomingTransfer {
 pub(crate) struct SnapshotTransfers {
     pub(crate) room: Room,
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
-    /// Recently completed incoming transfers, kept in case the final ack is lost.
+    /// Recently completed incoming transfers, kept in case the final ack is lost: the transfer's id, its number of chunks, and
+    /// the log index of its snapshot.
     completed: BTreeMap<PartitionId, (u64, u32, Index)>,
-    /// When this node last requested a snapshot of each partition, or was told that it is the last copy.
+    /// When this node last requested a snapshot of each partition, or received the notice that the next one is a last copy.
     requested: BTreeMap<PartitionId, Time>,
     /// When this node last had no room for each of these partitions.
     refused: BTreeMap<PartitionId, Time>,
@@ -214,7 +218,7 @@ impl SnapshotTransfers {
         fits
     }
 
-    /// Whether an incoming transfer may grow by `bytes`. One that may not is dropped.
+    /// Whether an incoming transfer may grow by `bytes`. One that may not is dropped, unless it is required.
     fn make_room(
         &mut self,
         ctx: &mut Context,
@@ -223,6 +227,8 @@ impl SnapshotTransfers {
         bytes: usize,
     ) -> bool {
         let (used_bytes, limit_bytes) = (replicas.live_bytes() + self.incoming_bytes, ctx.data_bytes_max());
+        // A required snapshot is taken even without room (invariant 4). A member that is short of memory first drops its outdated
+        // records, and this transfer is refused only if it cannot do that yet.
         if self.incoming.get(&id).is_some_and(|t| t.is_required) {
             let needs_room =
                 used_bytes - replicas.overhead_bytes() + bytes > limit_bytes && is_member(ctx, replicas, id);

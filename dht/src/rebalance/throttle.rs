@@ -1,4 +1,7 @@
 //! Limits the transfers that follow a change of the layout. They may copy all data, and none of them is urgent.
+//!
+//! The *layout* is the ring's number of copies and its placement rule. The *founding layout* is the one with which the ring was
+//! created.
 
 use super::snapshot_sender::SnapshotSender;
 use crate::context::Context;
@@ -13,9 +16,9 @@ const TRANSFERS_MAX: usize = 2;
 /// The state of the throttle at one leader.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// The last layout that all its partitions have reached, if this process has seen that.
+    /// The last layout at which this process has seen all its partitions in place, if there is one.
     reached: Option<Layout>,
-    /// The transfers that it may still start in this check, if they are limited.
+    /// The transfers that the leader may still start in this check of the rebalancer. `None` means that there is no limit.
     left: Option<usize>,
 }
 

@@ -1,4 +1,7 @@
 //! Chooses the trims that bring the events of a rule at one node down to a size.
+//!
+//! A *rule* selects keys whose changes are kept as *events*. Each partition has one *queue* of events for each rule, and a *trim*
+//! discards the oldest events of a queue (`store::history`).
 
 use super::fair_share;
 use crate::partition::Partition;

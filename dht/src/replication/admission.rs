@@ -1,4 +1,8 @@
 //! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
+//!
+//! An input's *work* is the number of bytes that a replica processes to apply it. The node does such work in time *slices*, and
+//! the *backlog* holds the inputs that wait for the next slice (`super::backlog`). An *attempt* is one transmission of a client's
+//! operation. A *reservation* lets a retried transaction wait for its turn at a key (`partition::reservations`).
 
 use super::backlog::Input;
 use super::{Replicas, compares};
@@ -58,6 +62,7 @@ fn is_overloaded(
     }
 }
 
+/// The same read without its reservation. That is safe, because a reservation changes only when a request is handled.
 fn without_reservation(mut op: PartitionOp) -> PartitionOp {
     if let PartitionOp::Point(read) = &mut op {
         read.reservation = None;
@@ -83,6 +88,7 @@ impl Replicas {
         caller: AttemptCaller,
         op: PartitionOp,
     ) {
+        // Only these two reads can reserve keys, which takes memory. If that is short, they run as ordinary reads.
         if !matches!(op, PartitionOp::Reserve(_) | PartitionOp::Point(_)) {
             return self.admit_attempt(ctx, id, caller, op, None);
         }
@@ -111,15 +117,18 @@ impl Replicas {
         let Some(p) = self.all.get_mut(id).filter(|p| may_be_expensive && p.log.is_leader()) else {
             return self.handle_attempt(ctx, id, caller, op);
         };
+        // The retry of a write that is still undecided waits for the existing entry, and causes no further work.
         if matches!(op, PartitionOp::Execute(seq, _) if p.join_proposal(caller, seq)) {
             return;
         }
         let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
+        // A transaction is long if its comparisons take several slices (`super::compares`).
         let is_long = compares::is_long(ctx, p, &mut op);
         if is_long && arrived.is_none() && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
             return caller.respond(ctx, overloaded);
         }
         let since = arrived.unwrap_or(ctx.now);
+        // It has to wait again unless it is the next one in its partition and this slice completes its comparisons.
         let is_comparing = is_long
             && !(compares::is_next(&self.backlog, id, &op, since)
                 && compares::run_slice(ctx, p, &mut self.backlog, &mut op));
@@ -132,6 +141,7 @@ impl Replicas {
         {
             return caller.respond(ctx, overloaded);
         }
+        // An attempt that comes from the backlog has had its wait, so only a new one waits for a pause to end.
         if is_comparing || arrived.is_none() && self.backlog.is_paused(&ctx.config, work_bytes) {
             let input = if is_long {
                 Input::Comparison(caller, op, since)
@@ -200,6 +210,7 @@ impl Replicas {
         {
             // Entries stay in memory until they are written.
             let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
+            // A node is sidelined if its disk has stalled, and it then accepts no entries.
             let is_sidelined =
                 self.all.get(id).map_or_else(|| ctx.is_disk_stalled(), |p| ctx.is_sidelined(&p.log));
             if is_sidelined || size_bytes > 0 && ctx.is_batch_full(size_bytes) {
@@ -232,6 +243,7 @@ impl Replicas {
             return None;
         }
         let work_bytes = work_bytes(self.all.get(id)?, new);
+        // An input must not overtake those that already wait in its partition.
         (self.backlog.has_queue(id) || self.backlog.is_paused(&ctx.config, work_bytes)).then_some(work_bytes)
     }
 

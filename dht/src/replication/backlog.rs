@@ -1,5 +1,8 @@
 //! Time slices for expensive commands, so that they cannot stall other partitions.
 //!
+//! *Work* is the number of bytes that a replica processes to apply a command. An *attempt* is one transmission of a client's
+//! operation. A *long comparison* is a transaction whose conditions take several slices to check (`super::compares`).
+//!
 //! A patch of a few bytes may process megabytes at every replica. When such work has used up its slice, the inputs
 //! that would cause more of it wait here, in one queue per partition. The node turns to its other inputs for as long
 //! as the slice took, and then serves the queues in turn. Inputs wait instead of decided entries, so a replica's
@@ -32,11 +35,13 @@ const LIGHT_INPUTS_PER_SLICE: usize = 16;
 /// An input to one partition.
 #[derive(Debug)]
 pub(super) enum Input {
+    /// A Paxos message, and its sender.
     Log(NodeRef, PaxosMessage<Command>),
     /// An attempt, and when it arrived.
     Attempt(AttemptCaller, PartitionOp, Time),
     /// The same for an attempt whose comparisons need further slices.
     Comparison(AttemptCaller, PartitionOp, Time),
+    /// The notice that an update of the replica is on disk.
     Synced(SyncPoint),
 }
 
@@ -69,6 +74,7 @@ pub(super) struct Backlog {
     bytes: usize,
 }
 
+/// The index into `Backlog::slices`: 0 for light work, and 1 for heavy work.
 fn slice_of(config: &Config, work_bytes: usize) -> usize {
     usize::from(work_bytes >= config.slice_work_bytes / LIGHT_INPUTS_PER_SLICE)
 }

@@ -1,5 +1,8 @@
 //! Checks a transaction's comparisons of many keys in time slices, before the leader proposes or answers it.
 //!
+//! A *comparison* is a condition of an etcd-style transaction, and is *long* if it takes more than one slice. A *note* in the
+//! transaction records how far the leader has checked a range. An *attempt* is one transmission of a client's operation.
+//!
 //! The attempt waits in the backlog between the slices, and its transaction has the progress (`store::collection::CompareNote`).
 //!
 //! Invariant: a partition checks one attempt at a time, the oldest first. If they shared the slices, all could miss their deadlines.
@@ -68,7 +71,8 @@ pub(super) fn is_too_large(ctx: &Context, op: &mut PartitionOp) -> bool {
         .is_some_and(|(name, txn)| name.as_bytes().len() + txn.size_bytes() > ctx.config.payload_bytes_max())
 }
 
-/// Whether a new attempt may join the waiting ones. A repetition of one may not, and half of the backlog stays free for other inputs.
+/// Whether a new attempt may wait in the backlog. The first in a partition always may. A further one may not if it is a retry of
+/// one that waits, or if it would leave less than half of the backlog to other inputs.
 pub(super) fn may_wait(
     ctx: &Context,
     backlog: &Backlog,

@@ -1,4 +1,9 @@
 //! Schedules elections, and asks peers for catch-up when a replica knows no leader.
+//!
+//! A *ballot* is like a Raft term, and a *promise* like a Raft vote that carries the voter's entries. `Vote` says how sure it has
+//! to be that a member can vote: `Possibly` (not known to be down), `Presumably` (not silent either) or `Now` (running, with no
+//! overdue sync). A replica is *recovering* from a restart until it has caught up with a leader. A node is *sidelined* while its
+//! disk is stalled, and *starved* while its disk has no space for a replica's next entries.
 
 use super::Replicas;
 use crate::context::Context;
@@ -64,6 +69,7 @@ impl Replicas {
             ctx.now
         } else {
             let max = self.election_wait(ctx, id);
+            // The usual delay ends before 4/3 of `max`, so a member that waits at least 3/2 of it lets the better ones go first.
             let least = if goes_last || is_unlikely_leader(ctx, p) { max * 3 / 2 } else { max / 3 };
             ctx.now + least + ctx.random_wait(max)
         };
@@ -103,6 +109,7 @@ impl Replicas {
     /// only asks the other members, and a leader among them answers. Its ballots would otherwise depose that leader.
     pub(super) fn await_quorum(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
         let Some(p) = self.all.get(id).filter(|p| p.log.is_member(&ctx.process)) else { return false };
+        // The first round after the quorum has returned is put off too, so that a leader among those members can answer.
         if !ctx.has_quorum(&p.log, Vote::Possibly) {
             self.awaiting_quorum.insert(id);
             *self.election_attempts.entry(id).or_default() += 1;
@@ -165,6 +172,7 @@ impl Replicas {
             return true;
         }
         let wait = if self.recovering.contains(&id) { wait_after_restart(ctx, p) } else { Duration::ZERO };
+        // Nodes exchange a greeting when one of them starts. A member that is proved dead cannot be waited for, so it counts too.
         let is_greeted = |n: &&NodeRef| {
             let verified_at = ctx.peers.verified_at(n.id);
             n.id == ctx.me.id
@@ -188,6 +196,7 @@ impl Replicas {
     }
 
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
+        // A held node takes no part in its partitions until the ring's feature level is raised.
         if ctx.phase == Phase::Held {
             return self.set_election(id, ctx.now + ctx.config.election_wait_max);
         }
@@ -283,7 +292,8 @@ fn is_first(ctx: &Context, p: &Partition) -> bool {
     ctx.best_leader(p.id, &p.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
 }
 
-/// Whether a node that is still being filled has just become a member. It has not heard from the leader yet, and would depose it.
+/// Whether this node is still receiving its replicas, and has just become a member: the membership is not the partition's first,
+/// and this replica has promised no ballot. It has not heard from the leader yet, and would depose it.
 fn is_new_member(ctx: &Context, p: &Partition) -> bool {
     ctx.member(ctx.me.id).is_catching_up && p.log.members().index > 0 && p.log.promised() == Ballot::default()
 }

@@ -5,7 +5,8 @@ use crate::context::Context;
 use core::time::Duration;
 use ring::{PartitionId, Time};
 
-/// After this many timers, the other partitions wait for [`PAUSE`]. Their rounds of expiries would otherwise be applied together.
+/// Once one pass has handled this many timers, the remaining partitions wait for `PAUSE`. Otherwise the expiries of all
+/// partitions would be applied in one long step.
 const CHECKS_MAX: usize = 2048;
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -53,6 +54,7 @@ impl Replicas {
                 self.expiries.remove(&id);
                 continue;
             };
+            // A hold makes writes wait for a backup. Its deadline shares this timer.
             p.release_holds(ctx);
             checks += p.due_checks(ctx);
             p.expire_due(ctx);

@@ -1,5 +1,8 @@
 //! Bounds the time for which this node's leaders defer the ends of transactions (`partition::finishes`).
 //!
+//! A *finish* is the log entry that applies a committed transaction's writes and releases its locks. A leader *defers* it so that
+//! it shares the messages and the sync of the next entry. A *sweep* is a listing or a find that reads all partitions.
+//!
 //! Invariants:
 //! 1. A finish is deferred for at most half of a leader's tick. No request waits for that timer.
 //! 2. Nothing is deferred while plain keys are watched or swept here, because those readers see a write only once it is applied.
@@ -17,8 +20,9 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct FinishTimers {
-    /// In ascending order. Most of these finishes have left with another entry by then.
+    /// When each deferred finish is due, in ascending order. Most of them have been proposed with another entry by then.
     due: VecDeque<(Time, PartitionId)>,
+    /// Until this time no finish is deferred (invariant 2).
     prompt_until: Time,
 }
 

@@ -1,6 +1,11 @@
 //! The flush at the end of a loop iteration: replicates all proposals, and sends one leadership check for all
 //! new reads.
 //!
+//! A *leadership check* is the round trip in which a quorum confirms that this node still leads, like Raft's ReadIndex. A peer
+//! answers for all partitions with its *promise count*, which rises whenever it promises a ballot that supersedes one of this
+//! node's. The answer confirms a partition only if the peer's last vote there had the same count. Otherwise that vote is
+//! *outdated*, and the leader gets a *fresh* one with an empty `Accept`.
+//!
 //! In a large ring, the reads of one iteration can involve many peers. The check then goes only to a quorum of each
 //! partition (a *thrifty* check), and to all members if that takes too long. Which peers are asked affects only liveness.
 //!
@@ -90,7 +95,8 @@ impl Replicas {
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |p, ctx, out| p.log.replicate(&ctx.process, out));
         }
-        // Every member then visits its replicas in the order in which it has allocated them.
+        // The partitions are popped in ascending order. Every member then visits its replicas in the order in which it has
+        // allocated them.
         self.flush_queue.proposed.sort_unstable_by(|a, b| b.cmp(a));
         while let Some(id) = self.flush_queue.proposed.pop() {
             let Some(p) = self.all.get_mut(id) else { continue };
@@ -124,6 +130,7 @@ impl Replicas {
         if reading.any(|p| p.awaits_check(check.id)) {
             self.send_leadership_check(ctx, true);
         } else if !self.flush_queue.reading.is_empty() && ctx.process.check_id() > check.id {
+            // That check was answered, but reads wait for a later one. The timer now watches the latest check.
             let (id, due) = (ctx.process.check_id(), ctx.now + check.timeout);
             self.flush_queue.thrifty = Some(ThriftyCheck { id, due, ..check });
         }
@@ -135,6 +142,7 @@ impl Replicas {
         self.flush_queue.reading.sort_unstable();
         self.flush_queue.reading.dedup();
         let (mut peers, mut checked) = (Peers::new(), SmallVec::<[PartitionId; 16]>::new());
+        // The partitions that need fresh votes instead of a check.
         let mut stale: Vec<PartitionId> = Vec::new();
         for id in &self.flush_queue.reading {
             let Some(p) = self.all.get_mut(*id) else { continue };
@@ -147,6 +155,7 @@ impl Replicas {
                 add_peers(&mut peers, followers(ctx, p));
             }
         }
+        // The reads involve more peers than one partition has followers, so the check is thrifty.
         if !is_retry && peers.len() >= ctx.copies() {
             peers.clear();
             for p in checked.iter().filter_map(|id| self.all.get(*id)) {

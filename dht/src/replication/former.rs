@@ -1,5 +1,8 @@
 //! What a node keeps of a replica that has moved away, so that a backup or a listing in progress misses nothing.
 //!
+//! A *pin* is a frozen view of a replica's records, which a backup reads page by page on the node that made it. A *listing* asks
+//! each node for the collections of the partitions that it leads, so it could miss a partition that moves meanwhile.
+//!
 //! Invariants:
 //! 1. Former records answer only the pages of the backups that had pinned them, and count as their pins until those end.
 //! 2. The collections of a partition that this node has led are reported for as long as a listing can take.

@@ -1,5 +1,8 @@
 //! Holds attempts during a planned change of membership or leader, which takes one or two round trips.
 //!
+//! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. To *hold* an attempt is to
+//! keep it unanswered in memory. A leader's log is *sealed* once it has proposed the next membership, and takes no further entry.
+//!
 //! A gateway that is turned away asks the other members in turn. Over long links that takes far longer than the change.
 //!
 //! Invariants:
@@ -15,6 +18,7 @@ use paxos::Ballot;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
+/// A change is overdue after this many round trips to the farthest member.
 const ROUND_TRIPS_MAX: u32 = 4;
 /// The attempts that one node holds. Each is a small write.
 const HELD_MAX: usize = 256;
@@ -43,9 +47,11 @@ impl Replicas {
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
         let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
         let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
+        // Between near nodes, a gateway finds the next leader quickly by itself, so only a change of membership holds attempts.
         if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|p| p.log.is_sealed()) {
             let round_trip = round_trip.max(NEGLIGIBLE);
             let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
+            // Attempts that are held already keep their deadline.
             if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
                 self.handovers.all.insert(id, Handover { until, held: Vec::new() });
             }

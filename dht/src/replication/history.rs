@@ -1,4 +1,7 @@
 //! The histories of all replicas of a node.
+//!
+//! A *rule* selects keys whose changes a partition keeps as *events* (`store::history`). A *step* is a log entry that maintains
+//! that history, for example by setting new rules.
 
 use super::Replicas;
 use crate::context::Context;

@@ -1,6 +1,11 @@
 //! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
 //! may stay.
 //!
+//! *Live data* is the current keys, values and leases. The *headroom* is the memory for data that it leaves free. History (old
+//! revisions and events) and retained log use the headroom, and are *reclaimable*: they are freed when it gets short. A *pin* is
+//! a frozen view of a replica, for a backup or for a client's snapshot (a *cut*). The *health room* is the part of the headroom
+//! that is kept for changes of the health of services.
+//!
 //! Source: `docs/design/memory.md`.
 
 use super::Replicas;
@@ -217,12 +222,17 @@ impl Replicas {
         let leads_better = |m: MemberCondition| m.rank() < LeaderRank::DiskFull;
         let saves_reserve = ctx.disk.is_full() && ctx.members_of(&p.log).any(leads_better);
         let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
+        // Freeing history would not help a refused write: some member is full, or the live data leaves no room for it here.
         let is_refused = is_member_full || size + self.health_room_bytes >= headroom;
+        // A delayed write is retried: a smaller member may be full by an estimate, or this process exceeds its memory limit. A
+        // release is a write that frees as much as it adds, like the release of a lock.
         let is_delayed = fit == Fit::Doubtful && !p.is_release(action)
             || ctx.memory.is_growth_paused && is_growth(p, action);
         // A write waits for the room that its event takes, but only for as much as trims can free: it is never refused for that.
         let needed_bytes = size + p.records.recorded_bytes(action).min(headroom.saturating_sub(size) / 2);
         let fits = !is_refused && !saves_reserve && !is_delayed && needed_bytes + used_bytes < headroom;
+        // A refused write has three exemptions below: it unpins tombstones, is a release, or fits the health
+        // room. None of them covers plain keys that are written with it, and the last two need space on the disk.
         if fits || action.is_allowed_when_full() {
             self.all.get_mut(id)?.renew_health_room(action, size);
             None
@@ -239,6 +249,7 @@ impl Replicas {
         } else if is_delayed {
             Some(Rejection::Overloaded)
         } else {
+            // The write fits once history or log has been freed. Recording its size lowers their budget, which makes that happen.
             self.deferred_bytes = self.deferred_bytes.max(needed_bytes);
             Some(Rejection::Overloaded)
         }

@@ -1,5 +1,9 @@
 //! The replicas of a durable node: what they write, and how they return to their partitions after a restart.
 //!
+//! The *journal* collects the next batch of the write-ahead log (WAL). A replica is *dirty* if it has a vote to write, and *lazy*
+//! if it has only a new decided index, which can wait. A *damaged* replica has its log but no usable records. A replica is
+//! *independent* if it is not an unconfirmed copy of another, so that its agreement counts when replicas are compared.
+//!
 //! Invariants:
 //! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
 //! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that its log continues.

@@ -1,6 +1,10 @@
 //! The states that backups have pinned on this node. A pin is read wherever it is, even if its replica no longer
 //! leads or has moved away, and is dropped if its coordinator falls silent.
 //!
+//! A *pin* is a copy-on-write view of a replica's records at one log index. The *coordinator* is the node that runs the backup,
+//! and reads the pins page by page. A *former* replica is one that has moved away, and whose pinned records stay
+//! (`super::former`).
+//!
 //! Invariant: pins never count as data, so they refuse no write. If they outgrow the free memory, their backup fails instead.
 
 use super::Replicas;
@@ -75,7 +79,8 @@ impl Replicas {
         true
     }
 
-    /// The milliseconds that are left for each pinned key with a TTL. `None` if there is no such key, or the caller is too old.
+    /// The milliseconds that are left for each pinned key with a TTL. `None` if there is no such key, or if the caller runs a
+    /// release that cannot read them.
     fn times_left<'a>(
         &self,
         ctx: &Context,
@@ -102,6 +107,8 @@ impl Replicas {
         Some(Vec::from_iter(left_ms)).filter(|left_ms| !left_ms.is_empty())
     }
 
+    /// Reads one page of an incremental backup, from the requested partitions in order. `None` if one of them can no longer be
+    /// read.
     fn read_changes(&mut self, ctx: &Context, request: &ChangesRequest) -> Option<ChangesPage> {
         let mut page = DeltaPageBuilder::new(ctx.config.snapshot_chunk_bytes_max);
         let (mut cursor, mut completed) = (request.cursor.clone(), 0);

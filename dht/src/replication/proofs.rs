@@ -1,5 +1,9 @@
 //! Proves this node's leadership of many partitions at once, without queueing a read in each.
 //!
+//! A *listing* reads all partitions with one request to each node. In a *check*, followers confirm that this node still leads, as
+//! in Raft's ReadIndex. A node's *promise count* rises whenever it promises a ballot that supersedes one of this node's. A
+//! follower's last vote is *outdated* if its count has risen since, and only a new vote can then confirm the leader.
+//!
 //! Every node does this for each listing, so the check goes first to few followers that complete a quorum of each partition.
 //! The others are asked if that takes too long. Which followers are asked affects only liveness.
 //!
@@ -25,7 +29,7 @@ const ASKED_AT_ONCE_MAX: usize = 2;
 struct Awaited {
     id: PartitionId,
     ballot: Ballot,
-    /// Followers may already know the entries up to this index as decided.
+    /// Followers may already know the entries up to this index as decided, so the proof waits until the leader does too.
     after: Index,
     needs_check: bool,
 }

@@ -1,5 +1,9 @@
 //! The slices in which replicas settle and garbage is freed. At most one runs in each loop iteration, and replicas take turns.
 //!
+//! Some entries affect very many keys, like the expiry of a large lease. Their effect is visible at once, but the bookkeeping for
+//! each key is done later, in short *slices* of work. That is called *settling*. *Garbage* is dropped data that is too large to
+//! free in one step.
+//!
 //! Source: `docs/design/bounded-work.md`, "Large steps".
 
 use super::Replicas;
@@ -30,6 +34,7 @@ impl Replicas {
         ctx.garbage.free(&mut ctx.config.settle_steps());
         let mut turns: Vec<PartitionId> =
             self.iter().filter(|p| p.counted.unsettled > 0).map(|p| p.id).collect();
+        // The replica after the one that had the last turn goes first.
         let served = turns.partition_point(|id| Some(*id) <= self.settling.last);
         turns.rotate_left(served);
         let (mut turns, mut steps) = (turns.into_iter(), ctx.config.settle_steps());

@@ -23,6 +23,7 @@ pub(super) enum Fit {
     Fits,
     /// It may not fit, and the next reports will tell.
     Doubtful,
+    /// It does not fit, by the sizes that are known or were reported.
     Full,
 }
 
@@ -39,7 +40,8 @@ fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// The other members fill no sooner than this node, which refuses writes by its own memory.
+/// Whether a member has less memory than this node. Any other member fills no sooner than this node, which refuses writes by its
+/// own memory.
 fn is_smaller(ctx: &Context, m: &Member) -> bool {
     let limit_bytes = m.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
     // A member whose machine is short of memory reports less for data than its limit allows.
@@ -93,7 +95,7 @@ impl SmallerMembers {
         let (known_bytes, likely_bytes) = self.estimate(all, m);
         let limit_bytes = to_usize(m.info.load.data_bytes_max);
         let room_bytes = limit_bytes.saturating_sub(likely_bytes.saturating_add(bytes));
-        // Every leader takes from the same room.
+        // Every node may be a leader that writes to this member, so each takes only its share of half of the room.
         self.budgets.insert(id, room_bytes / (2 * ctx.hash_ring().len().max(1)));
         if room_bytes > 0 {
             Fit::Fits
@@ -115,6 +117,7 @@ impl SmallerMembers {
             grown_bytes += before.map_or(0, |before| bytes.saturating_sub(*before));
         }
         let held = to_usize(m.info.replicas.into());
+        // This node has a replica of every partition that the member holds, so it knows the member's size.
         if held <= shared {
             return (shared_bytes, shared_bytes);
         }

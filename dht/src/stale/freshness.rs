@@ -1,5 +1,8 @@
 //! Freshness checks, which give each replica its age.
 //!
+//! A replica's *age* is the time since it was last known to be current, and such knowledge is a *confirmation*. A replica's
+//! *votes end* at the highest log index that may have been decided with its vote.
+//!
 //! Once per interval, a node asks each peer with which it shares partitions where its votes end in all of them. A replica
 //! that has applied everything up to the reports of a quorum was current when the check was sent.
 //!

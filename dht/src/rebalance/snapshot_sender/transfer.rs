@@ -1,4 +1,8 @@
 //! One outgoing snapshot: its unacknowledged chunks, its probes, and whether its remainder shrinks.
+//!
+//! The *remainder* is the data that is not in a chunk yet. It grows when a key that was sent is written again. A *probe* is an
+//! empty chunk that asks how many chunks have arrived. The *window* limits the unacknowledged bytes to one node. A *last copy* is
+//! a replica without which the partition's data would be lost.
 
 use super::chase::Chase;
 use super::{CHECK_INTERVAL, PROBE_NUMBER, Purpose, silence_max};
@@ -75,6 +79,7 @@ impl SnapshotLane {
         self.position
     }
 
+    /// Whether the message that ends at `position` is still in this node's send queue.
     fn is_queued(&self, ctx: &Context, position: usize) -> bool {
         self.position - position < ctx.links.backlog_bytes(self.to.id, Class::Snapshot)
     }
@@ -121,7 +126,7 @@ pub(super) struct OutgoingTransfer {
     chase: Chase,
     /// An upper bound of the snapshot's size when it began.
     initial_bytes: usize,
-    /// The state of the log when the last chunk was built.
+    /// The state of the log when the last chunk was built. `None` means that there are further chunks to build.
     snapshot: Option<LogSnapshot>,
     /// The numbers of chunks that are acknowledged, and that are sent. A loss moves the latter back.
     acked: u32,
@@ -194,6 +199,7 @@ impl OutgoingTransfer {
         self.snapshot.is_none() || !self.ahead.is_empty()
     }
 
+    /// Whether some chunk has to be sent again, because a loss has moved `sent` back to it.
     fn has_lost_chunk(&self) -> bool {
         self.unacked.back().is_some_and(|last| last.chunk.number >= self.sent)
     }
@@ -202,6 +208,7 @@ impl OutgoingTransfer {
         self.has_new_chunk() || self.has_lost_chunk()
     }
 
+    /// Whether it has a chunk to send now. `may_build` says whether the window has room for a new one.
     pub(super) fn can_send(&self, may_build: bool) -> bool {
         // If the probe finds a loss, the receiver has dropped all later chunks too.
         let may_build = may_build && (self.probe.is_none() || self.unacked.is_empty());
@@ -233,6 +240,7 @@ impl OutgoingTransfer {
         let snapshot = if chunk.is_last() { self.snapshot.clone() } else { None };
         next.position =
             lane.send(ctx, Message::SnapshotChunk { partition, transfer: self.id, chunk, snapshot });
+        // No earlier chunk awaits an ack, so the receiver's silence counts from now.
         if self.sent == self.acked {
             self.silent_since = ctx.now;
         }
@@ -314,6 +322,7 @@ impl OutgoingTransfer {
         Some(())
     }
 
+    /// Handles the answer that the receiver has the first `chunks` chunks.
     pub(super) fn on_ack(
         &mut self,
         ctx: &Context,
@@ -356,6 +365,7 @@ impl OutgoingTransfer {
     ) -> Result<(), TransferFault> {
         let (now, to) = (ctx.now, lane.to.id);
         let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
+        // A learner no longer needs this snapshot if another node leads, or if the placement no longer chooses it.
         let is_obsolete = || {
             p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
                 || ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to)
@@ -373,6 +383,7 @@ impl OutgoingTransfer {
             self.silent_since = self.silent_since.max(lane.last_acked.1);
         }
         let probed_at = self.probe.map_or(self.silent_since, |(at, _)| at.max(self.silent_since));
+        // Gives up after a long silence, and probes after a short one. No further probe is sent while the last message is queued.
         if now.since(self.silent_since) >= silence_max(ctx, to) {
             let is_expensive =
                 self.unacked.iter().map(|chunk| chunk.size_bytes).sum::<usize>() >= EXPENSIVE_BYTES;
@@ -398,6 +409,7 @@ impl OutgoingTransfer {
         Ok(())
     }
 
+    /// Measures the remainder. If it has not shrunk, the transfer builds ahead, throttles the writes, or fails as outrun.
     fn check_remainder(&mut self, ctx: &Context, p: &mut Partition) -> Result<(), TransferFault> {
         let (last, partition_bytes) = (self.measured, p.records.bytes());
         // While one large chunk is on its way, the remainder says nothing.
@@ -418,7 +430,7 @@ impl OutgoingTransfer {
         if times_above_least > 0 && !self.builds_ahead && last.chase.is_link_faster_than_log(p) {
             self.builds_ahead = true;
         } else if times_above_least > 0 && is_last_copy(ctx, p) {
-            // A last copy has to arrive, so the writes give way to it. Any other transfer gives way to the writes.
+            // A last copy has to arrive, so the partition's writes are throttled. Any other transfer is ended instead, below.
             p.write_credit_bytes.get_or_insert(0);
         } else if times_above_least >= MEASUREMENTS_WITHOUT_PROGRESS_MAX && bytes >= last.bytes {
             return Err(TransferFault::Outrun);
