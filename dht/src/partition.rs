@@ -1,6 +1,11 @@
 //! This node's replica of one partition: the log, the records that result from applying it and, at the
 //! leader, the pending requests.
 //!
+//! An *attempt* is one transmission of an operation from a gateway, the node that received the client's request. The leader
+//! *proposes* a write as a log entry, which is *decided* once a quorum has accepted it. A new leader is *serving* once its own
+//! first entry is decided; before that, its records may lack the writes of earlier leaders. A *hold* keeps new proposals out of
+//! the log while a backup or a client's snapshot fixes its view of all partitions (see `backup`).
+//!
 //! Invariants:
 //! 1. Records change only by applying decided entries in order. A write's result is that of applying its
 //!    entry.
@@ -81,7 +86,8 @@ pub(crate) struct AttemptCaller {
     /// Whether it waits for transaction locks. If not, a write is rejected, a read may get the old value, and the end of a
     /// transaction may be deferred.
     pub(crate) waits_for_locks: bool,
-    /// The caller's promise count for this node when it sent the attempt.
+    /// The caller's promise count for this node when it sent the attempt. The count rises whenever the caller promises a ballot
+    /// that supersedes one of this node's, so an unchanged count shows that the caller still follows this leader.
     pub(crate) promise_count: u64,
     /// Whether the attempt is traced. A traced attempt always gets a reply.
     pub(crate) is_traced: bool,
@@ -112,6 +118,7 @@ impl AttemptCaller {
                 | AttemptResult::History(_)
         );
         let mut reply = Message::AttemptReply { operation, attempt, result: outcome };
+        // A read has no effect, so a small rejection can replace its result when the link to the caller is overloaded.
         if is_read
             && ctx.is_link_full(self.node.id)
             && ctx.is_link_overloaded(self.node.id, size_estimate(&reply))
@@ -132,7 +139,9 @@ const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 /// Matches an applied command with the callers that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ProposalKey {
+    /// A write: its client session, and its sequence number there.
     Seq(Index, u64),
+    /// The opening of a client session: the gateway, and the nonce of its request.
     OpenSession(NodeId, u64),
     FinishTx(TxId),
     /// Any step of the history.
@@ -437,23 +446,27 @@ impl Partition {
         }
     }
 
-    /// Whether this action may create a collection whose revision 1 would count as compacted.
+    /// Whether this action may create a collection whose revision 1 would count as compacted. That happens after an edit has
+    /// left a new collection empty, which drops it at revision 1. `Command::KeepFirstRevision` undoes that effect.
     fn may_compact_first_revision(&self, action: &Action) -> bool {
         let edited = action.edit().map(|(collection, _)| collection);
         let Some(collection) = edited.or(action.admin_step().map(|(collection, _)| collection)) else {
             return false;
         };
         let dropped = self.records.collections().revision_if_missing(collection);
+        // `dropped` is the highest revision of any dropped collection. An undecided edit may still raise it from 0 to 1.
         dropped == Some(1) || dropped == Some(0) && self.proposed_bytes > 0
     }
 
     fn propose(&mut self, ctx: &mut Context, caller: AttemptCaller, command: Command) -> AttemptEffect {
+        // Deferred releases of key locks go first, so that this entry does not meet those locks.
         self.propose_finishes(ctx);
         if self.pending.holds.is_active() {
             self.pending.holds.waiting.push((Some(caller), command));
             return AttemptEffect::Nothing;
         }
         let (name, bytes) = (ProposalKey::of(&command), command.size_bytes() + command.amplification_bytes());
+        // If a proposal with this key is still undecided, the caller waits for that entry instead of adding another.
         if name.is_some_and(|name| self.pending.proposals.join(name, caller)) {
             return AttemptEffect::Nothing;
         }
@@ -537,12 +550,14 @@ impl Partition {
             self.hash_if_due(index - 1);
             let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
+            // An election has recovered this entry from a deposed leader. It was never acknowledged, and all replicas skip it.
             if self.log.is_stale(&entry) {
                 continue;
             }
             let ttl_writes = self.ttl_writes(index, command);
             let answer = self.indexes.apply(&mut self.records, index, command, &mut index_steps);
-            // Otherwise the first transactions that this node coordinates could count as older than all that are under way.
+            // The logical clock that gives transactions their ages follows the log. Otherwise the first transactions that this
+            // node coordinates could count as older than all that are under way.
             if let Some(evaluated) = answer.evaluated() {
                 ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
             }
@@ -563,6 +578,7 @@ impl Partition {
                 continue;
             };
             for &caller in &callers {
+                // The entry met a key lock and had no effect, so the write goes through the queue for locks again.
                 if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (&answer, command) {
                     self.execute(ctx, caller, *seq, action.clone());
                 } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
@@ -608,6 +624,7 @@ impl Partition {
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }
+        // The next leader may still decide these entries, so their callers must not get a rejection.
         for caller in pending.proposals.into_callers() {
             caller.respond(ctx, AttemptResult::LeadershipLost);
         }
@@ -620,6 +637,8 @@ impl Partition {
         }
         for (to, message) in out.messages.drain(..) {
             if ctx.journal.is_some() && message.body.requires_sync() {
+                // The message waits for the WAL batch with this replica's vote. `u64::MAX` stands for a batch that is not built
+                // yet.
                 let batch = if self.log.has_unwritten_vote() { u64::MAX } else { self.written_in };
                 ctx.send_after_sync(batch, to, Message::Log { partition: self.id, message });
             } else {

@@ -1,4 +1,7 @@
 //! Takes a pass of [`store::defragment`] through all replicas of a node.
+//!
+//! A *pass* offers the heap blocks of all keys and values to the allocator's `Heap`, which has some of them moved so that
+//! half-empty pages can be freed. It runs in steps, and a cursor keeps its place between them.
 
 use super::DhtNode;
 use ring::PartitionId;

@@ -1,4 +1,7 @@
 //! Dispatches peer messages to the node's components, and drains the queues between those components.
+//!
+//! Components queue their results and notices for each other, and `drain_queues` delivers them. A node is *proved dead* if it
+//! can never vote again, which a timeout alone never shows. The glossary in `docs/design/protocol.md` has the other terms.
 
 use super::DhtNode;
 use super::monitor::Figures;
@@ -46,6 +49,7 @@ impl DhtNode {
         }
         match message {
             Message::Join { info, replication_factor, has_ring } => {
+                // A node may ask only for its own admission, and a request that has reached its own sender is ignored.
                 if info.node == from && from.id != ctx.me.id {
                     let admits = self.leaving.admits_joins(ctx);
                     self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
@@ -85,6 +89,7 @@ impl DhtNode {
                 let (rebalancer, room) = (&mut self.rebalancer, &mut self.snapshots.room);
                 self.balancer.on_message(ctx, &mut self.replicas, rebalancer, room, from, *message);
             }
+            // This node is the relay between two nodes whose direct link is broken.
             Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
                 relay::forward(ctx, from, origin, to, messages)
             }
@@ -210,7 +215,7 @@ impl DhtNode {
                 self.stale_reads.on_reply(node, from.id, read, answer);
             }
             Message::SnapshotRequest { partition } => {
-                // If its sender was the leader, that has discarded its replica.
+                // If the request comes from the leader, the leader has discarded its replica, and so no longer leads.
                 self.replicas.on_replica_stopped(ctx, partition, from.id);
                 self.snapshot_sender.request(ctx, partition, from, Purpose::CatchUp);
             }
@@ -420,6 +425,7 @@ impl DhtNode {
             DeathVerdict::Dead(nodes) => {
                 for node in nodes {
                     if ctx.process.prove_dead(node.id) {
+                        // A durable node stores the proof before any effect that relies on it.
                         ctx.barrier();
                         ctx.emit(Event::ProvedDead(node));
                         self.replicas.on_node_lost(ctx, node.id);
@@ -476,6 +482,7 @@ impl DhtNode {
             ctx.store_node();
         }
         if let (MemberEvent::Up(_), Some(node)) = (event, node) {
+            // A memory-only process returns from a restart with a new id at its old address.
             let is_predecessor = |m: &Member| m.info.node.addr == node.addr && m.info.node.id != id;
             if !id.is_durable() && ctx.members.iter().any(is_predecessor) {
                 ctx.record_restart(node);
@@ -532,6 +539,7 @@ impl DhtNode {
         self.next_load_report = ctx.now + LOAD_REPORT_INTERVAL;
         self.death_proofs.probe_replaced(ctx);
         let gone = ctx.members.iter().filter(|m| ctx.member(m.info.node.id).is_gone()).count();
+        // `self.gone` is the count of the previous round, so a lower count means that a member has returned.
         self.gateway.doubt_sessions_after_outage(ctx, gone < self.gone);
         // A session may be opened after its gateway has restarted, by an entry that was still undecided.
         // Leadership may also pass from a node that does not know of a death yet to one that has swept already.
@@ -581,8 +589,8 @@ impl DhtNode {
     }
 }
 
-/// Whether a client is told that its write was applied. A gateway without a replica learns only from this
-/// that its ring has data.
+/// Whether the reply to a client says that its write was applied. A gateway without a replica learns only from this that its
+/// ring has data.
 fn is_acknowledged_write(result: &OperationResult) -> bool {
     let OperationResult::Answered(AttemptResult::Applied(answer)) = result else { return false };
     matches!(answer, CommandResult::Done { .. })

@@ -1,4 +1,9 @@
 //! The interface of a durable node: starting from a WAL, and writing to it.
+//!
+//! A durable node keeps its id and its replicas in a write-ahead log (WAL). The core does no IO: its *driver*, the server or
+//! the simulator, takes each batch from `poll_write`, syncs it, and calls `handle_synced`. The *journal* has the records that
+//! are not synced yet, and the effects that wait for them. A *checkpoint* writes a whole replica to the WAL. Until its next
+//! one, the replica *pins* the oldest batch that it needs for a replay.
 
 use super::DhtNode;
 use crate::config::Config;
@@ -33,6 +38,7 @@ impl DhtNode {
         mut replay: Replay,
     ) -> Result<DhtNode, RestoreError> {
         assert!(me.id.is_durable(), "a node with a WAL has a durable id");
+        // A WAL that has batches must also have the node's own record.
         if replay.node.is_none() && replay.last.batch > 0 {
             return Err(RestoreError::Inconsistent);
         }
@@ -46,6 +52,7 @@ impl DhtNode {
         ctx.begin_boot(Boots::after(stored.boots, replay.last.batch, token));
         let mut journal = Journal::default();
         journal.head = WalPosition { batch: replay.last.batch + 1, ..replay.last };
+        // No effect leaves the node before this start is recorded on disk.
         journal.barrier();
         ctx.peers.feature_level = stored.feature_level;
         if stored.ring.is_some() {
@@ -64,7 +71,7 @@ impl DhtNode {
                 journal.replay_work.extend((r.work_bytes > 0).then_some((*id, r.work_bytes)));
             }
         } else {
-            // These replicas are of a ring that was still on probation.
+            // Any replicas are of a new ring that was still on probation, the wait before it first serves. They are dropped.
             journal.write_clear();
         }
         ctx.journal = Some(Box::new(journal));
@@ -84,6 +91,7 @@ impl DhtNode {
             .ok_or(RestoreError::Inconsistent)?;
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = ring.first_version;
+        // A record from before feature level 5 has no layouts.
         let older = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
         let (founding, layout) = ring.layouts.unwrap_or((older, older));
         ctx.enter_layout(founding, layout);
@@ -133,7 +141,8 @@ impl DhtNode {
         if !ctx.disk.set_full(is_full) {
             return;
         }
-        // The other leaders go on using this node's reserve until they know.
+        // Gossip the change at once, because other leaders keep using up this node's reserve of disk space until they learn of
+        // it.
         self.next_load_report = ctx.now;
     }
 
@@ -207,7 +216,8 @@ impl DhtNode {
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
             independent: self.replicas.independent(),
-            // A held node leaves its record readable for the release that wrote it.
+            // A node that still waits to raise its ring's feature level leaves its record readable for the release that wrote
+            // it.
             layouts: ctx.peers.feature_level.includes(Level::L5).then(|| (ctx.founding_layout, ctx.layout())),
             first_version: ctx.first_version,
         });
@@ -230,7 +240,8 @@ impl DhtNode {
     }
 }
 
-/// A stored entry lacks its member's health and claims. With a lower incarnation, anti-entropy replaces it even in an idle ring.
+/// Lowers the incarnation of a member's stored entry, which lacks the member's health and its claims of leadership. Gossip then
+/// replaces the entry even in an idle ring.
 fn outdate(mut member: MemberInfo) -> MemberInfo {
     // Incarnation 1 would mean that it has not confirmed its join.
     if member.state == MemberState::Alive && member.incarnation > 2 {

@@ -1,5 +1,9 @@
 //! What a node waits for after its start, so that a rolling restart loses no data.
 //!
+//! A node is *filling* from an empty start until it first has no replica to wait for, and is *filled* from then on. The *target
+//! placement* names the nodes that should hold each partition. A *claim* is a leader's gossiped list of a partition's members.
+//! Without a claim or a local replica, the members are only *presumed* to be the targets (see `configurations`).
+//!
 //! A memory-only node returns with a new id, and so with another placement. Some replicas of its former process come back to
 //! it, and the rest go to other members. It cannot tell which those were, so it waits for all under-replicated partitions.
 //! So does a durable node with an empty directory, which may have taken the place of any absent member.
@@ -34,6 +38,7 @@ fn has_started_empty(ctx: &Context) -> bool {
     ctx.me.id.kind() != NodeKind::Gateway && ctx.boots.current().boot == 0
 }
 
+/// Whether fewer of a partition's members are up than it should have copies.
 fn is_short(ctx: &Context, c: &Configuration, is_up: fn(MemberCondition) -> bool) -> bool {
     c.members.iter().filter(|id| is_up(ctx.member(**id))).count() < ctx.copies().min(ctx.hash_ring().len())
 }
@@ -51,6 +56,7 @@ impl DhtNode {
     fn missing_targets(&self) -> BTreeSet<PartitionId> {
         let ctx = &self.ctx;
         let is_missing = |id: &PartitionId| !self.is_member_of(*id);
+        // Without overrides, the computed placement is the target, and lists this node's partitions directly.
         if ctx.placement.overrides().iter().next().is_none() {
             return ctx
                 .placement
@@ -71,6 +77,8 @@ impl DhtNode {
         let is_any_short = ctx.hash_ring().len() <= ctx.copies()
             || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
         let is_quiet = |id| !ctx.member(id).is_responsive();
+        // A presumed partition is in doubt if no member claims it although all claims have arrived, or if this node has just
+        // joined and a silent member may turn out to have failed.
         let expects_news = do_all_claim(ctx)
             || self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_quiet(m.info.node.id));
         let (mut endangered, mut has_loss) = (BTreeSet::new(), false);
@@ -80,6 +88,7 @@ impl DhtNode {
             if self.is_member_of(c.partition) || awaits_only_targets && !targets.contains(&c.partition) {
                 continue;
             }
+            // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be (invariant 2).
             let (is_lost, is_doubtful) = match c.is_presumed {
                 true => (is_any_short, expects_news),
                 false => (is_short(ctx, &c, |m| m.is_running()), is_short(ctx, &c, |m| m.is_responsive())),

@@ -1,4 +1,7 @@
 //! Reports the lasting faults of the whole ring, from what the monitors of its members gossip.
+//!
+//! `monitor` measures each member's faults. A partition is *stuck* if its leader has decided none of its entries for an
+//! operation's deadline. A replica is *stopped* if it has violated an invariant. A leader *claims* its partitions by gossip.
 
 use super::DhtNode;
 use super::configurations::{claimants, claimed_out_of_reach, do_all_claim};
@@ -20,9 +23,11 @@ impl DhtNode {
 
     /// The partitions in which this node finds no leader, although one serves the other nodes.
     fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
+        // A stuck partition fails for all nodes, and is reported as stuck instead.
         let is_shared = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
         let mut unserved: BTreeSet<PartitionId> =
             self.overdue_replicas().filter(|p| !is_shared(p)).map(|p| p.id).collect();
+        // If all claims are known, a partition that no member claims has no leader for the other nodes either.
         if !unserved.is_empty() && do_all_claim(&self.ctx) {
             let claimed = claimants(&self.ctx);
             unserved.retain(|id| claimed[id.index()].is_some());
@@ -33,6 +38,7 @@ impl DhtNode {
     /// The lasting faults that the members report.
     pub(super) fn lasting_faults(&self) -> AvailabilityStatus {
         let ctx = &self.ctx;
+        // Both ends may report a link, so its nodes are ordered to make the two reports equal.
         let link = |(other, node): (NodeId, NodeRef)| {
             let other = ctx.member_info(other)?.node;
             Some((node.min(other), node.max(other)))

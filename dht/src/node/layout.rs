@@ -1,5 +1,9 @@
 //! `kvnode replicas` and `kvnode placement`: checks a change of the layout, makes it, and reports its progress.
 //!
+//! The *layout* is the number of copies of each partition, and the rule that places them. It is stored as a record in the
+//! ring's own collection. A *holder* is a node that the placement gives replicas. An empty `LayoutChange` only asks for the
+//! progress.
+//!
 //! The layout is a linearizable register. Each request reads its record, and a change then replaces the record if it is unchanged.
 //!
 //! Invariants:
@@ -44,6 +48,7 @@ fn compare(
     let (mut pending, mut moves) = (0, BTreeMap::<NodeId, Moves>::new());
     for c in configurations {
         let targets = placement.overridden(c.partition, ctx.placement.overrides().members(c.partition));
+        // If the members are only presumed from the placement, nothing shows that the partition has arrived there.
         let mut is_pending = c.is_presumed;
         for id in c.members.iter() {
             let (own, is_lost) = (moves.entry(*id).or_default(), targets.iter().all(|n| n.id != *id));
@@ -104,6 +109,7 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
     } else if let Some(f) = report.receivers.iter().find(|f| ctx.member(f.node.id).disk != Disk::Ok) {
         return Some(LayoutRefusal::Impaired(f.node));
     }
+    // A member that has reported no load yet cannot be judged, and is left out.
     let used = |f: &Forecast| {
         let load = ctx.member_info(f.node.id).map(|m| m.load).filter(|load| *load != Load::default())?;
         Some((Load { data_bytes: f.data_bytes, ..load }.per_mille_with(0), f.node))
@@ -199,7 +205,8 @@ impl DhtNode {
         is_dry_run: bool,
         record: LayoutRecord,
     ) {
-        // This node's layout may stay the higher one: a layout from before the record existed is not in it, and a salvage may have lost it.
+        // A node follows the highest layout that it has seen, which may be higher than the record's: a layout from before the
+        // record existed is not in it, and a forced recovery may have lost it.
         if let Some(layout) = record.layout {
             self.ctx.follow_layout(layout);
         }

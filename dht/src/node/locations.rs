@@ -1,4 +1,7 @@
 //! Reports where partitions and keys are, and scans the keys of this node's replicas.
+//!
+//! The ring's key space has R *slots*, each a copy of the same range of *offsets*. A key hashes to an offset, and so has one
+//! *position* in each slot (`ring::space`). The reports assign each member of a partition to a slot.
 
 use super::DhtNode;
 use super::configurations::claimants;
@@ -35,6 +38,7 @@ impl DhtNode {
         };
         let is_member = |n: &NodeRef| members.contains(n);
         let mut others = members.iter().filter(|n| !targets.contains(n));
+        // A target that is a member keeps its slot. The slot of any other target goes to a member that is not a target.
         let mut slots: Vec<NodeRef> = targets
             .iter()
             .filter_map(|n| Some(*n).filter(is_member).or_else(|| others.next().copied()))
@@ -81,7 +85,8 @@ impl DhtNode {
         KeyLocation { partition, position, preferred_slot, replicas, round_trip }
     }
 
-    /// One page of the local keys between two positions, ordered by position and key, starting after `after`.
+    /// One page of the local keys between two positions, ordered by position and key, starting after `after`. The flag says
+    /// whether more keys follow.
     pub(crate) fn scan(
         &self,
         from: Position,
@@ -114,6 +119,8 @@ impl DhtNode {
                         continue;
                     }
                     held.push((sort_key, p, record));
+                    // A partition's keys are not in the order of their positions, so all are visited. This bounds the memory
+                    // for that.
                     if held.len() >= 4 * SCAN_MAX {
                         has_more |= keep_first_page(&mut held);
                     }

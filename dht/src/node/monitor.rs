@@ -1,5 +1,10 @@
 //! Measures this node's disk, CPU, links and replicas, and tells the other members what is wrong with them.
 //!
+//! A member's *fitness* says how well it would lead. It has two *verdicts*: *far*, by its round trips to the others, and
+//! *slow*, by its syncs or a full link. A `HoldDown` keeps a verdict for some time after its cause has ended. A member's
+//! *health* lists its lasting faults, and its *figures* are its keys, bytes and load. A node has *caught up* once it has its
+//! replicas and has measured its distance.
+//!
 //! Each member reports its measurements, compares them with those of the others, and reports the verdict on itself.
 //!
 //! Invariants:
@@ -66,13 +71,15 @@ impl Figures {
 /// What this node has measured about itself.
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
-    /// In running time, because a stall is no evidence.
+    /// When the fitness was last checked. This is running time, which leaves out stalls of the process, because a stall is no
+    /// evidence of a fault.
     checked_at: Time,
     far: HoldDown,
     slow: HoldDown,
     stalled: HoldDown,
     delayed: HoldDown,
-    /// The number of deaths that this node had refuted when it last caught up.
+    /// How often this node had refuted a report of its own death when it last caught up. After a further refutation, it has to
+    /// catch up again. `None` until it has first caught up.
     caught_up_after: Option<u64>,
     sampled_at: Time,
     /// How late timers fire, as a moving average over about ten samples.
@@ -108,6 +115,7 @@ impl Monitor {
     pub(super) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
         let late = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
         let late = if late < NORMAL_DELAY_MS { 0 } else { late.next_power_of_two() / 2 };
+        // A higher delay is reported at once, and a lower one only after `DELAY_HOLD`.
         if late >= self.reported_ms || !self.delayed.check(now, DELAY_HOLD) {
             self.reported_ms = late;
             self.delayed.impose(now);
@@ -115,7 +123,7 @@ impl Monitor {
         self.reported_ms
     }
 
-    /// The figures to gossip, of a round of maintenance in each second. Every change reaches the whole ring, so a large ring
+    /// Chooses the figures to gossip, once a second. Every change reaches the whole ring, so in a large ring a small change
     /// waits for some rounds.
     pub(super) fn figures(&mut self, ctx: &Context, measured: Figures) -> Figures {
         let MemberInfo { keys, bytes, load, .. } = *ctx.members.me();
@@ -152,6 +160,7 @@ impl Monitor {
         }
     }
 
+    /// When the verdict of a stalled disk ends or, without that verdict, when the sync in flight would count as a stall.
     pub(super) fn next_disk_check(&self, ctx: &Context) -> Option<Time> {
         let stall_after = ctx.config.disk_stall_after;
         let end = self.stalled.holds.then(|| self.stalled.observed_at + stall_after * SLOW_DISK_HOLD_FACTOR);
@@ -170,7 +179,8 @@ impl Monitor {
         // A first distance from only some of the members could be far off.
         let is_too_early = before.distance_ms.is_none() && ctx.members.is_measuring();
         let distance = if is_too_early { None } else { distance(ctx) };
-        // A busy process delays both its pings and their acks.
+        // A node that is far has to come clearly nearer to lose that verdict. Any other node gets an allowance for its
+        // scheduling delay, because a busy process delays both its pings and their acks.
         let margin = if self.far.holds { FAR_MARGIN / 2 } else { FAR_MARGIN + self.delay * 4 };
         let is_far = distance.zip(shortest_distance(ctx)).is_some_and(|(own, best)| own > best * 2 + margin);
         // A new member must have its verdict before it is offered any leadership.
@@ -183,7 +193,8 @@ impl Monitor {
         let is_caught_up = self.is_caught_up(ctx);
         let has_full_link = is_behind_full_link(ctx.me.id, &full_links(ctx));
         let is_slow = is_caught_up && (has_full_link || is_slow_to_sync(ctx));
-        // A link counts as full only after a second, and the handover has to wait behind its backlog.
+        // Time with a full link counts twice towards the verdict: a link counts as full only after a second, and the handover
+        // of leadership has to wait behind its backlog.
         let slow_for = if has_full_link { passed * 2 } else { passed };
         let fitness = Fitness {
             standing: Standing {
@@ -288,6 +299,8 @@ impl DhtNode {
     }
 }
 
+/// Whether a replica waits for progress: as the leader with undecided entries, or as a voting member that has no leader
+/// although a quorum could elect one.
 fn is_waiting(ctx: &Context, p: &Partition) -> bool {
     if p.log.is_leader() {
         return p.log.last() > p.log.chosen();
@@ -341,6 +354,7 @@ fn shortest_distance(ctx: &Context) -> Option<Duration> {
 /// Whether this node keeps syncing, and a majority of the members is much faster at it.
 fn is_slow_to_sync(ctx: &Context) -> bool {
     let own = ctx.disk.usual_sync();
+    // Without a recent sync, the measurement is too old to judge by.
     if own <= SLOW_SYNC_MARGIN || ctx.now.since(ctx.disk.synced_at()) > own + ONSET / 3 {
         return false;
     }

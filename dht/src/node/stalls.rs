@@ -1,5 +1,8 @@
 //! Decides how much of the time between two inputs counts towards TTLs and leases.
 //!
+//! An input, or *call*, is *late* if it comes long after the node's timer was due. The sum of the time that counts is the
+//! node's *running time*.
+//!
 //! A node that is called long after its timer was due has either been stalled, or its clock has jumped. It
 //! cannot tell which, and after a jump no real time need have passed.
 //!
@@ -31,6 +34,7 @@ impl Stalls {
     /// The part of `passed`, the interval that ends at `now`, that counts.
     pub(crate) fn credit(&mut self, now: Time, passed: Duration, is_late: bool) -> Duration {
         if !is_late {
+            // Only a probe timer that was met in time ends the run of late calls. An input before it is due proves nothing.
             if self.probe.is_some_and(|at| at <= now) {
                 *self = Stalls::default();
             }

@@ -1,4 +1,8 @@
 //! Builds a node's reports: status, statistics and its view of the members.
+//!
+//! A node knows a partition's members from its own replica, or from the leader's gossiped *claim*. Failing both, it *presumes*
+//! that they are the target placement (see `configurations`). A partition is *unclaimed* if it has had no leader for longer
+//! than a failover takes. An *absent* member is a durable one that is down. It keeps its replicas for a *grace period*.
 
 use crate::admin::{listing, removal};
 use crate::context::Context;
@@ -85,9 +89,13 @@ impl DhtNode {
     fn ring_fault_tolerance(&self, configurations: &[Configuration]) -> FaultTolerance {
         let ctx = &self.ctx;
         let do_all_claim = do_all_claim(ctx);
+        // Many partitions have the same members, so each set of members is judged once.
         let mut by_members = BTreeMap::new();
         let of_partitions = configurations.iter().map(|c| {
             let s = *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
+            // A partition without a leader is unavailable even if enough members are up. Presumed members count as
+            // under-replicated if there is evidence against them: no claim although all have arrived, or no replica here
+            // although they include this node.
             if c.is_unclaimed && s.without_quorum == 0 {
                 FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
             } else if c.is_presumed && (do_all_claim || c.members.contains(&ctx.me.id)) {
@@ -109,6 +117,7 @@ impl DhtNode {
         {
             (short, s.tolerated) = (short.max(missing), s.tolerated.min(tolerated));
         }
+        // A replica that has stopped after a violated invariant does not vote, although its node counts as healthy above.
         let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
         s.tolerated = s.tolerated.saturating_sub(stopped.min(1));
         s.under_replicated = s.under_replicated.max(short).max(stopped);

@@ -1,4 +1,7 @@
 //! How many zones the ring can lose, as this node sees it.
+//!
+//! A *zone* is a group of nodes that one fault is likely to stop at once, such as a rack. A node without a named zone may have
+//! its machine as its zone.
 
 use super::DhtNode;
 use super::configurations::Configuration;
@@ -27,6 +30,7 @@ pub(super) fn tolerated_by(ctx: &Context, placement: &Placement) -> Option<usize
     ctx.partitions.all().map(of_partition).min().flatten()
 }
 
+/// How many zones may fail, those with the most of the `live` members first, while a majority of `member_count` remains.
 fn tolerated_among(ctx: &Context, live: impl Iterator<Item = NodeId>, member_count: usize) -> Option<usize> {
     let mut zones = live.map(|n| zone_of(ctx, n)).collect::<Option<Vec<&Zone>>>()?;
     zones.sort_unstable();
@@ -41,12 +45,14 @@ fn tolerated_among(ctx: &Context, live: impl Iterator<Item = NodeId>, member_cou
 }
 
 impl DhtNode {
-    /// The zones of a ring that can lose `tolerated_nodes`, and so no more zones than that.
+    /// The report on zones. `tolerated_nodes` is the number of nodes that the ring can lose, which also bounds the number of
+    /// zones.
     pub(super) fn zone_status(&self, configurations: &[Configuration], tolerated_nodes: usize) -> ZoneStatus {
         let ctx = &self.ctx;
         let holders = ctx.hash_ring().iter().map(|(_, n)| n).filter(|n| ctx.member(n.id).is_live());
         let mut zones: Vec<Option<&Zone>> = holders.map(|n| zone_of(ctx, n.id)).collect();
-        // A ring on one machine cannot survive its loss, and a machine may be in any of the named zones.
+        // Machines count as zones only if there are several, and no node names a zone. A ring on one machine cannot survive its
+        // loss, and a machine may be in any of the named zones.
         let is_on_one_machine =
             ctx.hash_ring().iter().all(|(_, n)| zones.first() == Some(&zone_of(ctx, n.id)));
         if is_on_one_machine || zones.iter().flatten().any(|zone| !zone.is_machine()) {

@@ -1,4 +1,8 @@
-//! A partition's side of the cut of a backup or a snapshot.
+//! A partition's side of a *cut*: the states that all partitions had at one instant, which a backup or a client's snapshot
+//! reads.
+//!
+//! A cut takes two reads of each partition. The first *pins* the state, which makes a copy-on-write view of it. The second
+//! begins when all partitions are pinned, and confirms that the log has not grown since. See `docs/design/cuts.md`.
 //!
 //! A *hold* keeps new proposals out of the log, so that the cut finds the partition unchanged. It only helps the cut
 //! to succeed: safety rests on the two reads, and a hold expires by itself.
@@ -19,7 +23,9 @@ pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 /// The holds of a leader, and the proposals that wait for them.
 #[derive(Debug, Default)]
 pub(super) struct Holds {
+    /// Each active hold, with the time at which it expires.
     deadlines: Vec<(PinId, Time)>,
+    /// The commands that are kept out of the log. The leader's own commands have no caller.
     pub(super) waiting: Vec<(Option<AttemptCaller>, Command)>,
     /// Until when the partition keeps its members and its leader.
     moves_wait_until: Time,
@@ -54,6 +60,7 @@ impl Partition {
     ) -> AttemptEffect {
         let until = ctx.now + Duration::from_millis(hold_ms.into()).min(HOLD_MAX);
         self.begin_hold(id, until);
+        // A later round means that an earlier cut of this backup has failed.
         if id.round > 0 {
             self.postpone_moves(ctx, until);
         }
@@ -73,7 +80,8 @@ impl Partition {
         effect
     }
 
-    /// A cut has failed, perhaps because of a move. A move has several steps, so none may begin before the next cut either.
+    /// Postpones moves of this partition to other nodes after a failed cut, because a move adds entries even during a hold. A
+    /// move has several steps, so the delay outlasts the hold, and none begins before the next cut either.
     pub(crate) fn postpone_moves(&mut self, ctx: &Context, hold_until: Time) {
         self.pending.holds.moves_wait_until = hold_until + ctx.timeout(Timing::AdminReply);
     }
@@ -83,6 +91,7 @@ impl Partition {
         now < self.pending.holds.moves_wait_until
     }
 
+    /// Starts a hold, which replaces that of any other round of the same backup.
     pub(crate) fn begin_hold(&mut self, id: PinId, until: Time) {
         let deadlines = &mut self.pending.holds.deadlines;
         deadlines.retain(|(other, _)| other.backup != id.backup);
@@ -96,7 +105,7 @@ impl Partition {
 
     /// The state at the cut of a snapshot, if this replica has it.
     pub(crate) fn at_cut(&self, cut: u64) -> Option<CutView<'_>> {
-        // It has violated an invariant, so its records may be wrong.
+        // A stopped replica has violated an invariant, so its records may be wrong.
         if self.is_stopped {
             return None;
         }

@@ -1,5 +1,9 @@
 //! Reads of a plain key, which a transaction's write intent may block.
 //!
+//! A *write intent* is the new value that a transaction stores in its lock on a key. Whether that value counts is recorded in
+//! the log of the transaction's *decision partition*, `tx.partition`. If that is another partition, the read waits here while
+//! `txn::recovery` asks for the transaction's status.
+//!
 //! Invariant: a read that meets a write intent returns the old value only if the transaction was still undecided after the
 //! read arrived, or once the log has dropped the intent.
 
@@ -16,11 +20,11 @@ use store::{Command, Key, TxId, TxStatus};
 #[derive(Clone, Debug)]
 pub(super) struct KeyRead {
     pub(super) key: Key,
-    /// Whether the reply says where in the log the key was read.
+    /// Whether the reply includes the position in the log at which the key was read, which a transaction's commit can use.
     pub(super) wants_point: bool,
     /// Such a reply omits a value that is larger than this.
     pub(super) value_bytes_max: u64,
-    /// The age of the transaction that has reserved the key with this read.
+    /// The start of the reading transaction, if this read has reserved the key (see `reservations`). A lower value is older.
     pub(super) started_us: Option<u64>,
 }
 
@@ -34,7 +38,7 @@ pub(super) struct BlockedRead {
 }
 
 impl Partition {
-    /// Answers a confirmed read, unless that needs a decision which another partition has.
+    /// Answers a read that has passed its leadership check, unless that needs a decision which another partition has.
     pub(super) fn read_key(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let state = self.records.lookup(&read.key);
         // A lock without a write leaves the value as it is, whatever its transaction decides.
@@ -45,7 +49,9 @@ impl Partition {
                 ctx.lock_waits.push(self.id);
                 return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
             }
+            // This is the transaction's decision partition, so the status is known here.
             Some(tx) => self.records.tx_status(&tx),
+            // Without a write intent, the status has no effect on the result.
             None => TxStatus::Pending,
         };
         caller.respond(ctx, self.read_result(&read, &state, status));
@@ -83,7 +89,8 @@ impl Partition {
         }
     }
 
-    /// The transactions that keep a read waiting, and for each whether an older reservation is among those.
+    /// The transactions that keep a read waiting. The flag says whether one of those reads has reserved its key for an older
+    /// transaction, which may then have the blocker aborted.
     pub(crate) fn blockers_of_reads(&self) -> BTreeMap<TxId, bool> {
         let mut blockers = BTreeMap::new();
         for BlockedRead { read, tx, .. } in &self.pending.blocked {
@@ -98,6 +105,8 @@ impl Partition {
     /// A commit that all participants have applied is forgotten, and then counts as aborted. A deposed leader may still have its
     /// locks, so after an abort the reads wait until the release is decided.
     pub(crate) fn on_tx_status(&mut self, ctx: &mut Context, tx: TxId, status: TxStatus, checked_at: Time) {
+        // While the transaction is pending, the old value is correct, but a caller that waits for locks wants the outcome. The
+        // status says nothing about a read that arrived after the check began.
         let is_answerable = |b: &mut BlockedRead| {
             let tells_value = match status {
                 TxStatus::Committed => true,
@@ -116,13 +125,15 @@ impl Partition {
                 self.read_key(ctx, caller, read);
             }
         }
+        // The outcome is known, so this leader releases the locks without waiting for the transaction's coordinator.
         if status != TxStatus::Pending && self.log.is_leader() {
             self.finish_tx(ctx, AttemptCaller::internal(ctx.me), tx, status == TxStatus::Committed);
         }
     }
 
-    /// Answers the reads that waited for a transaction which has committed or has released its locks. It had them when
-    /// they arrived, so they need no further leadership check, during which the next transaction would block them again.
+    /// Answers the reads that waited for a transaction which has committed or has released its locks. The transaction held
+    /// those locks when the reads arrived, so the reads need no further leadership check, during which the next transaction
+    /// would block them again.
     pub(super) fn unblock_reads(&mut self, ctx: &mut Context, tx: TxId) {
         for blocked in self.pending.blocked.extract_if(.., |b| b.tx == tx).collect::<Vec<_>>() {
             self.read_key(ctx, blocked.caller, blocked.read);

@@ -1,5 +1,10 @@
 //! The leader's side of leases, TTLs and the retention of history.
 //!
+//! Only the leader has timers. They use *running time*, which leaves out the node's stalls and clock jumps, and a new leader
+//! restarts them. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full; a large one
+//! takes several *rounds* of entries. A *handover* is a planned end of the leader's term. A *hold* keeps proposals out of the
+//! log for a backup (see `backup`).
+//!
 //! Invariants:
 //! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was due. So a
 //!    leader without a quorum proposes none, and a renewal that arrived before the check is handled first.
@@ -35,17 +40,19 @@ const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// What a leader knows about expiry during one term. All times are running times.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
+    /// Whether this term's timers have been started. `timers` can still be `None`, if there is nothing to time.
     is_started: bool,
     timers: Option<Box<ExpiryTimers>>,
+    /// Whether a leadership check for due expiries or checkpoints is under way.
     is_checking: bool,
     /// When the last leadership check ended, if it was slow.
     slow_check_at: Option<Time>,
     /// No leadership check begins before this.
     paused_until: Time,
     handover: Option<Handover>,
-    /// The last entry of the last further round of a checkpoint.
+    /// The last entry of a checkpoint's latest round, not counting its first. The next round waits until this is decided.
     checkpoint_index: Index,
-    /// The only part that outlives a term.
+    /// The samples of revisions by which history is compacted for its age. They are the only part that outlives a term.
     earlier_samples: EarlierSamples,
 }
 
@@ -54,7 +61,7 @@ pub(super) struct Expiry {
 struct Handover {
     first_at: Time,
     last_at: Time,
-    /// The last entry of the last one.
+    /// The last entry of the checkpoint that was proposed at `last_at`.
     index: Index,
 }
 
@@ -101,7 +108,7 @@ impl Partition {
     pub(crate) fn ttl(&self, ctx: &Context, key: &Key) -> Option<Duration> {
         let (version, _) = self.records.expiring().get(key)?;
         if self.expiry.is_started && self.log.is_serving() {
-            // It has none left if its expiry is proposed.
+            // A key has no timer once its expiry is proposed, and then no time left.
             Some(
                 self.expiry
                     .remaining(ctx, &self.records, &Expiring::Key(key.clone(), *version))
@@ -112,7 +119,8 @@ impl Partition {
         }
     }
 
-    /// What is left now of the TTL that a key had at a backup's cut, where it had this version. It is never too little.
+    /// What is left now of the TTL that a key had when a backup pinned it with this version. The result may be too high, but is
+    /// never too low.
     pub(crate) fn pinned_ttl_ms(&self, ctx: &Context, key: &Key, version: Index, ttl_ms: u64) -> u64 {
         let started = self.records.pinned_ttl_start(key, version);
         let is_running = self.records.expiring().get(key).is_some_and(|(current, _)| *current == started);
@@ -149,6 +157,8 @@ impl Partition {
             }
             timers.schedule(ctx.running_time, &self.records, expiring, Duration::from_secs(lease.ttl_s));
         }
+        // A renewal is logged only if the log has a remaining time for its lease. The next leader would otherwise continue from
+        // that time, and end the lease early.
         if checkpointed.is_empty() {
             return Ok(index);
         }
@@ -199,7 +209,7 @@ impl Partition {
         }
     }
 
-    /// Starts the timers of those that it has written with a TTL.
+    /// Starts the timers of the keys from `ttl_writes` that the command, which is now applied, has really written with a TTL.
     pub(super) fn start_ttls(&mut self, ctx: &Context, writes: Vec<(Key, Index)>) {
         for (key, version) in writes {
             if let Some((_, ttl_ms)) = self.records.expiring().get(&key).filter(|(v, _)| *v == version) {
@@ -329,6 +339,8 @@ impl Partition {
         self.expiry.timers.as_ref().map_or(0, |timers| timers.due_checks(ctx.running_time))
     }
 
+    /// Samples a collection's revision if the entry at `index` has changed it. Proposes a compaction if the history exceeds its
+    /// limits, but keeps the revisions that a client's snapshot still reads.
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
         let (collection, config) = (self.records.collections().get(name), &ctx.config);
         if collection.is_droppable() {
@@ -425,6 +437,7 @@ impl Partition {
         } else if self.pending.holds.is_active()
             || collections.unsettled().any(|name| collections.get(name).has_many_deletions())
         {
+            // Expiries would only queue behind the hold, or add to the backlog of deletions, so they are checked again later.
             expiry.paused_until = ctx.running_time + POLL_INTERVAL;
             return;
         }
@@ -446,6 +459,8 @@ impl Partition {
             // A handover that keeps failing logs less and less often.
             let age_max =
                 HANDOVER_AGE_MIN.max(last_at.since(first_at) / 4).min(ctx.config.ttl_checkpoint_interval);
+            // The handover waits a limited time for the checkpoint's further rounds, and then for its entries to be decided.
+            // After that, it needs a new checkpoint only if the last one is too old.
             if self.is_checkpointing() {
                 return now.since(first_at) >= HANDOVER_WAIT_MAX;
             } else if index.max(self.expiry.checkpoint_index) > self.log.chosen() {
@@ -473,7 +488,7 @@ impl Partition {
             last_at: now,
             index: self.log.last(),
         });
-        // Only the first one is waited for, since a slow log would never have a recent one.
+        // A handover waits only for its first checkpoint. With a slow log, each one would be too old by the time it is decided.
         earlier.is_some()
     }
 }

@@ -1,5 +1,9 @@
 //! A find at a leader: after its leadership check, it reads keys in time slices until its page is full.
 //!
+//! A *find* is a query for the keys whose values match a filter. A *slice* is a bounded amount of work between the node's other
+//! inputs, counted in bytes. A find of plain keys may read at a *cut*, the pinned state of a client's snapshot. A *sweep* runs
+//! one find on all partitions, with one request to each node.
+//!
 //! Invariants:
 //! 1. A page has every match from the start of its range up to its `next` key, and `next` is after that start.
 //! 2. An index only supplies candidates, which are then filtered like any key. They include the keys that it may not list under
@@ -35,7 +39,8 @@ const VALUE_SLICES_MAX: usize = 64;
 /// The work of stepping to a key, and of looking one up, in the unit of `store::records::work`.
 pub(crate) const STEP_WORK_BYTES: usize = 64;
 const LOOKUP_WORK_BYTES: usize = 512;
-/// A scan of plain keys runs at all nodes at once, so it delays every message of another operation. Its work counts this often.
+/// A scan of plain keys runs at all nodes at once, so it delays every message of another operation. Its work is therefore
+/// multiplied by this factor.
 pub(crate) const PLAIN_SCAN_WEIGHT: usize = 4;
 
 /// A find whose leadership check has passed.
@@ -48,7 +53,8 @@ pub(crate) struct RunningFind {
     filter: Option<Arc<Filter>>,
     page: FindPage,
     page_bytes: u64,
-    /// The candidates that are left, in order, if an index has supplied any.
+    /// If an index has supplied candidates: those that are left, in order, and the key at which the list was cut short, if it
+    /// was.
     candidates: Option<(VecDeque<Key>, Option<Key>)>,
     index: Option<Arc<IndexDefinition>>,
     began: Time,
@@ -199,6 +205,7 @@ impl Partition {
         }
         let revision = match &query.scope {
             FindScope::Plain(_) => 0,
+            // Revision 0 means the latest. It is fixed now, so that all slices read the same state.
             FindScope::Collection { name, revision: 0 } => self.records.collections().get(name).revision(),
             FindScope::Collection { revision, .. } => *revision,
         };
@@ -232,6 +239,7 @@ impl Partition {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
         let read = self.read_slice(ctx, &mut find, work_left);
+        // A find that exceeds its time or its share of the memory replies with a partial page, whose `next` key continues it.
         let may_continue = !find.is_full()
             && ctx.now.since(find.began) < TIME_MAX
             && find.held_bytes() * (ctx.find_turns.len() + 1) <= HELD_BYTES_MAX;
@@ -266,7 +274,8 @@ impl Partition {
         find.page
     }
 
-    /// The remaining TTL of a plain key. Of a version that only a cut still has, just the whole TTL is known.
+    /// The remaining TTL of a plain key. A version that has been replaced since the cut has no timer, so it reports its whole
+    /// TTL.
     pub(crate) fn found_ttl(
         &self,
         ctx: &Context,

@@ -1,4 +1,8 @@
-//! The ends of committed transactions that a leader keeps back, so that they share the messages and syncs of its next entry.
+//! Defers the `FinishTx` entries of committed transactions, so that they share the messages and syncs of the leader's next
+//! entry.
+//!
+//! A *finish* is the last step of a transaction in a partition. It releases the transaction's key locks, and applies the new
+//! values that are stored in them, the *write intents*.
 //!
 //! No client waits for a `FinishTx`, and the leader treats a deferred one like one that it has proposed. `replication::finishes`
 //! bounds the delay.
@@ -22,7 +26,8 @@ pub(super) struct DeferredFinish {
 }
 
 impl Partition {
-    /// Keeps the end of a committed transaction back until `due`, unless something needs it sooner. Returns whether it does.
+    /// Defers the finish of a committed transaction until `due`, unless something needs it sooner. Returns whether it is
+    /// deferred.
     pub(crate) fn defer_finish(
         &mut self,
         ctx: &mut Context,
@@ -34,10 +39,13 @@ impl Partition {
         // A TTL starts when its intent is applied, and a locked key does not expire.
         let delays_ttl = !self.records.expiring().is_empty()
             || self.records.locks().any(|(_, lock)| lock.intent.ttl_ms().is_some());
+        // The finish has to be proposed on demand (invariant 2). A backup's hold, a change of members, a restore or a full
+        // queue could prevent that.
         let is_log_open = !self.pending.holds.is_active()
             && !self.log.is_sealed()
             && !self.records.is_restoring()
             && self.waiting() < ctx.config.waiting_per_partition_max;
+        // With unsent entries, the finish can share their messages now. A repeated finish joins the one that is under way.
         if is_awaited || delays_ttl || !is_log_open || self.has_unsent || self.is_finishing(tx) {
             return false;
         }

@@ -1,4 +1,9 @@
-//! The age of a replica, from the freshness checks. `stale::freshness` sends them, and lists the invariants.
+//! The *age* of a replica, which bounds how outdated a stale read from it can be: the time since it was last known to be
+//! current.
+//!
+//! In a *freshness check*, the node asks the members for the highest index that may have been decided with their votes. Once
+//! the replica has applied the log up to the reports of a quorum, it is *confirmed* as current at the time when the check
+//! began. `stale::freshness` sends the checks, and lists the invariants.
 
 use super::Partition;
 use crate::context::Context;
@@ -19,9 +24,11 @@ struct Confirmation {
 pub(crate) struct Freshness {
     /// The id and time of the check that has yet to confirm the replica.
     open: Option<(u64, Time)>,
+    /// The answers to the open check: each member, with the index at which its votes end.
     reports: SmallVec<[(NodeId, Index); 3]>,
     latest: Option<Confirmation>,
-    /// The last confirmation that precedes all of the replica's locks.
+    /// The last confirmation that precedes all of the replica's key locks. A lock's transaction may have committed in another
+    /// partition at any time since, so a locked key is only as fresh as a confirmation from before its lock.
     before_locks: Option<Confirmation>,
 }
 
@@ -64,6 +71,7 @@ impl Partition {
     /// The age of this replica, or of a key that has a write lock with the version `lock`.
     pub(crate) fn age(&mut self, ctx: &Context, lock: Option<Index>) -> Option<Duration> {
         self.conclude_check(ctx);
+        // If this node is a quorum by itself, it needs no check to know that its replica is current.
         let alone = self.log.decided_bound(&ctx.process, &[(ctx.me.id, self.log.votes_end())]);
         let now = alone.map(|index| Confirmation { index, at: ctx.now });
         let mut newest_first =

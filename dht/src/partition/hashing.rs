@@ -1,5 +1,9 @@
 //! Hashes or lists a slice of the records at the moment when they are at the log index that the leader has named.
 //!
+//! The leader compares the replicas of its partition by their hashes (see `crate::verify`). A *slice* is a part of the records
+//! that begins at a cursor and is bounded in bytes, and a *round* numbers one request of the leader. A *listing* names the
+//! items of a slice, so that the leader can report which of them differ.
+//!
 //! Invariant: a replica remembers only the latest slice that it has hashed, so a result that rests on an earlier one has no effect.
 
 use super::Partition;
@@ -24,7 +28,8 @@ struct RequestedSlice {
     from: Option<Box<DigestCursor>>,
     bytes_max: usize,
     digest: Option<Digest>,
-    /// Whether these records have also been asked for a first slice. A snapshot may have replaced them since.
+    /// Whether this leader has also asked for the first slice of a comparison. Installing a snapshot resets `Hashing`, so this
+    /// is false if the records were replaced in the middle of the comparison.
     has_seen_first: bool,
     /// What the same leader wants listed before it judges the hashes.
     listing: Option<RequestedListing>,
@@ -53,7 +58,7 @@ impl Hashing {
         self.digest(leader, round).is_some() && self.slice.as_ref().is_some_and(|slice| slice.has_seen_first)
     }
 
-    /// Ends a leader's request for a listing, and returns that if it is ready.
+    /// Ends a leader's request for a listing, and returns the listing if it is ready.
     pub(crate) fn take_listing(&mut self, leader: NodeId) -> Option<Listing> {
         let requested = self.slice.as_mut().filter(|slice| slice.leader == leader)?.listing.take()?;
         self.due = None;

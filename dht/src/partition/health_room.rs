@@ -1,7 +1,13 @@
-//! The room in which the health of services changes while the ring is full.
+//! Lets the health of services change while the ring's memory is full, so that DNS does not keep naming dead instances.
 //!
-//! A replica of the registry keeps other writes out of some memory for each record. The leader measures the use of that room by the
-//! growth of the collection, and not by its free memory, because concurrent writes to other leaders can overfill a node.
+//! Two collections record health. The *registry* has the hosts, instances and checks, and `services` has a key for each healthy
+//! instance. A collection's *room* is the number of bytes by which it may still grow in a full ring. A *registration* adds or
+//! enlarges a host, an instance or a check. A *recovery* writes the key of an instance that is healthy again.
+//!
+//! A node with a replica of the registry reserves memory for each of its records, which other writes may not use. The leader
+//! keeps a size limit for each of the two collections: its size after the last write that was admitted normally, plus its room.
+//! The leader compares that limit with the collection's size, and not with the node's free memory, because concurrent writes to
+//! other leaders can overfill a node.
 //!
 //! Invariants:
 //! 1. While the ring is full, one leader lets each of the two collections grow by no more than its room.
@@ -19,14 +25,16 @@ use store::{Action, CollectionEdit, Key};
 const SERVICES: &[u8] = b"services";
 /// The room for one record: the output of a check, and its heartbeat with a lease.
 const RECORD_ROOM_BYTES: usize = 1 << 10;
-/// The room that a collection has besides, for the nodes that run checks and for instances that have no record while they fail.
+/// The fixed part of each collection's room. In the registry, it is for the records of the nodes that run checks. In
+/// `services`, it is for the instances that recover, which have no key there while they fail.
 const BASE_ROOM_BYTES: usize = 256 << 10;
 /// The most that deletions add to the room, for the instances that fail and later recover.
 const FREED_BYTES_MAX: usize = 4 << 20;
 /// The most that a new state adds to a check, if JSON escapes all of its output.
 const STATE_BYTES_MAX: usize = 4 << 10;
 
-/// The sizes up to which a leader lets the registry and `services` grow in a full ring.
+/// The sizes up to which a leader lets the registry and `services` grow in a full ring. Each is `None` until the first write to
+/// its collection in this leader's term.
 #[derive(Debug, Default)]
 pub(super) struct HealthLimits {
     registry: Option<usize>,
@@ -40,7 +48,8 @@ impl Partition {
         if self.records.is_restoring() { 0 } else { records * RECORD_ROOM_BYTES }
     }
 
-    /// The limit of the collection that an edit changes, with that collection's size plus its room.
+    /// Returns the stored limit of a collection, and the limit that would be set now: its present size plus its room. Returns
+    /// `None` for any collection but the registry and `services`.
     fn health_limit(&mut self, name: &Key) -> Option<(&mut Option<usize>, usize)> {
         let (reserved_bytes, limit) = match name.as_bytes() {
             SERVICE_REGISTRY => (self.health_room_bytes(), &mut self.pending.health_limits.registry),
@@ -50,22 +59,25 @@ impl Partition {
         Some((limit, self.records.collections().get(name).data_bytes() + reserved_bytes + BASE_ROOM_BYTES))
     }
 
-    /// Moves the room above a write that the ring has admitted without it.
+    /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none of the room.
     #[inline]
     pub(crate) fn renew_health_room(&mut self, action: &Action, size_bytes: usize) {
         let undecided_bytes = self.proposed_bytes + size_bytes;
         if let Some((collection, edit)) = action.edit() {
+            // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit, or each deletion
+            // would grant the whole room again.
             if let Some((limit, bytes)) = self.health_limit(collection)
                 && (limit.is_none() || !edit.is_allowed_when_full())
             {
                 *limit = Some(bytes + undecided_bytes);
             }
         } else if action.admin_step().is_some() || action.restores_partition() {
+            // Such a step can replace a collection's contents, so the next write sets the limits from the new sizes.
             self.pending.health_limits = HealthLimits::default();
         }
     }
 
-    /// Why a write that a full ring would refuse does not get the room either.
+    /// Decides on a write that a full ring would otherwise refuse. Returns `None` if the write may use its collection's room.
     pub(crate) fn check_health_room(&mut self, action: &Action, size_bytes: usize) -> Option<Rejection> {
         let Some((name, edit)) = action.edit() else { return Some(Rejection::Full) };
         if action.adds_plain_data_to_edit() {
@@ -78,12 +90,14 @@ impl Partition {
             // A new leader has yet to apply the last registrations.
             return Some(Rejection::Busy);
         }
+        // Deletions shrink the collection and leave its limit, so they add to the room, but by no more than `FREED_BYTES_MAX`.
         let bytes_max = *limit.insert(limit.unwrap_or(bytes).min(bytes + FREED_BYTES_MAX));
         let collection = self.records.collections().get(name);
         let free_bytes = bytes_max.saturating_sub(collection.data_bytes());
         if size_bytes > free_bytes || name.as_bytes() == SERVICE_REGISTRY && registers(&collection, edit) {
             Some(Rejection::Full)
         } else {
+            // The undecided writes may only replace values and leave the room free, so the gateway should try again.
             (size_bytes + self.proposed_bytes > free_bytes).then_some(Rejection::Busy)
         }
     }
@@ -98,12 +112,17 @@ fn registers(registry: &Collection, edit: &CollectionEdit) -> bool {
             let new_bytes = value.as_ref().map_or(0, |value| value.as_bytes().len());
             let grows_beyond = |bytes| old_bytes.is_none_or(|old| new_bytes > old + bytes);
             match key.as_bytes().splitn(4, |byte| *byte == b'/').collect::<Vec<_>>()[..] {
+                // The record of an instance or a host has no health, so any growth is a registration.
                 [b"catalog", b"service" | b"node", ..] => grows_beyond(0),
+                // Maintenance mode adds a check, but counts as a change of health.
                 [b"catalog", b"check", _, id] if is_maintenance(id) => false,
+                // An existing record of a check may grow by the size of a new state.
                 [b"catalog", b"check" | b"report", ..] | [b"probe", ..] => grows_beyond(STATE_BYTES_MAX),
+                // Other records, such as heartbeats, come and go with health. They may be created if they are small.
                 _ => new_bytes > RECORD_ROOM_BYTES,
             }
         }
+        // These are not inspected, so they count as registrations.
         Op::Txn(_) | Op::Update(_) => true,
         Op::Delete { .. } | Op::Range(_) => false,
     })

@@ -1,5 +1,9 @@
 //! A replica's part in the history: the ages of its events and, at the leader, the steps to log and the answers to reads.
 //!
+//! The *history* records changes of plain keys and of collections' revisions as *events*. A *rule* selects them by a prefix,
+//! and has one queue of events in each partition. A *step* is a log entry that sets the rules, or *trims* a queue by discarding
+//! old events. A queue's *floor* is the last entry whose events may be missing. See `docs/design/history.md`.
+//!
 //! Invariant: a leader has at most one undecided step of the history, so repeated requests cannot fill its log.
 
 use super::reads::ReadTarget;
@@ -53,6 +57,7 @@ impl Partition {
             return None;
         }
         let (history, rules) = (self.records.history(), &ctx.history_rules);
+        // This node's copy of the rules can be older than the partition's, so only a higher revision is logged.
         if rules.revision > history.revision() && !history.has_rules(&rules.all) {
             return Some(HistoryStep::SetRules(rules.clone()));
         }
@@ -109,13 +114,15 @@ impl Partition {
         })
     }
 
+    /// A page of one key's events, newest first, each with its age in milliseconds. `None` if no rule covers the key.
     fn search_history(&self, ctx: &Context, query: &KeyEventsQuery) -> Option<KeyEvents> {
         let queue = self.records.history().queue(Scope::Keys, &query.key)?;
         // One more entry may follow, whose value can be of any size.
         let bytes_max = query.bytes_max.min(ctx.config.payload_bytes_max() / 4);
         let mut events: Vec<(Event, u64)> = Vec::new();
         let (mut bytes, mut end, mut reached) = (0, SearchEnd::Complete, Index::MAX);
-        // Older events of the key may have been spared before it became hot, but those that followed them are missing.
+        // A trim can discard the events of single keys that fill most of a queue, so a key can have a floor of its own. Events
+        // below that floor may still exist, but some that followed them are missing, so the search ends there.
         let floor = queue.floor_of(&query.key);
         let complete = queue.back_from(query.from).take_while(|event| event.index > floor.index);
         for (searched, event) in complete.enumerate() {

@@ -1,5 +1,9 @@
 //! A replica's indexes. They are derived from its records, and are in no log, snapshot or quota.
 //!
+//! An index serves finds, which are queries by a filter on JSON values. It maps each *term*, an encoded value of one field, to
+//! the keys that have it. An index is *complete* once it has read all keys that existed when it was defined. Indexing is done
+//! in *slices* between the node's inputs, each with a budget of work or of steps.
+//!
 //! Invariant: a complete index lists the current value of each of its keys under all terms of that value, unless the key waits to be
 //! indexed. Keys wait when an input writes more of them than one slice can index.
 
@@ -31,9 +35,9 @@ pub(super) struct Candidates {
 #[derive(Debug)]
 pub(super) struct FieldIndex {
     pub(super) definition: Arc<IndexDefinition>,
-    /// Terms with their keys.
+    /// Pairs of a term and a key whose value has that term.
     entries: BTreeSet<(Key, Key)>,
-    /// Written keys with their previous values, oldest first.
+    /// The written keys that wait to be indexed, oldest first, each with its previous value, whose terms have to be removed.
     waiting: VecDeque<(Key, Option<Value>)>,
     bytes: usize,
     /// The keys that have yet to be read, until it is complete.
@@ -88,7 +92,7 @@ impl FieldIndex {
         garbage.add(self.waiting.into_iter());
     }
 
-    /// Returns the work that this took.
+    /// Replaces the entries for a key's previous value with those for its current one. Returns the work that this took.
     fn replace(
         &mut self,
         key: &Key,
@@ -181,13 +185,13 @@ pub(crate) struct Indexes {
 }
 
 impl Indexes {
-    /// Their memory.
+    /// The memory of all indexes.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.all.iter().map(|index| index.bytes).sum()
     }
 
-    /// The memory of one of them.
+    /// The memory of one index.
     pub(crate) fn bytes_of(&self, definition: &IndexDefinition) -> usize {
         self.all.iter().find(|index| *index.definition == *definition).map_or(0, |index| index.bytes)
     }
@@ -206,7 +210,7 @@ impl Indexes {
         self.all.iter().all(|index| index.unread.is_none())
     }
 
-    /// Continues to build them, until the work that is left is used up.
+    /// Continues to build the incomplete indexes, until the work that is left is used up.
     pub(crate) fn build(&mut self, records: &Records, work_left: &mut usize) {
         self.all.iter_mut().for_each(|index| index.build(records, work_left));
     }
@@ -224,7 +228,7 @@ impl Indexes {
         })
     }
 
-    /// Applies a command to the records, and follows its changes as far as the steps go.
+    /// Applies a command to the records, and indexes the keys that it has written until the steps are used up.
     #[inline]
     pub(super) fn apply(
         &mut self,
@@ -272,6 +276,8 @@ impl Indexes {
     /// Drops the indexes of what a command has replaced or dropped without reporting its keys.
     fn drop_replaced(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
+        // An index is outdated if a restore discards the partition's keys, if its collection was dropped while the index has
+        // entries, or if an administrative step replaces that collection's keys.
         let is_replaced = |index: &mut FieldIndex| {
             matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys())
                 || index.definition.collection.as_ref().is_some_and(|name| {

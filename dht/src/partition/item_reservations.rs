@@ -1,8 +1,12 @@
 //! Reservations of a collection's keys and prefixes.
 //!
-//! They are in the same table as those of plain keys, under names that no plain key can have, and follow the same rules.
-//! A transaction reserves all its keys of a collection with one read, which is answered when it has its turn at each.
-//! Only transactions on keys wait for them. Revocations and expiries of leases never do, nor do releases of locks.
+//! A transaction that is retried after a conflict *reserves* its keys, so that younger transactions wait while it has its
+//! *turn* (see `reservations`). An *item* is a key of a collection. The client reserves items with its request for a *point*,
+//! the log position that it needs for its commit (see `points`).
+//!
+//! These reservations are in the same table as those of plain keys, under names that no plain key can have, and follow the same
+//! rules. A transaction reserves all its keys of a collection with one read, which is answered when it has its turn at each.
+//! Only commits and edits that write those keys wait. Revocations and expiries of leases never do, nor do releases of locks.
 
 use super::points::ItemTurn;
 use super::quota::current_item;
@@ -62,13 +66,14 @@ impl Partition {
         names
     }
 
-    /// That is how a lock is released. The key could also vanish at any time with its lease.
+    /// Whether a transaction only deletes one key that has a lease, which is how a lock is released. Such a deletion need not
+    /// wait for reservations, because the key could also vanish at any time with its lease.
     fn only_deletes_a_leased_key(&self, collection: &Key, txn: &Txn) -> bool {
         let [Op::Delete { span, .. }] = &txn.success[..] else { return false };
         span.until == RangeEnd::SingleKey && self.records.collections().get(collection).has_lease(&span.from)
     }
 
-    /// Reserves the keys of a read of a point as far as there is room, and begins that read.
+    /// Begins the read of a point. If it names keys, reserves as many of them as the limit on reservations allows.
     pub(super) fn read_point(
         &mut self,
         ctx: &mut Context,

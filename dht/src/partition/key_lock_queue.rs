@@ -1,5 +1,9 @@
 //! The writes and lock requests that wait at a leader for key locks.
 //!
+//! A transaction locks plain keys while it commits, and is then their *holder*. Its *age* counts from its start on a logical
+//! clock, so a lower `started_us` is older. A *reservation* lets a retried transaction delay younger writes of a key (see
+//! `reservations`). A *claim* is a lock that is not held yet, but that an undecided entry or an older waiting request asks for.
+//!
 //! The queue only provides fairness and saves log entries. Safety rests on the records, which refuse an entry that
 //! meets a lock.
 //!
@@ -39,7 +43,7 @@ struct LockRequest {
 }
 
 impl LockRequest {
-    /// Whether it no longer waits for reservations.
+    /// Whether the request has waited so long that reservations no longer delay it.
     fn is_overdue(&self, ctx: &Context) -> bool {
         ctx.now.since(self.since) >= ctx.config.lock_age_max
     }
@@ -52,6 +56,7 @@ type ProposedLocks = SmallVec<[(Key, LockMode); 1]>;
 pub(super) struct LockQueue {
     /// Sorted by seniority.
     waiting: Vec<LockRequest>,
+    /// The undecided entries that will take locks and keep them. The records do not show those locks yet.
     proposed: Vec<(ProposalKey, ProposedLocks)>,
     /// The latest time of the coordinators' clock in any request.
     clock_us: u64,
@@ -124,12 +129,16 @@ impl Partition {
         let written_items = if may_wait { self.written_names(ctx, &action) } else { Vec::new() };
         let needs_no_turn =
             action.locks().next().is_none() && action.accesses().is_none() && written_items.is_empty();
+        // The queue is skipped by a single write while nothing is locked or reserved, and by an action that touches nothing
+        // that can be. An action with `accesses`, a step of a commit, always passes through it, because its entry has to get
+        // the leader's clock.
         if is_idle && matches!(action, Action::Change { .. }) || needs_no_turn {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
         let (queue, accesses) = (&mut self.pending.locks, action.accesses());
         queue.clock_us = queue.clock_us.max(self.records.clock_us()).max(accesses.map_or(0, |a| a.clock_us));
         ctx.tx_clock.observe(ctx.now, queue.clock_us);
+        // A request outside a transaction has no start, and counts as the youngest (invariant 2).
         let seniority =
             (accesses.map_or(queue.clock_us.saturating_add(1), |a| a.started_us), action.lock_holder());
         let mut request = LockRequest {
@@ -141,6 +150,7 @@ impl Partition {
             since: ctx.now,
             renewed_at: ctx.now,
         };
+        // A repeated attempt keeps the place of the request that is already waiting.
         if caller.attempt > 1
             && let Some(position) = queue.renew(ctx.now, caller)
         {
@@ -193,7 +203,8 @@ impl Partition {
             })
     }
 
-    /// Reports a conflict that is already certain, without a log entry.
+    /// Answers with a conflict, without a log entry, if keys that the request has read were overwritten since. Returns whether
+    /// it has. A repetition of an applied request is exempt, because it must get its first result.
     fn answer_if_overwritten(&self, ctx: &mut Context, request: &LockRequest) -> bool {
         let keys = self.records.overwritten_keys(&request.action, self.log.chosen());
         let is_certain = !keys.is_empty() && self.is_unapplied(request.seq);
@@ -208,6 +219,7 @@ impl Partition {
         self.records.blockers(key, mode).filter(|tx| !self.is_finishing(*tx))
     }
 
+    /// Whether the entry that releases this transaction's locks is proposed or deferred.
     pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
         self.pending.proposals.contains(&ProposalKey::FinishTx(tx)) || self.has_deferred_finish(tx)
     }
@@ -241,12 +253,14 @@ impl Partition {
                 && request.written_items.iter().any(is_item_reserved)
                 && !self.has_outdated_reads(&request.action)
         };
+        // A request that its session will answer from the cache or refuse takes no locks, so it need not wait.
         (awaits_key || awaits_item()) && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
     }
 
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let LockRequest { caller, seq, mut action, .. } = request;
-        // The entry tells its replicas and the coordinator the present time, or a request from a faster clock would stay the youngest.
+        // The entry carries the present time of the logical clock to the replicas and the coordinator. Otherwise a request from
+        // a node with a faster clock would stay the youngest.
         action.raise_clock(self.pending.locks.clock_us.max(ctx.tx_clock.next_us(ctx.now)));
         // Other actions release their locks in their own entry, so no later request has to wait for them.
         let locks: ProposedLocks = if action.keeps_locks() {
@@ -298,6 +312,7 @@ impl Partition {
                 continue;
             }
             let must_wait = self.must_wait(ctx, &request, |key, mode| claims.excludes(key, mode));
+            // Younger requests must neither overtake one that waits, nor ask for a lock that a granted one will keep.
             if must_wait || request.action.keeps_locks() {
                 claims.add(request.action.locks());
             }
@@ -312,7 +327,8 @@ impl Partition {
         }
     }
 
-    /// The transactions that keep a request waiting, and for each whether an older transaction is among those.
+    /// The transactions that keep a request waiting. The flag says whether that request is older than the transaction, which
+    /// may then be aborted (invariant 1).
     pub(crate) fn blockers_of_writes(&self) -> BTreeMap<TxId, bool> {
         let (mut blockers, mut visited) = (BTreeMap::new(), BTreeSet::new());
         for request in &self.pending.locks.waiting {

@@ -1,5 +1,8 @@
 //! Queries of the plain keys in one replica.
 //!
+//! A transaction stores a key's new value, the *intent*, in its lock on the key. It may already have committed in another
+//! partition, so a key with such a lock is reported as locked or uncertain, and the caller has to resolve it.
+//!
 //! Invariants:
 //! 1. The work and the size of a page are bounded, whatever the query asks for.
 //! 2. A key that a committed transaction has created is in its page, even if its lock has not been released yet.

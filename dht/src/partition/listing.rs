@@ -14,7 +14,8 @@ pub(crate) fn has_just_led(ctx: &Context, p: &Partition) -> bool {
     p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
 }
 
-/// The collections of a replica that are in use. One more than a reply may have shows that the reply is incomplete.
+/// The collections of a replica that are in use. It yields one more than `COLLECTIONS_MAX`, so that the caller can tell that
+/// its reply is incomplete.
 pub(crate) fn summaries<'a>(
     ctx: &Context,
     p: &'a Partition,

@@ -1,4 +1,11 @@
-//! A leader's answer to the read of a commit point, and the points for which it postpones forgetting.
+//! A leader's answer to the read of a commit's point, and the points for which it keeps commit ids longer.
+//!
+//! A partition applies a commit at most once by recording its id, but forgets ids after a retention time. A commit therefore
+//! carries a *point*: a position that the log had reached before the commit was first sent. If no id after that position is
+//! forgotten, a missing id proves that the commit is new (`docs/design/commits.md`). A large commit can take longer to send
+//! than ids are kept, so its client asks the leader to postpone forgetting.
+//!
+//! The read of a point can also reserve keys, and then waits for its transaction's *turn* at them (see `reservations`).
 //!
 //! A postponement is only a hint in the leader's memory. If it is lost, a late commit gets an unknown outcome.
 
@@ -50,12 +57,12 @@ impl TurnRead {
     }
 }
 
-/// Until when (in running time) the ids after each version are kept. Both ascend.
+/// Pairs of a running time and a version: until that time, the commit ids after that version are kept. Both ascend.
 #[derive(Debug, Default)]
 pub(super) struct KeptPoints(VecDeque<(Time, Index)>);
 
 impl Partition {
-    /// Answers a confirmed read of a point.
+    /// Answers a read of a point that has passed its leadership check.
     pub(super) fn answer_point(
         &mut self,
         ctx: &mut Context,
@@ -67,6 +74,7 @@ impl Partition {
             let kept = &mut self.pending.kept_points.0;
             while kept.pop_front_if(|(until, _)| *until <= ctx.running_time).is_some() {}
             let until = ctx.running_time + retention + extra_retention.min(retention * EXTRA_RETENTIONS_MAX);
+            // An earlier point that is kept for long enough covers this one too.
             if kept.back().is_none_or(|(last, _)| *last < until) {
                 kept.push_back((until + retention / GRANULARITY_DIVISOR, point.version));
             }

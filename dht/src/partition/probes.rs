@@ -1,4 +1,4 @@
-//! Answers a gateway that asks about a large write before it sends that again.
+//! Answers a *probe*, with which a gateway asks what has become of a large write before it sends the payload again.
 
 use super::{AttemptCaller, Partition};
 use crate::context::Context;
@@ -7,6 +7,8 @@ use messages::message::{AttemptResult, Rejection, WriteProbe};
 impl Partition {
     /// Treats a probe like a repetition of its write, as far as that needs no payload.
     pub(super) fn handle_probe(&mut self, ctx: &mut Context, caller: AttemptCaller, probe: WriteProbe) {
+        // If the write is undecided, the caller gets its result when it is applied. If it waits for a key lock, it stays
+        // queued.
         if self.join_proposal(caller, probe.seq) {
             return;
         } else if self.pending.locks.renew(ctx.now, caller).is_some() {

@@ -41,6 +41,7 @@ impl Partition {
             (self.records.collections().get(name), self.records.version_at(self.log.chosen()));
         let leases = match after {
             None => collection.leases_after(None).take(LEASE_PAGE_LEN).map(|(id, _)| id).collect(),
+            // `first` is the index at which the first page was read, and `last` is the last lease that was returned.
             Some((first, last)) if first <= index => collection.leases_at(first, Some(last)),
             Some(_) => Vec::new(),
         };
@@ -163,8 +164,9 @@ impl Partition {
         caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
     }
 
-    /// Whether to serve a query by a follower read, which saves transferring a range of keys from the leader.
-    /// That requires a quorum of two at most, since only then does a follower learn decisions without delay.
+    /// Whether to serve a query by a follower read, in which the leader only names a log index and this replica supplies the
+    /// keys. That saves transferring a range of keys from the leader. It requires a quorum of two at most, since only then does
+    /// a follower learn decisions without delay.
     pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
         let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
         is_range && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2

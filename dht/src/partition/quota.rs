@@ -1,5 +1,8 @@
 //! A leader's enforcement of the quotas of collections.
 //!
+//! A quota limits the live data of one collection. `QuotaExceeded` refuses a write. `Busy` makes its gateway try again, because
+//! undecided entries may still change the answer.
+//!
 //! Invariants:
 //! 1. A write is refused only if its collection has reached its quota, so the write that crosses it is applied.
 //! 2. A write that only reads, deletes or compacts is never refused. Nor is one that frees what it adds, such as the release of a lock.
@@ -34,6 +37,7 @@ impl Partition {
         let free_bytes = quota_bytes.saturating_sub(collection.data_bytes());
         // The retry of the write that crossed the quota must get its result.
         let is_retry = || self.records.sessions().get(seq.session).is_some_and(|s| s.has_result(seq.seq));
+        // `proposed_bytes` covers the undecided writes to all collections. If even they leave space, the quota is not reached.
         if self.proposed_bytes < free_bytes
             || edit.is_allowed_when_full()
             || is_retry()
@@ -43,7 +47,8 @@ impl Partition {
         } else if free_bytes == 0 {
             Some(Rejection::QuotaExceeded)
         } else {
-            // The undecided writes may only replace values.
+            // The undecided writes to this collection may reach the quota, or may only replace values. That is known once they
+            // are applied.
             (self.undecided_edit_bytes(name) >= free_bytes).then_some(Rejection::Busy)
         }
     }
@@ -89,6 +94,7 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
 /// transaction compares its current revision, so the answer holds whatever the undecided writes do.
 fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
     let Some(txn) = edit.txn() else { return false };
+    // A key is pinned if the transaction succeeds only while the key has its current revision, and so its current size.
     let pins =
         txn.compares.iter().filter(|c| c.relation == Relation::Equal && c.span.until == RangeEnd::SingleKey);
     let pinned = pins.filter_map(|compare| {

@@ -1,5 +1,8 @@
 //! Linearizable reads at the leader.
 //!
+//! That confirmation is a *leadership check*, like Raft's ReadIndex. `ReadTarget` says what to answer after it. The modules
+//! `points`, `reservations` and `backup` explain points, turns and pins.
+//!
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.
 
@@ -37,7 +40,8 @@ pub(super) enum LeadershipProof {
     CheckDue,
     /// By the replies to the leadership check with this id.
     CheckSent(u64),
-    /// By the attempt itself: the caller follows this node, and the two are a quorum. Or by a check that is over.
+    /// No check is needed. Either the caller follows this node and the two are a quorum, or the read has already passed a
+    /// check.
     AttemptCaller,
 }
 
@@ -58,7 +62,9 @@ pub(super) enum ReadTarget {
     Query(Key, Box<Query>),
     /// A query that is a transaction, and its cost.
     Txn(Key, Box<Query>, usize),
+    /// The decided index, up to which a follower has to apply the log before it serves a read.
     ReadIndex,
+    /// A backup's first read, which pins the state.
     Pin(PinId),
     /// The end of the log when a backup's second read arrived.
     Confirm(Index),
@@ -115,7 +121,8 @@ impl Partition {
         AttemptEffect::ReadQueued
     }
 
-    /// Has a quorum confirm this leader, with the retries of a read, unless a read is waiting for that already.
+    /// Makes a quorum confirm this leader, unless a read is waiting for that already. It queues a read without a caller, so
+    /// that the check is repeated like that of any read.
     pub(crate) fn request_votes(&mut self, ctx: &Context) {
         if !self.has_unconfirmed_reads() {
             self.queue_read(AttemptCaller::internal(ctx.me), ReadTarget::ReadIndex);
@@ -205,7 +212,8 @@ impl Partition {
                 return self.answer_query(ctx, caller, collection, *query);
             }
             ReadTarget::Query(..) => return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy)),
-            // A restore waits for its rules, and a partition that it has closed has no events.
+            // This is answered during a restore too, because the restore waits until the partition has logged the history's
+            // rules. A partition that a restore has closed has no events.
             ReadTarget::History(read) => {
                 let answer = Box::new(self.read_history(ctx, &read));
                 return caller.respond(ctx, AttemptResult::History(answer));

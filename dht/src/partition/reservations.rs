@@ -1,5 +1,10 @@
 //! The keys that retried transactions have reserved at a leader, so that they take turns instead of conflicting again.
 //!
+//! A client holds no lock between its reads and its commit. After a conflict, its reads therefore *reserve* their keys. The
+//! leader delays such a read while older transactions have reserved the key or wait to write it. The answer begins the
+//! transaction's *turn*, during which younger writes of the key wait. The turn ends with the commit, or expires. A transaction
+//! is identified by `started_us`, its start on a logical clock, and a lower value is older.
+//!
 //! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its result.
 //!
 //! Invariants:
@@ -56,7 +61,8 @@ struct Queue {
     turns_max: usize,
     /// The oldest and the youngest transaction whose turns have expired.
     expired_us: Option<(u64, u64)>,
-    /// Whether one of those has sent its commit after all. Its clients are slow and have not vanished, so their turns last longer.
+    /// Whether a transaction in `expired_us` has sent its commit after all. The key's clients are then slow and have not
+    /// vanished, so their turns last longer.
     is_slow: bool,
 }
 
@@ -85,6 +91,8 @@ impl Queue {
     fn end(&mut self, started_us: u64, end: TurnEnd) {
         let has_expired =
             self.expired_us.is_some_and(|(oldest, youngest)| (oldest..=youngest).contains(&started_us));
+        // The first value says whether the transaction had its turn, and is `None` if it has no reservation any more. A write
+        // returns the key to single turns, and a turn that only read lets more begin (invariant 4).
         match (self.all.remove(&started_us).map(|own| own.has_turn), end) {
             (Some(true), TurnEnd::Writer) => self.turns_max = 1,
             (Some(true), TurnEnd::Reader) => {
@@ -104,7 +112,8 @@ impl Queue {
             }
             let (oldest, youngest) = self.expired_us.unwrap_or((started_us, started_us));
             self.expired_us = Some((oldest.min(started_us), youngest.max(started_us)));
-            // Among slow clients, the expiry of a short turn is no news.
+            // If the clients are known to be slow, only the expiry of a turn of the full length suggests that they have
+            // vanished.
             if !self.is_slow || ended.duration >= ctx.config.lock_age_max {
                 (self.turns_max, self.is_slow) = (self.turns_max.max(TURNS_AFTER_EXPIRY), false);
             }
@@ -126,7 +135,7 @@ impl Reservations {
         self.queues.get(key).is_some_and(|queue| queue.has_older(started_us))
     }
 
-    /// The same for any key of a range, by its name or by a prefix.
+    /// Whether a transaction that started before this time has reserved any key of a range, by its name or by a prefix.
     pub(super) fn has_older_in(&self, span: &KeyRange, started_us: u64) -> bool {
         self.overlapping(span).any(|queue| queue.has_older(started_us))
     }
@@ -227,6 +236,7 @@ impl Reservations {
     }
 }
 
+/// Whether the caller's release understands that a read may stay queued until the operation's deadline.
 fn waits_long(ctx: &Context, caller: AttemptCaller) -> bool {
     caller.node.id == ctx.me.id || ctx.peer_has(caller.node.id, Capability::LongQueues)
 }
@@ -275,6 +285,7 @@ impl Partition {
     fn wait_for_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
         let (awaits_turn, reservations) = (self.awaits_turn(&read), &mut self.pending.reservations);
         let (started_us, keys) = (read.started_us(), read.names().len());
+        // If too many keys are awaited already, the read is answered out of turn, which risks only a conflict.
         if awaits_turn && reservations.awaited_keys + keys <= RESERVATIONS_MAX {
             reservations.awaited_keys += keys;
             return reservations.waiting.entry(started_us).or_default().push((caller, read));
@@ -290,6 +301,8 @@ impl Partition {
     fn awaits_turn(&self, read: &TurnRead) -> bool {
         let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
         let (names, started_us) = (read.names(), read.started_us());
+        // A read does not wait if it has no reservation, or if its turn has begun. Otherwise it waits for older reservations,
+        // and then for older writes of its keys in the queue for locks.
         if !names.first().is_some_and(|name| reservations.is_waiting(name, started_us)) {
             return false;
         } else if names.iter().any(|name| reservations.is_behind(name, started_us)) {

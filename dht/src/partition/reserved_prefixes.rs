@@ -1,5 +1,8 @@
 //! Finds the reserved prefixes of a collection that cover a key.
 //!
+//! A retried transaction reserves the keys and prefixes that it reads, so that younger writes wait (see `reservations`). A
+//! *name* is the key under which the leader keeps the queue of such reservations.
+//!
 //! A prefix has its queue of reservations like a key, under its own name followed by [`ANY_SUFFIX`]. That name sorts among the keys
 //! that it covers, so a range of names also has the prefixes inside it. Only those around it need this index.
 
@@ -10,7 +13,7 @@ use store::Key;
 
 /// The prefix that the name of a reservation stands for, unless it is that of one key.
 pub(super) fn prefix_of(name: &Key) -> Option<&[u8]> {
-    // The names of a collection's keys are reserved ones, and those of plain keys are not.
+    // Only the names for a collection begin with the byte `RESERVED`, and only a collection has reserved prefixes.
     if name.is_reserved() { name.as_bytes().strip_suffix(&[ANY_SUFFIX]) } else { None }
 }
 
@@ -31,7 +34,7 @@ impl ReservedPrefixes {
         }
     }
 
-    /// The names of the queues whose prefixes a name has, from the longest to the shortest.
+    /// The names of the reserved prefixes with which `name` begins, from the longest to the shortest.
     pub(super) fn covering<'a>(&'a self, name: &'a Key) -> impl Iterator<Item = Key> + 'a {
         let mut rest = name.as_bytes();
         core::iter::from_fn(move || {

@@ -26,11 +26,13 @@ impl Partition {
         self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes())
     }
 
-    /// Truncates the log if those of the `node` are too large. A member that needs the entries gets a snapshot.
+    /// Truncates this log if all logs of the node together, as counted in `node`, are too large. A member that needs the
+    /// dropped entries gets a snapshot.
     #[inline]
     pub(crate) fn limit_log(&mut self, config: &Config, node: &ReplicaUsage) {
         let is_cheaper = self.is_log_cheaper();
         self.log.set_retains_all(is_cheaper);
+        // Surplus logs, which are no cheaper to send than a snapshot, have a limit of their own.
         let is_over = node.log_bytes > config.log_bytes_max
             || !is_cheaper && node.surplus_log_bytes > SURPLUS_LOG_BYTES_MAX;
         let entries = self.log.retained_entries();

@@ -1,4 +1,8 @@
 //! The work that a replica does in slices between its inputs, because it grows with the data.
+//!
+//! A *slice* is a budget of steps, which keeps the event loop responsive. A replica is *settled* when no such work is left. For
+//! example, a large deletion in a collection takes effect at once, but its tombstones are stored in later slices. Until then,
+//! the collection `is_deleting`.
 
 use super::Partition;
 use crate::context::Context;
@@ -51,7 +55,8 @@ impl Partition {
                 .any(|(lease, _)| self.records.collections().get(collection).is_deleting_keys_of(lease))
     }
 
-    /// The same for a transaction with this much work.
+    /// Whether a transaction with this much work should wait for its collection's deletions: if the work would fill a slice
+    /// while any deletion is under way, or if it has any work while many are.
     pub(crate) fn scan_awaits_deletions(&self, ctx: &Context, collection: &Key, work_bytes: usize) -> bool {
         let collection = self.records.collections().get(collection);
         collection.is_deleting() && work_bytes >= ctx.config.slice_work_bytes

@@ -1,5 +1,9 @@
 //! A leader's limits on the entries that are proposed and not yet decided.
 //!
+//! There are limits on their size and on their *work*: the cost of applying them, in bytes, which can be far above their size
+//! (`store::records::work`). *Write credit* is a further throttle. It applies while the members are leaving and the transfer of
+//! the partition's last copy has to finish: each chunk that is sent earns credit, and writes spend it.
+//!
 //! Invariants:
 //! 1. A write is admitted if its partition is below the limit, so the largest write does not starve.
 //! 2. Small writes have a share of their own, and cheap ones never wait for expensive ones to be admitted.
@@ -19,11 +23,12 @@ pub(super) struct UndecidedWork {
     /// The estimated work of each entry that has any.
     entries: VecDeque<(Index, usize)>,
     total_bytes: usize,
-    /// The entries that are larger than all later ones, with their sizes.
+    /// The entries that are larger than all later ones, with their sizes. The first is thus the largest undecided entry.
     largest: VecDeque<(Index, usize)>,
     /// The entries whose events will be larger than they are, with the difference.
     recording: VecDeque<(Index, usize)>,
-    /// The sum of those. It counts as history, so that a burst of small changes of large values waits for trims.
+    /// The sum of the differences in `recording`. It counts as history, so that a burst of small changes of large values waits
+    /// until old events are discarded.
     pub(super) recorded_bytes: usize,
 }
 
@@ -73,12 +78,13 @@ impl Partition {
             // These include the entries of earlier leaders.
             self.log.undecided().map(|(_, entry)| entry.size_bytes()).sum()
         };
+        // Small writes may exceed the limit by a quarter, and the limit on work delays only writes that have any (invariant 2).
         undecided_bytes >= if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 }
             || work_bytes > 0 && self.undecided.total_bytes >= limit
             || self.write_credit_bytes.is_some_and(|credit| size_bytes > credit)
     }
 
-    /// Whether writes are throttled for the transfer of a last copy, and this one would add more to it than it has sent.
+    /// Whether writes are throttled, and this one would add more to the transfer than the credit that is left.
     #[inline]
     pub(crate) fn lacks_write_credit(&self, action: &Action) -> bool {
         self.write_credit_bytes.is_some_and(|credit| self.records.snapshot_growth_bytes(action) > credit)

@@ -1,5 +1,8 @@
 //! The watches of collections at a leader: those that wait for a change, and those whose next revision is read in slices.
 //!
+//! A watch query is a long poll for the changes after a revision. It is *parked* while there are none. A *large* revision has
+//! too many events to read in one step, so they are read in *slices* between the node's other inputs.
+//!
 //! Invariant: a reply has whole revisions, and fits into a peer message.
 
 use super::{AttemptCaller, Partition, ReadTarget};
@@ -79,12 +82,14 @@ impl Partition {
         let collection = self.records.collections().get(&name);
         let data = changes(&ctx.config, &collection, self.origins(ctx), after, include_previous);
         let is_empty = matches!(&data, Ok(QueryData::Changes { revisions, .. }) if revisions.is_empty());
+        // An empty result can also mean that the next revision is large.
         let Some(revision) = is_empty.then(|| collection.large_revision_after(after)).flatten() else {
             return respond(ctx, caller, &collection, data);
         };
         let watches = &mut self.pending.large_watches;
         let is_same =
             |other: AttemptCaller| (other.node.id, other.operation) == (caller.node.id, caller.operation);
+        // A retry takes over the work of its earlier attempt.
         if let Some(earlier) = watches.iter_mut().find(|watch| is_same(watch.caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
@@ -120,12 +125,15 @@ impl Partition {
             (watch.revision.read.revision, watch.revision.size_bytes, revision_bytes_max(&ctx.config));
         match read {
             Err(error) => respond(ctx, watch.caller, &collection, Err(error)),
+            // The revision is too large with its previous values, so it is read again without them.
             Ok(_) if watch.include_previous && bytes > WITH_PREVIOUS_BYTES_MAX.min(bytes_max) => {
                 self.answer_watch(ctx, watch.caller, watch.collection, up_to - 1, false);
             }
+            // The revision fits into no message. Watchers respond to a compaction by listing again.
             Ok(_) if bytes > bytes_max => {
                 respond(ctx, watch.caller, &collection, Err(StoreError::Compacted(up_to + 1)))
             }
+            // The steps are used up, and events remain.
             Ok(false) => return self.pending.large_watches.push_front(watch),
             Ok(true) => {
                 let data = QueryData::Changes { revisions: vec![watch.revision.read], up_to };
