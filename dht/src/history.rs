@@ -1,5 +1,9 @@
 //! Keeps the histories of a node's replicas in step with the ring's rules, and within their limits.
 //!
+//! A *rule* selects keys by a prefix, and limits the age and the bytes of their *history*: a queue of their changes in each
+//! partition, from which watches read. A *trim* is a log entry that discards the oldest events of a queue. A *step* is an entry
+//! that sets the rules or trims.
+//!
 //! A leader logs the rules that its node has been given, and the trims that are due by age. Any replica asks for a trim if a rule
 //! takes too many bytes at its node. [`crate::reclaim`] does the same when memory is short.
 //!
@@ -71,6 +75,8 @@ impl HistoryKeeper {
         self.has_work = replicas.log_history_steps(ctx, steps_max) > 0;
 
         let limits = ctx.history_rules.all.iter().filter_map(|rule| usize::try_from(rule.bytes_max).ok());
+        // By how much the events may grow before the next check: the least room that any rule has left, but not less than a
+        // fraction of its limit.
         let mut growth_max = limits.min().unwrap_or(usize::MAX);
         for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {
             let bytes_max = queues.bytes_max();

@@ -1,5 +1,9 @@
 //! The node: routes each input to the component that handles it, and passes results between components.
 //!
+//! Among the components, the `gateway` takes clients' operations to the leaders of their partitions, and `replicas` are this
+//! node's copies of partitions. `ctx` has the state that all components share, and the queue of *effects*: the messages,
+//! replies and events that the caller has to carry out. ARCHITECTURE.md has a map of the rest.
+//!
 //! Invariants:
 //! 1. Nothing here blocks. Each input is handled to completion, including messages from this node to itself;
 //!    work beyond a fixed budget continues at an immediate timeout.
@@ -264,6 +268,8 @@ impl DhtNode {
         }
         let passed = now.since(self.ctx.now);
         let is_late = passed > LATE_AFTER && self.next_timeout().is_some_and(|at| now.since(at) > LATE_AFTER);
+        // `credit` is the part of the elapsed time that counts as running. Expiry uses the running time, which leaves out
+        // stalls.
         let credit = self.stalls.credit(now, passed, is_late);
         self.ctx.running_time = self.ctx.running_time + credit;
         self.joining.on_stall(&self.ctx, passed.saturating_sub(credit));
@@ -309,6 +315,7 @@ impl DhtNode {
                 self.ctx.members.record_contact(self.ctx.now, from.id);
             }
             self.death_proofs.on_contact(from.id);
+            // A held node waits for its ring's feature level to be raised, and takes no part in its partitions until then.
             if self.ctx.phase == Phase::Held && !hold::admits(&message) {
                 return;
             }
@@ -319,6 +326,9 @@ impl DhtNode {
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
     fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
+        // A retired sender was removed or has left for good. A durable node accepts only greetings from a member until that
+        // member has confirmed that the node's data directory is current. Any node accepts only greetings from a durable sender
+        // at an unexpected address, which may be a second process with its id.
         let is_dropped = ctx.peers.retired.contains(&from.id)
             || (ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from))
                 && !matches!(message, Message::Greeting(_));
@@ -490,6 +500,7 @@ impl DhtNode {
         if self.needs_flush {
             self.flush();
         }
+        // Some direct link is broken, so a message may have to go through another member.
         if self.ctx.members.has_detours() {
             return self.pop_effect().map(|effect| relay::route(&self.ctx, effect));
         }
@@ -509,6 +520,7 @@ impl DhtNode {
     }
 
     fn pop_effect(&mut self) -> Option<Effect> {
+        // A durable node holds some effects back until its write-ahead log is synced.
         if self.ctx.journal.is_some() {
             return durability::poll_effect(&mut self.ctx);
         }
@@ -593,6 +605,7 @@ impl DhtNode {
 
     /// The failure for client operations while this node is not serving.
     fn not_ready(&self) -> Option<Failure> {
+        // A leaving node that has handed everything over already sends its clients to other nodes.
         let phase = if self.leaving.is_drained(&self.ctx) { Phase::Left } else { self.ctx.phase };
         (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
     }
@@ -633,6 +646,7 @@ impl DhtNode {
         if let Some(txn) = edit.txn_mut()
             && txn.is_read_only()
         {
+            // A transaction that only reads needs no log entry. `Waiter::ReadOnlyEdit` still gives it the reply of an edit.
             let query = Query::Txn(Box::new(core::mem::take(txn)));
             return self.begin_operation(id, invalid, partition, GatewayOp::Query(collection, query));
         }

@@ -1,5 +1,9 @@
 //! Bounds and acknowledges the results that replicas cache in this gateway's client sessions.
 //!
+//! A gateway is the node that received a client's request. It numbers its writes in a *client session* with each partition,
+//! whose replicas cache the results, so that a repeated write is applied only once. Each write also *acknowledges* a sequence
+//! number, which lets the replicas drop the results up to it.
+//!
 //! A session caches each result until a later write of the gateway to that partition is applied. That may be never,
 //! or the writes may be refused because memory is full. Once its results are large, the gateway therefore sends an
 //! empty commit, which a full node accepts, until one has been applied.
@@ -33,6 +37,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The results that one session may still cache.
 #[derive(Debug, Default)]
 struct Unacked {
+    /// The ID of the session.
     session: Index,
     /// The sequence number and size of each, in the order of their arrival.
     results: VecDeque<(u64, usize)>,
@@ -41,6 +46,7 @@ struct Unacked {
     latest: u64,
     /// When to send the next acknowledgement.
     due: Option<Time>,
+    /// Whether an empty commit is in flight.
     is_sending: bool,
 }
 
@@ -48,6 +54,7 @@ struct Unacked {
 #[derive(Debug, Default)]
 pub(super) struct Acks {
     partitions: BTreeMap<PartitionId, Unacked>,
+    /// When `send_acks` next has to look at the partitions.
     pub(super) due: Option<Time>,
 }
 
@@ -60,6 +67,8 @@ impl Acks {
         result: &OperationResult,
         is_open: bool,
     ) {
+        // What this operation has acknowledged, the size of the result to track for it (0 for none), and the wait before an
+        // empty commit. The defaults are for an operation that is not known to be applied.
         let (mut acked_up_to, mut bytes, mut delay) = (0, 0, RETRY_DELAY);
         if let (Some(seq), OperationResult::Answered(AttemptResult::Applied(answer))) = (o.seq, result) {
             (acked_up_to, bytes, delay) = (seq.acked_up_to, cached_bytes(answer), DELAY);
@@ -86,6 +95,7 @@ impl Acks {
             }
         }
         let Some(unacked) = self.partitions.get_mut(&o.partition) else { return };
+        // If the operation that has ended was the empty commit, another may be sent.
         unacked.is_sending &= o.waiter != Waiter::Ack;
         // Each applied write has carried an acknowledgement itself.
         if o.seq.is_some_and(|seq| seq.session == unacked.session) {
@@ -136,6 +146,7 @@ impl Gateway {
         };
         let session = self.sessions.get(SessionKey { partition, for_decisions: false });
         let acked_up_to = session.acked_up_to(unacked.session);
+        // The new entry would acknowledge up to `acked_up_to` itself, so only the later results count.
         let left = unacked.results.iter().filter(|(seq, _)| *seq > acked_up_to).map(|(_, bytes)| bytes);
         session.is_open_as(unacked.session) && left.sum::<usize>() > bytes_max
     }

@@ -1,6 +1,7 @@
 //! Which partitions have just shown this gateway that they have a quorum.
 //!
-//! That only saves a transaction a read. No result depends on it.
+//! A transaction that sends its decision to a partition without a quorum keeps its locks for the whole outage, so it first
+//! tests that partition with a read. A recent answer only saves that read. No result depends on it.
 
 use super::{Gateway, OperationResult};
 use crate::context::Context;
@@ -12,7 +13,7 @@ use store::CommandResult;
 /// a quorum keep their locks for the whole outage, like those that were under way.
 const RECENT_DIVISOR: u32 = 5;
 
-/// Until when the last answer of each partition counts.
+/// Until when the last answer of each partition counts, by the partition's index.
 #[derive(Debug, Default)]
 pub(super) struct RecentAnswers(Vec<Time>);
 
@@ -29,7 +30,8 @@ impl RecentAnswers {
     }
 }
 
-/// A leader reports some conflicts without asking its followers, and a long poll was confirmed when it began.
+/// Whether a result shows that its partition had a quorum just now. Conflicts do not, because a leader reports some without
+/// asking its followers. Queries do not, because a long poll was confirmed only when it began.
 fn proves_quorum(result: &OperationResult) -> bool {
     let OperationResult::Answered(answer) = result else { return false };
     if let AttemptResult::Applied(applied) = answer {

@@ -1,5 +1,9 @@
 //! The ids of this node's transactions, which are sequence numbers in its sessions for decisions.
 //!
+//! A *decision* is the record, in one partition, of whether a transaction has committed. The *participants* are the partitions
+//! in which the transaction has locks, and they may have to ask for it. A *session* numbers this node's writes to a partition,
+//! and keeps their results until the node *acknowledges* them. An id is *released* when its decision is no longer needed.
+//!
 //! A partition drops a decision when a later entry of the session acknowledges its id. A session that has become idle
 //! sends an empty commit for that.
 //!
@@ -20,6 +24,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// The sessions whose latest released id is not acknowledged yet.
 #[derive(Debug, Default)]
 pub(super) struct UnackedDecisions {
+    /// When each session last released an id, by partition and session ID.
     released_at: BTreeMap<(PartitionId, Index), Time>,
     pub(super) due: Option<Time>,
 }
@@ -43,6 +48,7 @@ impl Gateway {
         self.decisions.due.get_or_insert(ctx.now + IDLE_AFTER);
     }
 
+    /// Sends an empty commit in each idle session, which acknowledges its released ids.
     pub(super) fn acknowledge_decisions(&mut self, ctx: &mut Context) {
         if self.decisions.due.is_none_or(|at| at > ctx.now) {
             return;
@@ -50,7 +56,7 @@ impl Gateway {
         let idle = self.decisions.released_at.iter().filter(|(_, at)| ctx.now.since(**at) >= IDLE_AFTER);
         for (partition, index) in idle.map(|(session, _)| *session).collect::<Vec<_>>() {
             let Some(seq) = self.sessions.find(session_of(partition), index).next_seq(0) else {
-                // The session is closed or in doubt. The entry stays, so the next round tries again.
+                // The session is closed, or may have been. It stays in `released_at`, so the next round tries again.
                 self.open_session(ctx, session_of(partition));
                 continue;
             };
@@ -62,6 +68,7 @@ impl Gateway {
         self.decisions.due = (!self.decisions.released_at.is_empty()).then(|| ctx.now + IDLE_AFTER);
     }
 
+    /// Handles the end of such an empty commit, which had the id `ack`.
     pub(crate) fn on_decisions_acknowledged(&mut self, ctx: &Context, ack: &TxId, result: &OperationResult) {
         if matches!(result, OperationResult::Answered(_)) {
             self.sessions.find(session_of(ack.partition), ack.session).complete(ack.session, ack.seq);

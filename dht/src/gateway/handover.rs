@@ -1,6 +1,7 @@
 //! Follows a transfer of leadership over long links, so that it costs a write at most one more round trip.
 //!
-//! The successor holds the writes that reach it before it is elected (`replication::handover`).
+//! The *successor* is the member to which a partition's leader hands over. It queues the writes that reach it before it is
+//! elected (`replication::handover`).
 
 use super::{Gateway, PendingOperation};
 use crate::context::Context;
@@ -10,8 +11,8 @@ use ring::{NodeRef, PartitionId};
 impl Gateway {
     /// Sends a partition's small writes to the member that takes over, without waiting for the old leader to turn them away.
     pub(crate) fn on_successor(&mut self, ctx: &mut Context, id: PartitionId, successor: NodeRef) {
-        // The successor holds only small writes. An operation that is backing off will find the new leader in
-        // the cache.
+        // The successor queues only small writes. A write is sent again only if its latest attempt went to another node and is
+        // unanswered. One that is backing off will find the new leader in the cache.
         let is_misdirected = |o: &&PendingOperation| {
             o.partition == id
                 && o.operation.action().is_some()

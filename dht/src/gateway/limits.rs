@@ -1,4 +1,8 @@
 //! Request validation at the gateway, before any message is sent.
+//!
+//! The gateway is the node that received the request. A *plain key* is hashed to its partition, while a *collection* is a named
+//! set of ordered keys in one partition, as in etcd. A *find* queries documents by a filter, and a *sweep* reads all
+//! partitions. The ring's *feature level* says which commands all its nodes can apply.
 
 use crate::config::Config;
 use crate::context::Context;
@@ -158,7 +162,7 @@ pub(crate) fn range_too_long(config: &Config, span: &KeyRange) -> Option<Failure
     start_too_long(config, &span.from).or_else(|| start_too_long(config, end?))
 }
 
-/// A bound that follows a key extends that key by a zero byte.
+/// The reason to reject a bound for its length. The bound just after a key is that key and a zero byte, which is not counted.
 fn start_too_long(config: &Config, from: &Key) -> Option<Failure> {
     let from = from.as_bytes();
     key_too_long(config, &Key::new(from.strip_suffix(b"\0").unwrap_or(from)))

@@ -1,7 +1,9 @@
 //! Opens the gateway's client sessions.
 //!
-//! A write that finds no session names one, and travels right behind its opening. A transaction opens its
-//! sessions ahead of its writes, and lets the partitions choose their IDs, which are shorter.
+//! In a *client session*, a gateway numbers its writes to one partition, so that each is applied at most once. A log entry, the
+//! *opening*, creates it. A write that finds no session *names* one, that is, chooses its ID at random, and travels right
+//! behind its opening. A transaction opens its sessions ahead of its writes, and lets the partitions choose their IDs, which
+//! are shorter.
 //!
 //! For example, a gateway's first write to a partition sends `OpenNamedSession` and the write together, which
 //! saves a round trip. Such an attempt is *early*. If it arrives first, the partition answers `Closed`, as it
@@ -45,9 +47,12 @@ impl Gateway {
     ) -> Option<SessionSeq> {
         let o = self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut()?;
         let session = self.sessions.get(key);
+        // Invariant 2. A commit has an id if its client may send it again through another node.
         let awaits_confirmation = !session.is_usable() && o.operation.is_commit_with_id();
         if o.seq.is_none() && !awaits_confirmation {
             if session.needs_name() {
+                // A partition refuses names of old generations, so that a late duplicate of an opening cannot reopen a closed
+                // session.
                 let generation = self.generation_floor.saturating_add(1);
                 session.set_name(SessionName {
                     session: ctx.rng.next_u64(),
@@ -61,6 +66,7 @@ impl Gateway {
         if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
             return seq;
         }
+        // The session is not known to be open. A write that has a number is sent early, unless it has to await the opening.
         let early = if o.awaits_opening { None } else { seq };
         if early.is_some() {
             o.early_attempts = o.attempt + 1;
@@ -82,6 +88,7 @@ impl Gateway {
         let is_early =
             attempt <= o.early_attempts && o.seq.is_some_and(|seq| session.is_open_as(seq.session));
         o.awaits_opening |= is_early;
+        // The reply to an older attempt needs no retry, because a later attempt has been sent already.
         if is_early && attempt == o.attempt {
             self.send_attempt(ctx, op_id);
         }
@@ -99,6 +106,7 @@ impl Gateway {
         let (session, mut index) = (self.sessions.get(key), None);
         if let OperationResult::Answered(AttemptResult::Applied(answer)) = result {
             if let CommandResult::Done { version, .. } = answer {
+                // The result of an opening has the session's ID in place of a version.
                 index = Some(*version);
             } else if let (CommandResult::NameSpent { generation_floor }, Opening::Named(name)) =
                 (answer, opening)

@@ -1,4 +1,9 @@
 //! The operations that a gateway executes, their waiters and their results.
+//!
+//! A gateway is the node that received a request, and sends each operation to its partition's leader. Several operations serve
+//! transactions (`docs/design/transactions.md`, `docs/design/commits.md`). A *write intent* is the write that a locked key gets
+//! if its transaction commits. A *point* is a position in a log from before a commit was first sent, by which the commit is
+//! applied at most once. After a conflict, a transaction *reserves* its keys, and waits for its *turn* at them.
 
 use super::SessionKey;
 use super::sessions::Opening;
@@ -25,7 +30,7 @@ pub(crate) enum Waiter {
     Point(messages::api::RequestId, PartitionId, Option<u64>),
     /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
     Coordinator(u64, usize),
-    /// The job with this id, which asks whether another sending of its commit was applied.
+    /// The job with this id, which asks whether another copy of its commit's request was applied.
     Inquiry(u64),
     /// This gateway, to open a client session.
     Session(SessionKey),
@@ -51,7 +56,8 @@ pub(crate) enum Waiter {
 #[derive(Clone, Debug)]
 pub(crate) enum GatewayOp {
     Read(Key),
-    /// Like `Read`, with a read point. It may wait for the decision about a write intent.
+    /// Like `Read`, with a read point: the place in the partition's log at which the key was read. It may wait for the decision
+    /// about a write intent.
     TxRead {
         key: Key,
         waits_for_locks: bool,
@@ -115,7 +121,8 @@ impl GatewayOp {
             || matches!(self, GatewayOp::Point(read) if read.reservation.is_some())
     }
 
-    /// Whether it decides a commit whose client may send it again to another node, and that relies on timers for that.
+    /// Whether it decides a commit that its client may send again to another node, and that is applied at most once only if it
+    /// does not arrive too late. The `Once` actions rely on their point instead.
     pub(super) fn is_commit_with_id(&self) -> bool {
         self.action().is_some_and(|action| match action {
             Action::Conclude(conclusion) => conclusion.ticket.is_some(),

@@ -1,4 +1,7 @@
 //! An operation that has no result yet: what its next attempt carries, and how long that may take.
+//!
+//! An *attempt* is one transmission of the operation to the presumed leader of its partition. A *probe* asks that leader
+//! whether it already has a large write, so that the write need not be sent again.
 
 use super::{GatewayOp, LARGE_BYTES, OperationResult, Waiter};
 use crate::context::Context;
@@ -16,7 +19,7 @@ use store::SessionSeq;
 const BYTES_PER_MS: usize = 4 << 10;
 /// A restore saturates the ring, and each retry would put its entries into the log again.
 const RESTORE_TIMEOUT_FACTOR: u32 = 4;
-/// A write is probed before it is repeated if this many of its size are a large write. That is 16 KiB by default.
+/// A write is probed before it is repeated if its size times this number counts as large. That is from 16 KiB by default.
 const PROBED_WRITES_PER_LARGE: usize = 16;
 
 #[derive(Debug)]
@@ -27,11 +30,14 @@ pub(super) struct PendingOperation {
     pub(super) operation: GatewayOp,
     /// Bytes of keys and values in the operation.
     pub(super) size: usize,
+    /// A write's number in its client session, by which it is applied at most once.
     pub(super) seq: Option<SessionSeq>,
+    /// The number of the latest attempt, or 0 before the first.
     pub(super) attempt: u32,
     /// The attempts up to this one were sent before their session was known to be open.
     pub(super) early_attempts: u32,
-    /// Whether the next attempt waits for the opening, because one has overtaken it or a member is silent.
+    /// Whether the next attempt waits until its session is open, because an earlier one has overtaken the request that opens
+    /// it, or because a member is silent.
     pub(super) awaits_opening: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
@@ -40,7 +46,7 @@ pub(super) struct PendingOperation {
     pub(super) backoffs: u32,
     /// Whether it last had to wait because its partition was overloaded.
     pub(super) is_overloaded: bool,
-    /// Whether a leader has reported that it waits for its transaction's turn.
+    /// Whether a leader has reported that this read waits behind other transactions that have reserved its keys.
     pub(super) is_queued: bool,
     /// How often a node has named another as the leader.
     pub(super) redirects: usize,
@@ -85,6 +91,7 @@ impl PendingOperation {
         {
             OperationResult::Rejected(Rejection::Overloaded)
         } else if self.unanswered.is_empty() || is_reading {
+            // Nothing was applied: every attempt was rejected, or the operation only reads.
             OperationResult::Unavailable(waited)
         } else {
             OperationResult::Unknown(waited)
@@ -132,7 +139,7 @@ impl PendingOperation {
         let target = self.target.filter(|target| ctx.member(target.id).is_live())?.id;
         let timeout = self.attempt_timeout(ctx);
         if ctx.now < self.sent_at + timeout {
-            // It was woken by a loss of leadership.
+            // The attempt is not overdue, so a loss of leadership has woken the operation, and waiting longer is of no use.
             return None;
         } else if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition))
             || self.size >= PAYLOAD_BYTES_MIN && !ctx.links.has_room(target, Class::Small)

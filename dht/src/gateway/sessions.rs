@@ -1,4 +1,10 @@
 //! A gateway's state for each partition: its client sessions and the cached leader.
+//!
+//! A gateway is the node that received a client's request. It numbers its writes in a *client session* with each partition,
+//! whose replicas cache the results, so that a repeated write is applied only once. The gateway *acknowledges* the numbers
+//! whose results can be dropped. A session's ID, called `index` here, is chosen either by the partition (*numbered*) or by the
+//! gateway (*named*). Its *nonce* is the serial number of the request that opened it. See `docs/design/log.md`, "Client
+//! sessions".
 
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, to_u64};
@@ -21,6 +27,7 @@ pub(crate) struct SessionKey {
 pub(crate) enum Opening {
     /// The partition chooses the ID of the session with this nonce.
     Numbered(u64),
+    /// The gateway has chosen the ID, so that a write can follow without waiting for the reply.
     Named(SessionName),
 }
 
@@ -36,14 +43,16 @@ impl Opening {
 /// The gateway's side of one client session.
 #[derive(Debug, Default)]
 pub(super) struct GatewaySession {
+    /// The session's ID, or `None` if there is no session.
     index: Option<Index>,
+    /// The last sequence number that was assigned.
     last: u64,
     /// Sequence numbers without a final result, in ascending order, each with the id of its operation.
     in_flight: VecDeque<(u64, u64)>,
     is_opening: bool,
     /// The nonce with which the open session was opened.
     nonce: u64,
-    /// The generation of its name, if this gateway has chosen its ID.
+    /// The generation of its name, if this gateway has chosen its ID. A partition refuses names of old generations.
     generation: Option<u64>,
     /// Whether it has a name, and the partition has yet to confirm that it is open.
     is_unconfirmed: bool,
@@ -92,7 +101,7 @@ impl GatewaySession {
         self.is_unconfirmed && self.index == Some(index)
     }
 
-    /// Has an open session checked before its next use.
+    /// Marks an open session as possibly closed, so that it is opened again before its next use.
     pub(super) fn doubt(&mut self) {
         self.is_doubted = self.index.is_some();
     }
@@ -186,6 +195,7 @@ impl GatewaySession {
     /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
     pub(super) fn on_opened(&mut self, opening: Opening, index: Option<Index>) -> Vec<u64> {
         (self.is_opening, self.opened_by) = (false, None);
+        // Only a successful opening shows that the session is open.
         self.is_doubted &= index.is_none();
         self.is_unconfirmed &= index.is_none();
         // A higher index is a new session, whose numbers start again. A lower one comes from a lagging local
@@ -201,6 +211,7 @@ impl GatewaySession {
 /// All sessions of this gateway, and its leader cache.
 #[derive(Debug, Default)]
 pub(super) struct GatewaySessions {
+    /// Two for each partition: the one for ordinary writes, and then the one for decisions.
     sessions: Vec<Option<Box<GatewaySession>>>,
     /// Sessions for decisions in which no transaction begins for now. There is at most one for each concurrent transaction.
     set_aside: BTreeMap<(PartitionId, Index), GatewaySession>,
@@ -244,6 +255,7 @@ impl GatewaySessions {
         self.set_aside.insert((id.partition, index), blocked);
     }
 
+    /// Marks all current sessions as possibly closed. Leaders close the sessions of a gateway that seems to be gone.
     pub(super) fn doubt_all(&mut self) {
         self.sessions.iter_mut().flatten().for_each(|session| session.doubt());
     }

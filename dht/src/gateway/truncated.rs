@@ -1,5 +1,8 @@
 //! Results that arrive without their keys and values, because they were too large to cache or to send.
 //!
+//! A partition caches each write's result under its sequence number, and answers a repeated write from that cache. A write that
+//! is to run again therefore needs a new number.
+//!
 //! Invariant: a client never gets a truncated result. An operation that changed nothing runs again, and any other
 //! has an unknown outcome.
 
@@ -28,6 +31,7 @@ impl Gateway {
     /// Gives an operation a new sequence number, and a new id so that replies for the old number are ignored.
     fn run_again(&mut self, ctx: &mut Context, op_id: u64) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
+        // The id keeps its slot and its boot count. Only the 32 bits of the generation between them change.
         let new_id = op_id & !(u64::from(u32::MAX) << SLOT_BITS) | u64::from(self.generation) << SLOT_BITS;
         let Some(o) = self.get(op_id) else { return };
         (o.id, o.attempt) = (new_id, 0);

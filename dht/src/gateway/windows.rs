@@ -1,5 +1,8 @@
 //! Limits the large writes that a gateway has in flight in each partition.
 //!
+//! The *window* is the first `window_bytes` of a partition's queue, and the writes that start within it are sent. A write's
+//! *slot* is its place in the gateway's table of pending operations.
+//!
 //! A leader turns away what exceeds its limit on undecided entries. Sending megabytes only to have them rejected would
 //! crowd out the entries that it waits for, so large writes queue here instead, in the order of their arrival.
 

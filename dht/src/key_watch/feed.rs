@@ -1,5 +1,11 @@
 //! A gateway's subscription to one source, for all its watchers together.
 //!
+//! A *source* is either the replicas' *change logs*, which only name the changed keys, or the *history* of a *rule*, which
+//! keeps every change under a prefix. A *position* has one log index for each partition. A watcher sends one *request* after
+//! another, each with its position. In a partition, a request is *current* if it is at the feed's *shared position*, and
+//! otherwise *behind*. A node answers a poll with *reports*, each on one part of a partition's log. See
+//! `docs/design/watches.md`, "Feeds".
+//!
 //! The feed polls each leading node from one shared position, and passes the events to the requests that are current. A request
 //! that is behind reads its own pages, so it holds up no other. The cost of an event is independent of the idle watchers.
 //!
@@ -51,6 +57,7 @@ enum Purpose {
     },
     /// For the current position, on behalf of all requests that have arrived before it.
     Start,
+    /// For the changes after the position of one request that is behind.
     Read(Read),
 }
 
@@ -58,7 +65,9 @@ enum Purpose {
 struct SentPoll {
     id: u64,
     purpose: Purpose,
+    /// The partitions that the node was thought to lead.
     led: Vec<PartitionId>,
+    /// Whether it is a long poll, which the node keeps until it has something to report.
     waits: bool,
     /// Whether it would name other partitions or prefixes now.
     is_outdated: bool,
@@ -70,7 +79,8 @@ struct SentPoll {
 #[derive(Debug, Default)]
 struct Link {
     sent: Option<SentPoll>,
-    /// Whether its last poll was a shared one, and was answered. Otherwise the next must be, and does not wait.
+    /// Whether its last poll was a shared one, and was answered. Otherwise the next must be shared (invariant 3), and is not a
+    /// long poll.
     has_shared: bool,
     next_shared: Time,
 }
@@ -125,7 +135,8 @@ impl Feed {
         self.requests.into_values().map(|request| request.id)
     }
 
-    /// Whether it has nothing to follow, or rests and knows of no outage that its next request should hear of.
+    /// Whether the feed can be dropped: its rule does not exist, or it rests and knows of no outage that its next request
+    /// should hear of.
     pub(super) fn is_disposable(&self) -> bool {
         self.lacks_rule && self.requests.is_empty()
             || self.next_check.is_none() && self.lanes.iter().all(|(_, lane)| !lane.is_unreachable)
@@ -144,6 +155,7 @@ impl Feed {
         }
         let number = ctx.next_id();
         (self.lacks_rule, self.has_new_request) = (false, true);
+        // If the request widens the polled prefixes, the kept events and the polls in flight lack its keys (invariant 1).
         if self.interests.add(number, &request.prefixes) {
             self.lanes.forget_events();
             for sent in self.links.values_mut().filter_map(|link| link.sent.as_mut()) {
@@ -154,6 +166,8 @@ impl Feed {
             }
         }
         for (partition, lane) in self.lanes.iter().take(request.share.end).skip(request.share.start) {
+            // A request is current only if it wants changes, is exactly at the shared position, and has no unfinished work
+            // there, such as a listing.
             let index = request.position.indexes[partition.index()];
             if index != lane.reached
                 || request.goal != Goal::Changes
@@ -167,7 +181,7 @@ impl Feed {
         self.settle(ctx, number);
     }
 
-    /// Lets a request join the others where it can, and answers it if it is ready.
+    /// Makes a request current wherever the kept events bridge the gap to the shared position, and answers it if it is ready.
     fn settle(&mut self, ctx: &mut Context, number: u64) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if request.goal == Goal::Changes {
@@ -185,6 +199,8 @@ impl Feed {
                 }
                 !has_room
             });
+            // A doubt is one leader's statement that it cannot continue the position. It ends when the request has caught up,
+            // or the leader has changed.
             request.doubts.retain(|partition, doubt| {
                 behind.contains(partition) && self.lanes[*partition].leader == Some(doubt.leader)
             });
@@ -250,6 +266,7 @@ impl Feed {
         }
     }
 
+    /// Periodic work: lets an unused feed rest, gives up overdue polls and lost leaders, and answers overdue requests.
     fn check(&mut self, ctx: &mut Context) {
         let (now, poll_timeout) = (ctx.now, ctx.config.watch_poll_timeout);
         if self.requests.is_empty() && now.since(self.last_request) > poll_timeout {
@@ -289,7 +306,8 @@ impl Feed {
             Goal::Start => ctx.config.operation_deadline,
             Goal::Probe => probe_timeout,
             Goal::Changes if request.doubts.is_empty() => poll_timeout,
-            // The next request would begin to doubt again.
+            // The request has to outlast its doubts. The next one would start their timers again, so a loss might never be
+            // reported.
             Goal::Changes => poll_timeout + doubt_timeout(ctx, PositionLoss::Ahead) * 2,
         };
         let waits =
@@ -325,6 +343,8 @@ impl Feed {
             let link = self.links.entry(node.id).or_default();
             let (has_shared, next_shared) = (link.has_shared, link.next_shared);
             let sent = link.sent.as_ref().map(|sent| (sent.waits, sent.is_outdated));
+            // A poll that is answered at once is never replaced (invariant 2). A request may send its own poll only after a
+            // shared one was answered (invariant 3).
             if sent.is_some_and(|(waits, _)| !waits) || has_shared && self.send_own_poll(ctx, node, reads) {
                 continue;
             }
@@ -350,6 +370,7 @@ impl Feed {
     fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, reads: usize) {
         let (led, sought) = (self.cursors_of(Some(node.id)), self.cursors_of(None));
         if led.is_empty() && sought.is_empty() {
+            // There is nothing to ask of this node. That counts as a shared poll, so that the requests may read from it.
             let former = self.links.insert(node.id, Link { has_shared: true, ..Link::default() });
             if former.is_some_and(|former| !former.has_shared) {
                 self.send_own_poll(ctx, node, reads);
@@ -364,7 +385,8 @@ impl Feed {
         self.send(ctx, node, poll, Purpose::Shared { is_narrow: false }, usize::MAX);
     }
 
-    /// Sends the poll of the first request that needs one from this node. Returns whether there was one.
+    /// Sends the poll of the first request that is behind and needs one from this node. Returns whether there was one. A
+    /// request's limit on events is divided among `reads` nodes.
     fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) -> bool {
         let mut wake_at: Option<Time> = None;
         let mut wanted = self.readers.iter().filter_map(|number| Some((*number, self.requests.get(number)?)));
@@ -400,6 +422,8 @@ impl Feed {
     fn own_poll(&self, request: &Waiting, node: NodeId) -> Option<ChangePoll> {
         let is_led = |partition: &&PartitionId| self.lanes[**partition].leader == Some(node);
         let cursor = |partition: &PartitionId| (*partition, request.position.indexes[partition.index()]);
+        // A request with doubts asks only about those partitions, and asks every node, because any replica may have the
+        // changes. One that has news starts no further read, so that it can be answered.
         let (led, sought): (Vec<_>, Vec<_>) = if !request.doubts.is_empty() {
             let doubted = || request.doubts.keys();
             (
@@ -465,6 +489,7 @@ impl Feed {
                 self.links.insert(from, Link { sent: None, has_shared: true, next_shared });
                 self.update_leaders(ctx, from, &sent.led, &reply.reports);
                 let mut touched = self.readers.clone();
+                // Invariant 1: the reports of a narrow poll may lack the events of a newer request.
                 if !is_narrow {
                     reply
                         .reports
@@ -584,6 +609,8 @@ impl Feed {
     /// Moves the shared position of a partition. Adds the requests that this concerns to `touched`.
     fn on_shared_report(&mut self, ctx: &Context, mut report: WatchReport, touched: &mut BTreeSet<u64>) {
         let (partition, reached) = (report.partition, self.lanes[report.partition].reached);
+        // Invariant 4: the shared position jumps at a loss, at a report that starts after it, at unfinished work and at a
+        // listing.
         let is_relisted = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
         if reached == CURSOR_NOW {
             if report.is_leader && report.loss.is_none() {

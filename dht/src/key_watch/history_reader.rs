@@ -1,5 +1,10 @@
 //! Reads the events after a watcher's position from one replica's history, and the values of its listings.
 //!
+//! A *history* keeps every change of the plain keys, or of the collections, under a prefix. Its `Queue` has them by log entry,
+//! and may lack those up to its *floor*. A *listing* gives a watcher the current values, at the start of a watch or where
+//! changes are missing. A *position* is a log index with a `Progress`, which records the work that a read has left
+//! *unfinished*: a part of an entry, of a listing or of a collection's revision.
+//!
 //! Invariants:
 //! 1. The events, and the position after them, depend only on replicated state. So any replica can continue from that position.
 //! 2. A page of a listing is read at the end of the log, after the changes of the names before it. A change is therefore either
@@ -48,6 +53,7 @@ pub(super) struct HistoryReader<'a> {
     pub(super) queue: &'a Queue,
     /// They are in order, and none has another as its prefix.
     pub(super) prefixes: &'a [Key],
+    /// The position: the last entry that has been read completely.
     pub(super) index: &'a mut Index,
     pub(super) progress: &'a mut Progress,
     pub(super) budget: &'a mut Budget,
@@ -86,7 +92,8 @@ impl HistoryReader<'_> {
     fn read_changes(&mut self) -> Result<bool, PositionLoss> {
         let queue = self.queue;
         let lost = |floor: Floor| PositionLoss::History(floor.loss);
-        // A position within an entry counts the events of all keys there, so it needs those of the hot keys too.
+        // A position within an entry counts the events of all keys there. So it also needs those that a trim has discarded only
+        // for some other, frequently written keys.
         if self.progress.passed > 0 && *self.index < queue.floor().index {
             return Err(lost(queue.floor()));
         }
@@ -106,9 +113,11 @@ impl HistoryReader<'_> {
                     break;
                 }
             } else if entry_bytes > 0 && entry_bytes + change.size_bytes() > self.budget.entry_bytes {
+                // Invariant 4: the rest of this entry does not fit the message.
                 self.budget.bytes = 0;
                 break;
             }
+            // `passed` counts the events that were read of an entry. The index moves only with the entry's last event.
             if changes.peek().is_some_and(|next| next.index == change.index) {
                 self.progress.passed = self.progress.passed.saturating_add(1);
             } else {
@@ -124,6 +133,8 @@ impl HistoryReader<'_> {
         Ok(false)
     }
 
+    /// Whether a change is watched and is in no listing: neither in one that is still to come, nor in a repeated one (invariant
+    /// 2).
     fn is_wanted(&self, change: &Event) -> bool {
         let Progress { unlisted_from, relisted, .. } = &*self.progress;
         has_prefix(&change.key, self.prefixes)
@@ -142,6 +153,8 @@ impl HistoryReader<'_> {
                 });
             }
             Cause::CollectionChanged => {
+                // The queue has only the collection's name and revision. `finish_collection` reads the changed keys from the
+                // collection.
                 let (sub_revision, from) = (Some(0), Key::new(b""));
                 self.progress.unfinished =
                     Some(Unfinished { collection: key, revision: version, sub_revision, from });
@@ -200,6 +213,8 @@ impl HistoryReader<'_> {
             let collection = records.collections().get(&name);
             let rest =
                 |sub_revision, from| Unfinished { collection: name.clone(), revision, sub_revision, from };
+            // With a `sub_revision`, the changes of one revision are read, and otherwise a page of a listing. If the collection
+            // no longer has that revision, the watcher gets a gap and a new listing.
             if let Some(sub_revision) = sub_revision {
                 let Some((items, next)) =
                     collection.revision_part(revision, (sub_revision, from), self.part_bytes_max(&name))

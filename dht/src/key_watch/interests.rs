@@ -1,4 +1,7 @@
 //! The prefixes of a feed's watchers: an index from a key to the requests that want it, and the few prefixes that polls name.
+//!
+//! A *feed* is a gateway's one subscription for many watchers. It polls the leaders with prefixes that cover those of all its
+//! watchers, and passes each event only to the requests that want it. Requests are identified by their numbers in the feed.
 
 use core::time::Duration;
 use messages::key_watch::has_prefix;
@@ -86,7 +89,8 @@ pub(super) fn disjoint(prefixes: &[Key]) -> Vec<Key> {
     all
 }
 
-/// A few short prefixes, of which each of the given ones has one, and by how much they are shorter than the limit.
+/// Shortens the prefixes until at most `PREFIXES_MAX` remain, which cover all the given ones. Also returns by how many bytes
+/// their greatest allowed length is below `PREFIX_BYTES_MAX`.
 fn common_prefixes<'a>(prefixes: impl Iterator<Item = &'a [u8]>, mut cut_bytes: usize) -> (Vec<Key>, usize) {
     let mut all: Vec<&[u8]> = prefixes.collect();
     all.sort_unstable();

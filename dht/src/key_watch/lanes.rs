@@ -1,5 +1,9 @@
 //! What a feed knows of each partition: its leader, the position that the current watchers share, and the latest events.
 //!
+//! A *feed* is a gateway's one subscription for many watchers, and a *lane* is its state for one partition. A position is an
+//! index in that partition's log. A watcher is *current* if it is at the shared position. The latest events are kept because
+//! the shared position may move between two requests of a watcher.
+//!
 //! Invariants:
 //! 1. A lane has every event with one of the polled prefixes after `kept_after` and up to `reached`. A watcher whose position
 //!    is between the two can therefore join the others.
@@ -28,6 +32,7 @@ pub(super) struct Lane {
     pub(super) lag_ms: u64,
     /// The shared position, or [`CURSOR_NOW`] until a leader has given one.
     pub(super) reached: Index,
+    /// `recent` has all events after this entry (invariant 1).
     kept_after: Index,
     recent: VecDeque<WatchEvent>,
 }
@@ -86,6 +91,7 @@ impl Lanes {
         (0..).map(PartitionId).zip(&mut self.all)
     }
 
+    /// Drops the kept events, and leaves the shared positions as they are.
     pub(super) fn forget_events(&mut self) {
         self.all.iter_mut().for_each(|lane| lane.restart_at(lane.reached));
         (self.parts, self.bytes) = (VecDeque::new(), 0);

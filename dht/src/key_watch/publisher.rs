@@ -1,5 +1,10 @@
 //! Answers the gateways' polls for changes, from the replicas' change logs and histories.
 //!
+//! A *change log* only names the recently changed keys of a partition (`WatchSource::Latest`). A *history* keeps every change
+//! under the prefix of a *rule*. A poll has a *cursor*, a log index, for each partition, and is *parked* here until it has news
+//! or its time is up. The reply has *reports*, each on one part of a partition's log. *Freshness checks* are periodic messages
+//! by which a leader learns that a quorum still follows it.
+//!
 //! Invariants:
 //! 1. A report has every key with one of the prefixes that changed in its part of the log.
 //! 2. A parked poll follows the logs, so the changes of other keys do not leave it behind.
@@ -39,9 +44,11 @@ struct Cursor {
     partition: PartitionId,
     /// Whether the gateway thinks that this node leads.
     is_led: bool,
+    /// The entry after which the gateway wants the changes.
     asked: Index,
     /// None of the poll's keys has changed after `asked` and up to this entry.
     reached: Index,
+    /// Unfinished work in a history, such as a listing.
     progress: Option<Box<Progress>>,
     lag_ms: u64,
     has_news: bool,
@@ -96,6 +103,7 @@ impl Publisher {
 
     fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut poll: ParkedPoll) {
         let key = (poll.gateway.id, poll.source.clone());
+        // A duplicate or delayed poll must not replace a newer one.
         if self.polls.get(&key).is_some_and(|parked| parked.id >= poll.id) {
             return;
         }
@@ -118,6 +126,7 @@ impl Publisher {
         self.next_check = if has_history { ctx.now } else { ctx.now + CHECK_INTERVAL };
         let stepped: Vec<PartitionId> = core::mem::take(&mut replicas.stepped).iter().collect();
         self.polls.retain(|_, poll| {
+            // Invariant 4. At its deadline, a poll looks at all its replicas once more.
             let only = (ctx.now < poll.deadline).then_some(stepped.as_slice());
             !poll.try_reply(ctx, replicas, only, &mut self.looks)
         });
@@ -158,7 +167,7 @@ impl ParkedPoll {
         }
     }
 
-    /// Where the cursors of some partitions are, or all of them.
+    /// The indexes in `cursors` of `only` some partitions, or of all, in the order in which to read them.
     fn places(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
         let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
         let mut places: Vec<usize> = only
@@ -204,6 +213,9 @@ impl ParkedPoll {
                     }
                 }
             }
+            // News ends the wait. Besides events and losses, that is a wrong guess about the leader, a report that starts
+            // elsewhere than asked, progress in a listing, and any advance in a partition for which the gateway seeks a
+            // replica.
             cursor.has_news = report.is_leader != cursor.is_led
                 || !report.events.is_empty()
                 || report.loss.is_some()
@@ -222,6 +234,8 @@ impl ParkedPoll {
         }
         let is_due = !reports.is_empty() || budget.is_spent() || self.deadline <= ctx.now;
         if is_due {
+            // Cursors that have only passed other keys' changes do not end the wait, but are reported with any reply (invariant
+            // 2).
             let has_moved = |c: &&Cursor| !c.has_news && (c.reached != c.asked || c.lag_ms > 0);
             reports.extend(
                 self.cursors
@@ -277,6 +291,8 @@ impl Cursor {
         if report.is_leader && self.asked == CURSOR_NOW {
             (report.after, self.reached) = (chosen, chosen);
         } else if report.is_leader && self.reached < log.floor() {
+            // The change log has forgotten the changes up to its floor. The gateway sees that from the later start of the
+            // report.
             (report.after, self.reached) = (log.floor(), log.floor());
         }
         if !(log.floor()..chosen).contains(&self.reached) {
@@ -307,11 +323,13 @@ impl Cursor {
     ) -> Result<(), PositionLoss> {
         let head = p.log.chosen();
         let is_start = matches!(self.reached, CURSOR_NOW | CURSOR_UNLISTED);
+        // A follower only continues from a plain index. It starts no position (invariant 5), and continues no unfinished work.
         if !report.is_leader && (is_start || self.progress.is_some()) {
             return Ok(());
         }
         if !is_start && recovery_id(self.reached) != recovery_id(head) {
-            // The entries up to the position may be among those that the recovery has lost.
+            // The upper bits of an index identify the last forced recovery of the log. The entries up to the position may be
+            // among those that a recovery has lost.
             let is_later = recovery_epoch(self.reached) > recovery_epoch(head);
             return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
         } else if !is_start && self.reached > head {

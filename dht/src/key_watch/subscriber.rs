@@ -1,5 +1,9 @@
 //! A gateway's subscriptions, one for each source that its watchers follow.
 //!
+//! A *source* is either the replicas' change logs, which only name the changed keys, or the history of a *rule*, which keeps
+//! every change under a prefix. A `Feed` polls the leaders of one source for all its watchers. Each request brings its
+//! *position*, which has one log index for each partition.
+//!
 //! Nothing is kept for a watcher between its requests, so a slow one costs no memory, and any node can take it over.
 
 use super::feed::Feed;

@@ -1,5 +1,8 @@
 //! One request of a watcher, from its arrival to its reply.
 //!
+//! A *position* has one log index for each partition. A *feed* is the gateway's one subscription for many watchers. A *report*
+//! is a node's answer for one part of a partition's log.
+//!
 //! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of its feed, and the
 //! feed gives it the events. Where it is behind, it has a position of its own, and reads from there.
 //!
@@ -27,7 +30,7 @@ pub(super) enum Goal {
     Changes,
     /// The current position. It is behind in the partitions whose leaders have yet to reply.
     Start,
-    /// The same, but it ends early, and names those partitions.
+    /// Like `Start`, but it ends early, and names the partitions whose leaders have not replied.
     Probe,
 }
 
@@ -45,13 +48,14 @@ pub(super) struct Waiting {
     pub(super) goal: Goal,
     pub(super) began: Time,
     pub(super) prefixes: Vec<Key>,
+    /// The partitions that the watcher follows.
     pub(super) share: Range<usize>,
     pub(super) events_max: usize,
-    /// It holds only for the partitions in which the request is behind.
+    /// It is up to date only for the partitions in which the request is behind.
     pub(super) position: WatchPosition,
     pub(super) behind: BTreeSet<PartitionId>,
     pub(super) doubts: BTreeMap<PartitionId, Doubt>,
-    /// The nodes that have a read of it.
+    /// The nodes that have yet to answer one of its reads.
     pub(super) reading: BTreeSet<NodeId>,
     /// The nodes whose last reply had nothing for it, each with the time of its next read.
     pub(super) paused: BTreeMap<NodeId, Time>,
@@ -109,6 +113,7 @@ impl Waiting {
     /// Whether the request can be answered before its time is up.
     pub(super) fn is_ready(&self) -> bool {
         match self.goal {
+            // The reply waits for the reads in flight, and until every doubt is resolved.
             Goal::Changes => self.has_news && self.reading.is_empty() && self.doubts.is_empty(),
             Goal::Start | Goal::Probe => self.behind.is_empty(),
         }
@@ -142,13 +147,14 @@ impl Waiting {
         } else if let Some(loss) = report.loss {
             return Err(loss);
         } else if report.after != index {
+            // The sender no longer has the changes right after the position.
             return Err(PositionLoss::Forgotten);
         }
         self.lag = self.lag.max(Duration::from_millis(report.lag_ms));
         let events = Vec::from_iter(&report.events);
         let has_begun_work = index == CURSOR_UNLISTED || progress.is_some();
         let has_moved = report.up_to != index || report.progress.as_deref() != progress || !events.is_empty();
-        // The first report is taken in any case, since its sender has kept to the limits as far as it could.
+        // A request without events takes a report of any size, since its sender has kept to the limits as far as it could.
         if !has_moved || report.up_to == CURSOR_NOW || !self.events.is_empty() && !self.has_room(&events) {
             return Ok(false);
         }

@@ -1,5 +1,8 @@
-//! Bootstrapping a ring, so that the nodes present at its start replicate each partition from its first
-//! entry.
+//! Bootstrapping (creating) a ring, so that the nodes present at its start, its *founders*, replicate each partition from its
+//! first entry.
+//!
+//! A node is *proved dead* if it can never vote again, which a timeout cannot show (`death_proof`). An *absent* member is a
+//! durable one that is down, and may return with its data.
 //!
 //! The bootstrapping node makes a founder of every node that is waiting to join. Each founder creates its
 //! initial replicas locally. They are empty, so no snapshot is needed and any minority of the founders may
@@ -44,6 +47,7 @@ const GATHER_WINDOW: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 struct PendingJoin {
     info: MemberInfo,
+    /// Whether it is in a ring of its own, which it will abandon if it is admitted.
     has_ring: bool,
     requested_at: Time,
 }
@@ -213,6 +217,7 @@ impl Bootstrap {
         self.bootstrapped.iter().copied()
     }
 
+    /// Restores what `history` returned before a durable node's restart.
     pub(crate) fn restore_history(&mut self, bootstrapped: Vec<RingId>) {
         self.bootstrapped.extend(bootstrapped);
     }
@@ -281,6 +286,8 @@ impl Bootstrap {
     pub(crate) fn should_rebootstrap(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
         // A node that was just admitted may have replicas that it has not gossiped yet.
         let has_something = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
+        // Invariant 2. The ring is lost only if a member is dead, none is absent, this node has no replica or one without a
+        // quorum, no other member has a replica, and no write is known.
         let others = ctx.members.in_ring().filter(|m| m.node.id != ctx.me.id);
         if ctx.phase != Phase::Member
             || ctx.members.dead_infos().next().is_none()
@@ -293,6 +300,7 @@ impl Bootstrap {
             return false;
         }
         let since = ctx.now.since(*self.lost_since.get_or_insert(ctx.now));
+        // The members that are declared dead only for their silence, without a proof.
         let unheard = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
         let stagger = ctx.timeout(Timing::BootstrapTurn);
         let wait = if unheard == 0 {
@@ -301,7 +309,7 @@ impl Bootstrap {
             // Even if the silent nodes are alive, they have decided nothing without this node.
             stagger
         } else {
-            // A silent holder may only be cut off, and be acknowledging writes.
+            // A silent node with replicas may only be cut off, and be acknowledging writes.
             return false;
         };
         // Nodes without replicas take turns in the order of their ids, so that only one of them bootstraps. A

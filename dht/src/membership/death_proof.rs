@@ -1,5 +1,7 @@
 //! Proofs of death. A timeout cannot prove that a member is dead, but a new process at its address does.
 //!
+//! A member that is *proved dead* will never vote again, so its partitions may drop it even if the survivors are no majority.
+//!
 //! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there:
 //!
 //! 1. A sends one probe to 10.0.0.2 and one to its own address, each with a new nonce.
@@ -58,6 +60,7 @@ pub(crate) struct DeathProofs {
     missing: BTreeMap<NodeId, MissingMember>,
     /// The nonce of the probe to this node's own address, which is sent with each round of probes.
     own_nonce: u64,
+    /// Whether this process has answered that probe itself in the current round (invariant 2).
     owns_address: bool,
     next_probe: Option<Time>,
 }

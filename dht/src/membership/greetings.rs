@@ -1,5 +1,9 @@
 //! Greetings: members exchange their versions, boots, feature level and retired nodes.
 //!
+//! A *boot* is one start of a node, and has a number and a random *token*. A *mark* names a boot and a batch of its write-ahead
+//! log. A node's *revision* counts the changes to what it announces here. A *retired* node was removed or has left, and never
+//! votes again. The *feature level* says which commands the whole ring may use.
+//!
 //! A node greets a member until that member has acknowledged its latest revision. A greeting that asks for a
 //! reply gets one, which also says what the replier remembers of the sender's data directory.
 //!
@@ -139,6 +143,7 @@ fn willingness(ctx: &Context) -> Willingness {
 }
 
 fn greet(ctx: &mut Context, to: NodeRef) {
+    // A reply acknowledges this node's revision, and shows which boot runs at a member's new address.
     let is_settled = ctx.peers.is_up_to_date(to.id) && !is_displaced(ctx, to);
     let wants_reply = !is_settled && !ctx.peers.retired.contains(&to.id);
     let peer = ctx.peers.states.entry(to.id).or_default();
@@ -184,15 +189,18 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     if is_reply {
         peer.verified_at.get_or_insert(ctx.now);
         // A delayed greeting must not lower the acknowledgement, and that of another boot no longer counts.
+        // `acked` is the acknowledged revision of this node, and the token of the member's boot that acknowledged it.
         let before = if peer.acked.1 == peer.token { peer.acked.0 } else { 0 };
         peer.acked = (greeting.acked_revision.max(before), peer.token);
     }
+    // A newer report from this member has been recorded already.
     let is_late =
         peer.report.as_ref().is_some_and(|r| (r.boot, r.revision) > (greeting.mark.boot, greeting.revision));
     // An earlier boot that is still running learns from the reply that it has been superseded.
     let is_superseded = peer.report.as_ref().is_some_and(|r| r.boot > greeting.mark.boot);
     let wants_reply = greeting.wants_reply || is_superseded;
     let mut has_restarted = false;
+    // Invariant 2: an unverified sender may run on an outdated directory.
     if greeting.is_verified && !is_late {
         has_restarted = apply_report(ctx, replicas, greeting);
     }
@@ -215,6 +223,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     }
     ctx.members.handle_gossip(ctx.now, from, Gossip::Table { members: vec![info], has_data: false });
     let peer = ctx.peers.states.entry(from.id).or_default();
+    // Whether this boot of the member began before this node's last shutdown. The stored mark shows that for the first report.
     let has_kept_running = match &peer.report {
         Some(known) => known.has_kept_running && known.boot == mark.boot,
         None => peer.mark.is_some_and(|stored| stored.boot == mark.boot),
@@ -260,7 +269,8 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     }
 }
 
-/// Ends a hold. This node has dropped its leaders' messages, so they get the same time to contact it as after a restart.
+/// Ends a hold, in which this node has waited for its ring's feature level to be raised (`hold`). It has dropped its leaders'
+/// messages meanwhile, so they get the same time to contact it as after a restart.
 fn release(ctx: &mut Context) {
     ctx.phase = Phase::Member;
     for peer in ctx.peers.states.values_mut() {

@@ -1,5 +1,8 @@
 //! Holds a member whose ring is below [`Level::OLDEST`], and raises the ring to that level.
 //!
+//! The *feature level* says which commands the whole ring may use. A *held* node is a member that does not serve until the
+//! level is raised. Members learn each other's releases and the level from *greetings* (`greetings`).
+//!
 //! This release proposes commands that a lower level lacks, so it cannot serve there. It must not simply assume the level either:
 //! members adopt a higher one from any greeting, and those that do not support it stop. A held node therefore greets with the
 //! ring's level, gossips, and finds out what the other members run.
@@ -93,6 +96,8 @@ impl Hold {
         let is_silent = |node: &NodeRef| node.id != ctx.me.id && ctx.peers.report(node.id).is_none();
         let silent: Vec<NodeRef> = wait.counted(ctx).filter(is_silent).collect();
         let has_majority = 2 * silent.len() < wait.counted(ctx).count();
+        // Invariant 2. Every live member must have answered. If some voters are down, a majority is enough, but only after they
+        // have had one round to answer.
         if !live.iter().any(is_silent) && (silent.is_empty() || has_majority && ctx.now >= wait.round_end) {
             return raise(ctx);
         }
@@ -119,7 +124,8 @@ impl Wait {
         Wait { voters, round_end, next_check: ctx.now, reported: None }
     }
 
-    /// The voters that no operator has given up. That is how a ring which has lost its majority gets to a forced recovery.
+    /// The voters whose removal no operator has requested. Leaving the others out lets a ring that has lost its majority end
+    /// the hold, and get to a forced recovery.
     fn counted(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
         self.voters.iter().copied().filter(|node| !ctx.peers.pending_removals.contains_key(&node.id))
     }

@@ -1,5 +1,9 @@
 //! Joining or bootstrapping a ring, and bringing restarted nodes back into it.
 //!
+//! To *bootstrap* is to create a ring, and the nodes with which it is created are its *founders*. The *join addresses*, or
+//! seeds, come from `--join`. *Probation* is a short wait in which a node has an empty ring but serves no client. A *rejoin
+//! probe* invites the node at an address to join the sender's ring.
+//!
 //! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, until its other
 //! join addresses have answered, and so that a ring which has lost it can reclaim it: members send rejoin probes to
 //! the addresses of lost members and to the join addresses. A probed founder that is alone and has no data asks to join,
@@ -20,7 +24,7 @@
 //! 2. A serving node abandons its ring only in the step in which it joins the other, so it is always in one.
 //! 3. A node that has asked to join another ring admits no node meanwhile, so two nodes cannot swap rings.
 //! 4. Client operations never keep a node from being admitted, and its admission does not end them.
-//! 5. No ring admits a node that lacks its level.
+//! 5. No ring admits a node whose release lacks the ring's feature level.
 
 mod admission;
 mod other_rings;
@@ -71,6 +75,7 @@ pub(crate) struct Joining {
     next_probe: Option<Time>,
     /// There is no address to probe, so `next_probe` sets no timer and is only checked when another fires.
     is_probing_idle: bool,
+    /// The end of the probation, unless `defer_until` is later.
     probation_until: Time,
     /// A founder on probation does not serve before this time, because another node may bootstrap the ring.
     defer_until: Time,
@@ -78,10 +83,12 @@ pub(crate) struct Joining {
     join_pending_until: Time,
     /// Join addresses that were learned rather than configured. They are kept until this node joins a ring.
     learned_seeds: Vec<SocketAddr>,
+    /// Where the next round of rejoin probes continues in the list of addresses.
     probe_cursor: usize,
     foreign: Option<ForeignRing>,
     sightings: Sightings,
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
+    /// The last node that was reported as refused for its old release.
     last_old_joiner: Option<NodeId>,
     /// Pending operations have prevented a new bootstrap, so the next node is admitted to the ring as it is.
     keeps_ring: bool,
@@ -182,6 +189,8 @@ impl Joining {
 
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
         ctx.barrier();
+        // Below the oldest level that this release supports, a member is *held*: it does not serve until `hold` has raised the
+        // ring's level.
         ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
@@ -262,6 +271,8 @@ impl Joining {
         if self.bootstrap.is_obsolete(&info) {
             return false;
         } else if self.bootstrap.was_founder_of(info.ring) {
+            // This process was a founder of that ring. If it has abandoned the ring since, it has forgotten its Paxos promises
+            // there.
             let has_asked = ctx.phase == Phase::Joining || self.join_pending_until > ctx.now;
             if ctx.ring != Some(info.ring) && has_asked && knows_no_data(ctx, replicas) {
                 // This node must not vote there under its old id, so the process restarts it with a new one.
@@ -312,7 +323,7 @@ impl Joining {
         });
         ctx.members.merge(now, members);
         self.learned_seeds.clear();
-        // Other rings may still accept the same request.
+        // Other rings may still accept the same request. It is no longer pending, so this node will not switch to them for it.
         self.join_pending_until = now;
         self.bootstrap.add_replaced(&info.replaced);
         self.become_member(ctx, false);

@@ -1,5 +1,8 @@
 //! Leaving a ring gracefully, and dissolving a ring on an operator's command.
 //!
+//! The *target placement* says which nodes should hold each partition. A *proof of death* tells the other members that a node
+//! will never vote again, so that they can drop it without its vote.
+//!
 //! A leaving node gossips its state, which removes it from the target placement. The leaders of its
 //! partitions, possibly including itself, then replace it by ordinary rebalancing. It has left when it has no
 //! replica, or when no node remains that could take one. If the remaining nodes have no room, it stays,
@@ -79,7 +82,8 @@ impl Leaving {
         self.given_up_at.get_or_insert(ctx.now);
     }
 
-    /// Whether this node admits others while it leaves: a member remains, and has had time to say otherwise.
+    /// Whether this node admits others while it leaves. It does if a member remains, and has had time to announce that it
+    /// leaves too.
     pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
             && ctx.now.since(self.since) >= ctx.timeout(Timing::LeaveNotice)
@@ -124,6 +128,7 @@ impl Leaving {
         }
         let done = *self.drained_at.get_or_insert(ctx.now);
         let waited = ctx.now.since(done);
+        // Invariant 2. The wait for the clients' writes is bounded, and shorter for a node that has given up.
         let waits_for_writes = waited < ctx.config.operation_deadline
             && self.given_up_at.is_none_or(|at| ctx.now.since(at) < LAST_WRITES_TIMEOUT);
         if waited >= ctx.timeout(Timing::LeaveLinger) && (is_idle || !waits_for_writes) {
@@ -201,6 +206,7 @@ pub(crate) fn on_dissolve_request(
         keys: keys.div_ceil(replicas),
         other: other.map(|f| (f.ring, f.by.addr)),
     };
+    // Invariant 4.
     let is_meant = report.ring.is_some() && report.ring == named;
     let is_dissolved = if let (true, Some(ring), Some(other)) = (is_meant, report.ring, other) {
         dissolve_ring(ctx, ring, other.ring, other.by.addr);

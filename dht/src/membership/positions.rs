@@ -1,4 +1,7 @@
 //! The position that a member gives to a joining node.
+//!
+//! A position is a node's place on the hash ring, which determines the replicas that it gets. `holders` are the nodes that are
+//! already placed there.
 
 use crate::context::Context;
 use ring::members::MemberInfo;

@@ -69,7 +69,8 @@ impl Routing {
         }
     }
 
-    /// Starts Chord by joining through known members, or alone if there are none or none has responded.
+    /// Starts Chord. With `joins`, it joins through known members if there are any. Otherwise it starts alone, and is only
+    /// introduced to them.
     fn begin(&mut self, ctx: &mut Context, position: Position, joins: bool) {
         core::mem::take(&mut self.lookups).into_values().for_each(|purpose| fail(ctx, purpose));
         // The failure detector reports deaths. Under heavy packet loss Chord alone would drop live nodes.
@@ -77,7 +78,7 @@ impl Routing {
         let config = ChordConfig { successors, tries_max, ..ChordConfig::default() };
         let me = Peer { node: ctx.me, position };
         let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
-        // A node that was just admitted may not know it yet.
+        // A node that was just admitted may not know it yet. It has incarnation 1 until it updates its own entry.
         let is_confirmed = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
         let confirmed = ctx.members.iter().filter(is_confirmed).take(HOSTS_MAX);
         if joins {
@@ -145,6 +146,7 @@ impl Routing {
         self.drive(ctx, |chord, now| chord.introduce(now, peer));
     }
 
+    /// Runs Chord's timers, and introduces a random member to it when that is due.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         let Some(chord) = &self.chord else { return };

@@ -1,5 +1,8 @@
 //! Decides when a node that has had its stop signal may exit.
 //!
+//! A partition *needs* this node if the members that go on voting are too few for a quorum. Other nodes *relieve* it by taking
+//! over its part in that quorum (`outlook`). A node *gives up* when it exits before its handover is complete (`turns`).
+//!
 //! A memory-only node leaves its ring. A durable node stays a member, and hands over only its leadership. But if a partition
 //! needs it, it gossips that it is leaving, so that absent members and then this node are replaced. A ring can therefore be
 //! scaled down by stopping nodes.
@@ -37,13 +40,14 @@ use survey::Survey;
 
 /// Each check visits all replicas, and the handover needs the CPU.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
-/// How long a node hands over what no partition needs it to. The process needs the rest of ten seconds for its clients and
-/// its last messages.
+/// How long a node goes on with its handover if no partition needs it. The process needs the rest of ten seconds for its
+/// clients and its last messages.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// The state of a graceful stop.
 #[derive(Debug, Default)]
 pub(crate) struct Stopping {
+    /// The stop requests to answer. A second one ends the stop at once.
     requests: Vec<RequestId>,
     signal_at: Time,
     survey: Survey,
@@ -51,11 +55,13 @@ pub(crate) struct Stopping {
     drained_at: Option<Time>,
     /// Why a memory-only node has given up its handover.
     gave_up: Option<StopReason>,
+    /// It is `None` unless a stop is in progress.
     next_check: Option<Time>,
 }
 
 impl Stopping {
     pub(crate) fn begin(&mut self, ctx: &mut Context, leaving: &mut Leaving, id: RequestId) {
+        // A memory-only node loses its replicas when it exits, so it has to leave the ring.
         if !ctx.me.id.is_durable() {
             leaving.begin_for_good(ctx);
         }
@@ -171,6 +177,7 @@ impl Stopping {
             && ctx.members.me().state == MemberState::Alive
             && replicas.iter().any(|p| outlook.calls_for_replacement(ctx, p))
         {
+            // This makes the leaders replace the absent members at once, and then this node.
             ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
             ctx.refresh_placement();
         }
@@ -184,6 +191,8 @@ impl Stopping {
         let elapsed = ctx.now.since(self.signal_at);
         let has_lingered =
             self.drained_at.is_some_and(|at| ctx.now.since(at) >= ctx.timeout(Timing::StopLinger));
+        // The node lingers for the operations that are on their way to it. Then, for at most one operation deadline since the
+        // signal, it waits until the members know of its stop and its clients' writes have ended.
         let is_done = has_lingered
             && (elapsed >= ctx.config.operation_deadline
                 || is_announced(ctx) && (is_idle || has_lost_all_quorums(ctx, replicas)));

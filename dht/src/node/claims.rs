@@ -1,4 +1,7 @@
 //! Tells the ring which partitions this node leads.
+//!
+//! A *claim* is a node's gossiped statement that it leads a partition, with that partition's members. The same record says
+//! whether the node has dropped an index for lack of memory.
 
 use super::DhtNode;
 use crate::rebalance::room::FillStage;

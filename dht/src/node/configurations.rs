@@ -1,5 +1,9 @@
 //! What this node knows about the members and the leader of every partition, from its replicas and the leaders' claims.
 //!
+//! A *claim* is a node's gossiped statement that it leads a partition, with that partition's members. The *target placement*
+//! says which nodes should hold a partition, which may differ from those that do. An *absent* member is a durable one that is
+//! down. Times here are *running time*, which leaves out this node's stalls.
+//!
 //! Invariants:
 //! 1. The target placement stands in for a partition's members only if nothing else is known, and is then marked as presumed.
 //! 2. The absence of a claim means something only while this node has the claims of all members. They are not stored.
@@ -50,8 +54,8 @@ impl ClaimHistory {
         }
     }
 
-    /// While all partitions are claimed, takes the place of the absent members that no claim names, and marks them as replaced
-    /// once no local replica names them either.
+    /// While all partitions are claimed, ends the grace period of the absent members that no claim names, so that they lose
+    /// their place on the hash ring. Marks them as replaced once no local replica names them either.
     pub(super) fn mark_replaced(&self, ctx: &mut Context, replicas: &Replicas) {
         if ctx.members.absent().next().is_none() {
             return;
@@ -110,7 +114,8 @@ pub(super) fn do_all_claim(ctx: &Context) -> bool {
     ctx.members.in_ring().all(|m| claims_of(m).is_some())
 }
 
-/// The members of each partition that a live member claims now. During a handover two may, and the weaker claim counts.
+/// The members of each partition that a live member claims now. During a handover two may, and the claim with fewer healthy
+/// members counts.
 fn claimed_members(ctx: &Context) -> Vec<Option<Arc<[NodeId]>>> {
     let healthy = |members: &[NodeId]| members.iter().filter(|id| ctx.member(**id).takes_replicas()).count();
     let mut all: Vec<Option<Arc<[NodeId]>>> = vec![None; ctx.partitions.all().len()];
@@ -179,6 +184,8 @@ impl DhtNode {
                 || own.and_then(|p| p.log.leader()).is_some_and(|n| ctx.member(n.id).is_live());
             let last = if history.ring == ctx.ring { history.last.get(partition.index()) } else { None };
             let is_overdue = last.is_some_and(|(_, at)| ctx.running_time.since(*at) >= failover_time);
+            // The best source comes first: a replica in which this node votes, a present claim, the last claim, any local
+            // replica.
             let known = own
                 .map(local_members)
                 .or(claimed)

@@ -1,4 +1,11 @@
 //! Admitting other nodes to this node's ring.
+//!
+//! A node that may create (*bootstrap*) a ring first creates an empty one, and waits on *probation* in case an existing ring
+//! takes it back. The nodes with which a ring is created are its *founders*, and have replicas from the start. A lone member of
+//! an empty ring prefers to bootstrap again, with the joining node as a founder. The parent module describes the whole
+//! procedure.
+//!
+//! In a join request, `has_ring` says that the sender is in a ring of its own, which it will abandon if it is admitted.
 
 use super::{Joining, may_abandon_ring, probation_period};
 use crate::context::Context;
@@ -13,7 +20,8 @@ use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 
 /// Why a node does not fit this ring, if it does not.
 fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Option<JoinRefusal> {
-    // After a change of the layout, a deployment may have any number that the ring has had, and those are not recorded.
+    // The replication factor is checked only while the ring has its first layout. After a change, a node may be configured with
+    // any factor that the ring has had, and those are not recorded.
     let own = ctx.layout().copies.get();
     if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != own) {
         return Some(JoinRefusal::ReplicationFactor { ring: own });
@@ -28,6 +36,8 @@ fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Opti
 
 /// The answer of a node that admits no other at the moment.
 fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRefusal {
+    // A ring with data may exist here although this node cannot admit the sender. For example, a node in `Phase::Held` is a
+    // member that waits for its ring's feature level to be raised, and does not serve yet.
     let still_has_data = ctx.phase == Phase::Held
         || ctx.phase == Phase::Leaving && replicas.may_have_data()
         || node.id.is_durable() && ctx.members.has_data();
@@ -36,7 +46,8 @@ fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRef
 }
 
 impl Joining {
-    /// Handles a join request.
+    /// Handles a join request. `replication_factor` is the one that the sender requires, if any. `admits_while_leaving` says
+    /// that this node is leaving a ring in which another member remains.
     pub(crate) fn on_join(
         &mut self,
         ctx: &mut Context,
@@ -66,7 +77,8 @@ impl Joining {
 
     /// Whether this node can admit any other at the moment.
     fn admits_now(&self, ctx: &Context, replicas: &Replicas, admits_while_leaving: bool) -> bool {
-        // Two lone nodes that admitted each other at the same time would swap their rings.
+        // A lone node that has asked to join another ring admits no node. If two admitted each other at the same time, they
+        // would swap their rings.
         let has_asked = self.join_pending_until > ctx.now && may_abandon_ring(ctx, replicas);
         ctx.ring.is_some() && (ctx.phase == Phase::Member || admits_while_leaving) && !has_asked
     }
@@ -79,15 +91,18 @@ impl Joining {
             ctx.members.record_contact(ctx.now, from.id);
             return self.bootstrap.send_join_accepted(ctx, from, position);
         }
-        // This ring is empty. As a founder of a new one, the node gets replicas without a transfer.
+        // This ring is empty. As a founder of a new one, the node gets replicas without a transfer. `keeps_ring` is set if the
+        // last such bootstrap was skipped because it would have failed pending client operations.
         if !self.keeps_ring && may_abandon_ring(ctx, replicas) {
             self.bootstrap.add_pending_join(ctx, info, has_ring);
             return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
         }
+        // The flag covers only this admission. If the ring is later lone and empty again, a new bootstrap is tried first.
         self.keeps_ring = false;
         let jitter = ctx.rng.next_u64();
         let position = positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
         info.position = position;
+        // The node raises its incarnation when it changes its own entry. Until then, 1 marks its join as unconfirmed.
         info.incarnation = 1;
         info.state = MemberState::Alive;
         info.replicas = 0;
@@ -130,10 +145,12 @@ impl Joining {
         if !has_ring || id >= ctx.me.id {
             return;
         }
-        // The probation is extended while a node waits for its join addresses, and the other founder may be the last to
-        // connect to them.
+        // Nodes extend their probation while they wait for their join addresses, and the other founder may be the last to
+        // connect to them. If that may have happened, its request still counts for `lag` after this node's own probation.
         let is_extended = ctx.me.id.is_durable() || self.seed_states.has_waited;
         let lag = if is_extended { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
+        // Normally only the first request makes this node wait. An extended probation can outlast that wait, so repeated
+        // requests then renew it. The time limit keeps a founder that never bootstraps from delaying this node for ever.
         if (is_new || is_extended) && ctx.now < self.probation_until + lag {
             // By then, the other founder must have bootstrapped and probed this node.
             let until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;

@@ -1,5 +1,8 @@
 //! Notices other rings at this ring's addresses that the rejoin probes do not report.
 //!
+//! A *rejoin probe* invites the node at the address of a lost member, or at a join address (seed), to join this ring. A
+//! *sighting* is any other evidence of a second ring at such an address. One that lasts is reported to the operator.
+//!
 //! A ring of an older release or with another name cannot answer a probe, and an empty one does not decline it. The
 //! transport still sees its id. Two sides that have removed each other share a ring id, and are two rings all the same.
 
@@ -61,7 +64,8 @@ impl Joining {
         }
     }
 
-    /// Handles a message from this ring that was dropped. Its sender may be retired, and have retired this node in turn.
+    /// Handles a message from this ring that was dropped. Its sender may be retired (removed for good), and have retired this
+    /// node in turn. The two sides are then separate rings.
     pub(crate) fn on_dropped(&mut self, ctx: &mut Context, from: NodeRef, message: &Message) {
         if let (Message::Greeting(greeting), Some(ring)) = (message, ctx.ring)
             && greeting.retired.contains(&ctx.me.id)
@@ -72,6 +76,7 @@ impl Joining {
 
     fn record_sighting(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
         let (all, now) = (&mut self.sightings.0, ctx.now);
+        // If the address now has yet another ring, its sighting starts over.
         all.retain(|addr, s| s.is_fresh(now) && (*addr != by.addr || s.ring == ring));
         if ctx.phase != Phase::Member || all.len() >= SIGHTINGS_MAX && !all.contains_key(&by.addr) {
             return;

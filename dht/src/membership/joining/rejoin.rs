@@ -1,4 +1,7 @@
-//! Rejoin probes: how a ring reclaims lost members, and which of two rings gives way.
+//! Rejoin probes: how a ring reclaims lost members, and which of two rings is abandoned.
+//!
+//! A *rejoin probe* invites the node at an address to join the sender's ring. A ring *gives way* when its nodes abandon it to
+//! join the other. A node on *probation* has just created an empty ring, and serves no client yet in case such a probe arrives.
 //!
 //! A member probes the addresses of lost members, and the join addresses that have no member. A node whose
 //! ring has no data abandons it for a ring with data. Of two rings without data, the higher id gives way.
@@ -42,7 +45,7 @@ fn should_switch_ring(ctx: &Context, replicas: &Replicas, to: &RingInfo) -> bool
 }
 
 impl Joining {
-    /// Handles a rejoin probe.
+    /// Handles a rejoin probe. `members` is the size of the sender's ring. A lone node that cannot abandon its ring reports 2.
     pub(crate) fn on_rejoin_probe(
         &mut self,
         ctx: &mut Context,
@@ -70,14 +73,16 @@ impl Joining {
                 } else {
                     !(info.has_data && self.is_with_seed(ctx, from.addr))
                 };
+                // A serving node does not switch here for an empty ring of one node. The later branches decide that case.
                 if may_follow && should_switch_ring(ctx, replicas, info) && (members > 1 || info.has_data) {
                     self.request_ring_switch(ctx, from.addr);
                 } else if !may_abandon_ring(ctx, replicas) {
+                    // This ring has data or other members, so it stays.
                     if let Some(own) = self.bootstrap.ring_info(ctx) {
                         ctx.send(from, Message::RejoinDenied(own));
                     }
-                    // An empty single-node ring joins this one by itself. No operator should dissolve ours
-                    // for it.
+                    // An empty single-node ring joins this one by itself. It is not reported, so that no operator dissolves
+                    // this ring in its favour.
                     if members > 1 {
                         self.report_foreign_ring(ctx, from, info.ring);
                     }
@@ -171,7 +176,8 @@ impl Joining {
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
         addresses.extend(silent.iter().map(|m| m.node.addr));
         addresses.extend(self.seeds.iter().copied());
-        // The first node's settings tell it to bootstrap a ring, also after a graceful stop.
+        // The settings of the node that created this ring tell it to bootstrap again when it restarts, also after a graceful
+        // stop.
         let has_left =
             |addr: &SocketAddr| ctx.members.iter().any(|m| !m.is_in_ring() && m.info.node.addr == *addr);
         addresses.extend(self.bootstrap.first_address().filter(has_left));
@@ -191,7 +197,8 @@ impl Joining {
         };
         let first = self.probe_cursor % addresses.len();
         self.probe_cursor = first + count;
-        // A single-node ring with data reports two members, because it stays as a larger ring would.
+        // A single-node ring with data reports two members, so that the receiver treats it like a larger ring, which does not
+        // give way.
         let least = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
         let members = u32::try_from(live.len().max(least)).unwrap_or(u32::MAX);
         // Few members know of a suspicion or of a neighbour's silence, so that probing cannot be shared.

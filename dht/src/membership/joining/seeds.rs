@@ -1,5 +1,8 @@
 //! What is known about the join addresses, and what a node may do because of it.
 //!
+//! The *join addresses*, or seeds, come from `--join`, and a node learns more from rings that it has met. A node that may
+//! create (*bootstrap*) a ring first waits on *probation*. A *rejoin probe* is an existing ring's invitation to join it.
+//!
 //! The join addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from elsewhere may
 //! come from a foreign ring.
 //!
@@ -42,7 +45,7 @@ pub(super) struct SeedStates {
     states: BTreeMap<SocketAddr, SeedState>,
     /// Whether the probation was extended for a join address.
     pub(super) has_waited: bool,
-    /// The join addresses that the operator was last told that this node waits for.
+    /// The awaited join addresses that were last reported to the operator.
     reported: Option<Vec<SocketAddr>>,
 }
 
@@ -59,6 +62,8 @@ impl SeedStates {
     /// Whether the node at a join address may be in a ring; `None` if nothing is known about it.
     fn may_be_in_ring(&self, ctx: &Context, addr: SocketAddr) -> Option<bool> {
         let is_occupied = self.states.get(&addr)?.is_occupied;
+        // Every refusal but `NotReady` comes from a ring. Without a recent refusal, any process that listens there may be in
+        // one.
         self.recent_refusal(ctx, addr).map(|refusal| refusal != JoinRefusal::NotReady).or(is_occupied)
     }
 
@@ -99,8 +104,8 @@ impl Joining {
         self.seeds.contains(&prober) || states.configured.iter().all(is_outside)
     }
 
-    /// Whether this member was told only to join, and is in a ring with one of its join addresses, which `prober` is
-    /// not. It is then where it was meant to be, even if that ring has no data yet.
+    /// Whether this member is configured only to join, and is in a ring with one of its join addresses, while `prober` is not
+    /// one of them. It is then where it was meant to be, even if that ring has no data yet.
     pub(super) fn is_with_seed(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let SeedStates { configured, may_bootstrap, .. } = &self.seed_states;
         let mut members = ctx.members.iter().map(|m| m.info.node);
@@ -121,7 +126,8 @@ impl Joining {
         let (states, is_durable) = (&mut self.seed_states, ctx.me.id.is_durable());
         let is_awaited = |addr: &SocketAddr| {
             let is_occupied = states.states.get(addr).is_some_and(|s| s.is_occupied == Some(true));
-            // A learned address had only an empty ring of one node, which has ended if that memory-only node has.
+            // A memory-only node does not wait for a learned address at which no process listens. That address had only an
+            // empty ring of one node, which has ended with its process.
             let is_expected = is_durable || is_occupied || states.configured.contains(addr);
             // Invariant 2. Only `NotReady` says that an address has no ring with data.
             is_expected && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)

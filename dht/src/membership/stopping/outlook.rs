@@ -1,5 +1,9 @@
 //! What a stopping node can expect of the other members, and which partitions therefore need it.
 //!
+//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum. *Relief* is the nodes that
+//! stay in the ring, and could take over its part in that quorum. A *salvage* is an operator's forced recovery of a partition
+//! that has lost its quorum. `docs/design/stopping.md` gives the rules and an example.
+//!
 //! Invariants:
 //! 1. Silence never ends a stop. A silent member does not count as a voter, but it still counts as possible relief.
 //! 2. A durable node counts on a member's vote only after that member has acknowledged its stop. Of two members that stop
@@ -75,6 +79,8 @@ impl Outlook {
         let is_reliable = |id: NodeId| self.is_reliable(ctx, survey, p, id);
         // Even without enough members for a handover, it is worth waiting for those that the partition already has.
         let could_be_relieved = self.has_relief() || !lacks_quorum_of(p, |id| self.relief.contains(&id));
+        // A partition also needs this node until its new members have decided an entry. If it can never decide again, it cannot
+        // replace this node, so that is no reason to wait.
         (lacks_quorum_of(p, is_reliable) || !is_established(p))
             && could_be_relieved
             && self.may_decide(ctx, p)
@@ -91,6 +97,7 @@ impl Outlook {
     /// Whether each partition that needs this node has a member that stays, and could shrink to that, but cannot grow
     /// because no other node has room for it.
     pub(super) fn lacks_only_room(&self, ctx: &Context, survey: &Survey, replicas: &Replicas) -> bool {
+        // This node, and the members that still vote but are no relief for it.
         let is_going = |id: NodeId| {
             id == ctx.me.id || !self.relief.contains(&id) && ctx.member(id).votes(Vote::Promptly)
         };
@@ -160,6 +167,7 @@ pub(super) fn is_exit_safe(ctx: &Context, replicas: &Replicas) -> bool {
 /// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go on voting.
 fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeId) -> bool) -> usize {
     // The survivors can drop a memory-only node that has announced its end.
+    // `afterwards` is the survivors' view, in which this node is just another member.
     let mut afterwards = ctx.process.clone();
     if !ctx.me.id.is_durable() {
         afterwards.me.id = NodeId::ANY;

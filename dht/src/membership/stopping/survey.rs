@@ -42,13 +42,14 @@ impl Survey {
         }
     }
 
+    /// Records a member's reply. Only the partitions in `votes_ends` matter here, and their log indexes do not.
     pub(super) fn on_reply(&mut self, from: NodeId, check_id: u64, votes_ends: &[(PartitionId, Index)]) {
         if check_id == self.check_id {
             self.shared.insert(from, votes_ends.iter().map(|(id, _)| *id).collect());
         }
     }
 
-    /// Whether a member has a replica of a partition.
+    /// Whether a member has reported a replica of a partition during this stop.
     pub(super) fn has_replica(&self, member: NodeId, partition: PartitionId) -> bool {
         self.shared.get(&member).is_some_and(|partitions| partitions.contains(&partition))
     }
