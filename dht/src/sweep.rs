@@ -1,5 +1,9 @@
 //! The gateway's side of a sweep: asks each node once for all partitions that it can read, and merges the replies.
 //!
+//! Plain keys are hashed, so the keys of one page of a listing can be in any partition. A *sweep* reads such a page with one
+//! request to each node, instead of one to each partition. It reads either the current state, at the leaders, or a client's
+//! *snapshot*. For a snapshot, the node that has *pinned* a partition keeps its state of that instant readable.
+//!
 //! Invariants:
 //! 1. A page has every key of the target before its `next` key, from all partitions that it does not report as missing.
 //! 2. A sweep of a snapshot has read every partition, or it fails.
@@ -43,7 +47,8 @@ fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// The limits on `part` of the `whole` partitions or keys. The margin keeps a node from ending the page early.
+/// The limits on `part` of the `whole` partitions or keys: 5/4 of the proportional share, and a margin. The surplus keeps a
+/// node from ending the page early.
 fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> PageBudget {
     let share =
         |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
@@ -108,8 +113,9 @@ impl PageDraft {
 #[derive(Debug)]
 struct Asked {
     node: NodeRef,
+    /// The number of its replies so far. A reply repeats the number of its request, so a duplicate is ignored.
     part: u32,
-    /// Whether it has yet to reply. Otherwise it had no room, and is asked again.
+    /// Whether it has yet to reply. Otherwise it has replied that it is unfinished, and is asked again at `wake_at`.
     is_in_flight: bool,
     wake_at: Time,
 }
@@ -119,6 +125,7 @@ struct PendingSweep {
     id: u64,
     request: RequestId,
     query: SweepQuery,
+    /// The partitions that no reply has covered yet.
     missing: PartitionSet,
     draft: PageDraft,
     asked: BTreeMap<NodeId, Asked>,
@@ -149,10 +156,12 @@ impl PendingSweep {
 
     fn ask_all(&mut self, ctx: &mut Context) {
         self.has_asked_all = true;
+        // Older nodes cannot count. All partitions are then reported as missing, and the caller lists the keys instead.
         if self.is_count() && !ctx.ring_has(Capability::CountingSweeps) {
             return;
         }
-        // No other node has the pins of a suspected node.
+        // A node that is known to be down (it fails `Vote::Possibly`) is skipped, except for a snapshot: no other node has its
+        // pins.
         let is_useful =
             |node: &NodeRef| self.query.snapshot.is_some() || ctx.member(node.id).votes(Vote::Possibly);
         for node in ctx.members.in_ring().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {
@@ -165,6 +174,8 @@ impl PendingSweep {
         let now = ctx.now;
         for (id, asked) in self.asked.extract_if(.., |_, asked| asked.wake_at <= now).collect::<Vec<_>>() {
             let is_in_transit = ctx.links.is_reply_arriving(id) || ctx.links.is_sending(id, Lane::Other);
+            // A request or a reply that is still being transmitted gets more time. Otherwise the node is asked again if it was
+            // unfinished, or if it is alive and may be the only one with a snapshot's pins. Any other node is given up.
             if asked.is_in_flight && is_in_transit && ctx.member(id).votes(Vote::Possibly) {
                 self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
             } else if !asked.is_in_flight
@@ -184,7 +195,10 @@ impl PendingSweep {
     }
 
     fn into_reply(self, ctx: &Context) -> Reply {
+        // A node that has replied before, or is replying now, is reachable and only slow.
         let is_busy = |asked: &Asked| asked.part > 0 || ctx.links.is_reply_arriving(asked.node.id);
+        // A sweep of the current state may leave partitions to its caller (invariant 3), but one of a snapshot may not
+        // (invariant 2).
         if self.missing.is_empty() || self.asked.is_empty() && self.query.snapshot.is_none() {
             let partitions = to_usize(ctx.partitions.count().into());
             Reply::Swept(Box::new(Swept { page: self.draft.finish(), missing: self.missing, partitions }))
@@ -244,6 +258,7 @@ impl Sweeps {
     }
 
     fn proceed(&mut self, ctx: &mut Context, mut sweep: PendingSweep) {
+        // Either no node was asked yet, or the likely leaders of the named keys have not covered all partitions.
         if !sweep.missing.is_empty() && sweep.asked.is_empty() && !sweep.has_asked_all {
             // A late reply to a request for fewer partitions must not count for this one.
             sweep.id = ctx.next_id();

@@ -1,13 +1,18 @@
 //! Transactions: runs a coordinator for each transaction of this node's clients. The submodule `recovery`
 //! cleans up after slow or failed coordinators.
 //!
+//! A *call* is one request of a transaction, and a *run* is one attempt at it. A conflict may lead to another run. A *job* is a
+//! run in progress, whose `Coordinator` says what to do while this module does the sending and the timers. A *stall* is a time
+//! in which this process did not run. A commit's id keeps it from being applied twice, but partitions forget ids after a minute
+//! or two (`docs/design/commits.md`).
+//!
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
-//! 2. All runs of a call have the age of its first one, so that it eventually is the oldest.
-//! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client has
-//!    turned to another node meanwhile, where the id was committed or fenced, and may be forgotten by now.
-//!    A read point does not help, because it protects only a commit that is declared as a repetition. A commit
-//!    with a point needs no such rule: see `coordinator::once`.
+//! 2. All runs of a call have the age of its first one. Older transactions win conflicts over locks, so each eventually wins.
+//! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client has turned to another node
+//!    meanwhile, where the id was committed or refused, and may be forgotten by now. Exempt are the commits for which the
+//!    partition itself detects that: one with a point (see `coordinator::once`), and one that the client has declared as a
+//!    repetition and that carries the log position of an earlier read, its *read point*.
 
 mod admission;
 mod coordinator;
@@ -75,11 +80,13 @@ struct TxJob {
     coordinator: Box<Coordinator>,
     /// `None` once it has been answered or passed on to the next run.
     client: Option<TxClient>,
-    /// The reply that waits for a partition. The coordinator releases its locks meanwhile.
+    /// The reply "not applied", while a partition checks that no other copy of the commit was. The coordinator releases its
+    /// locks meanwhile.
     inquiry: Option<Box<Inquiry>>,
     progress: Progress,
-    /// Its share of the quota is this charge, with large values of this size.
+    /// Its share of the quota, apart from large values.
     charge: Charge,
+    /// The memory that it has reserved in the quota for large values.
     value_bytes: usize,
     /// The trace context of the job's operations.
     trace: Option<Trace>,
@@ -91,7 +98,7 @@ enum TxWakeup {
     Run(Box<Run>),
     /// Checks the sessions of this job again.
     AllocateId(u64),
-    /// Checks the large operations of this job.
+    /// Checks the large operations of this job, and reports its progress to the leaders.
     Progress(u64),
 }
 
@@ -105,6 +112,7 @@ pub(crate) struct Transactions {
     waiting: BTreeMap<(Time, RequestId), Run>,
     /// A call that began before this time may have arrived before a long stall.
     stalled_until: Option<Time>,
+    /// The timers, by their time and a serial number.
     wakes: BTreeMap<(Time, u64), TxWakeup>,
     last_wake: u64,
     reports: VecDeque<TxReport>,
@@ -277,12 +285,13 @@ impl Transactions {
         mut operation: GatewayOp,
     ) {
         if let GatewayOp::FinishTx { is_deferrable, .. } = &mut operation {
-            // The job keeps its share of the quota until then, which must not make another call wait.
+            // A leader may keep this release of locks back until its next entry. The job keeps its share of the quota for that
+            // long, which must not make another call wait.
             *is_deferrable &=
                 self.quota.is_half_free(ctx) && 2 * self.jobs.len() <= ctx.config.transactions_max;
         }
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        // Invariant 3. This is not reported as overload, which the retry policy of stubs leaves out.
+        // Invariant 3. This is not reported as overload, because the retry policy of gRPC stubs does not retry that.
         if self.stalled_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {
             return job.coordinator.fail(Failure::Stalled);
         }
@@ -330,7 +339,7 @@ impl Transactions {
             let call = &coordinator.call().request;
             self.reports.extend(recorder.report(began, ctx.now, call, coordinator.log(), &reply));
         }
-        // An open transaction keeps its turn, because its commit is still to come.
+        // An open transaction keeps the keys that it has reserved (`reservations`), because its commit is still to come.
         if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {
             reservations::release(ctx, gateway, &coordinator.call().request, coordinator.call().turn);
         }

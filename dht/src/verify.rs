@@ -1,5 +1,9 @@
 //! Compares the replicas of each partition, in the background and for `kvnode verify`, and repairs those that differ.
 //!
+//! Bad memory or a bug can change one replica without any error. To find that, the members hash each *slice*, a bounded part of
+//! the state. A *witness* is a replica that cannot have got its damage from another one (see `witnesses`). A *verdict* orders
+//! the replicas outside the majority to be discarded and copied again. A difference without such a majority is a *dispute*.
+//!
 //! The leader drives the comparison, slice by slice. It needs no log entry and no copy of the state.
 //!
 //! Invariants:
@@ -95,8 +99,11 @@ impl Verifier {
             VerifyMessage::Disputed(partitions) => {
                 self.alarms.on_disputes(ctx, replicas, from.id, &partitions)
             }
+            // `kvnode verify` asks for this node's progress. Only checks that began after this node first heard of the run
+            // count.
             VerifyMessage::Survey { survey, run } => {
                 let since = self.surveys.start_of(ctx.now, run);
+                // Only a node with a data directory has a journal, and files to check.
                 if ctx.journal.is_some() {
                     let state = self.disk.demand(ctx, since);
                     ctx.send(from, VerifyMessage::DiskProgress { survey, state }.into());

@@ -1,7 +1,10 @@
 //! Answers a stale read from this node's replica.
 //!
-//! Invariant: only a member with a complete state answers. A learner, a replica that is being restored and a founder's
-//! replica that has never seen a leader do not. Damaged replicas and incomplete snapshots are not in [`Replicas::get`].
+//! A *stale read* asks no quorum. Its answer has the replica's *age*: the time since the replica was last known to be current,
+//! or `None` if that is unknown. The client can set a limit on the age.
+//!
+//! Invariant: only a voting member with a complete state answers. A learner, a replica that is being restored and a replica of
+//! a new ring that has never seen a leader do not. Damaged replicas and incomplete snapshots are not in [`Replicas::get`].
 
 use crate::context::Context;
 use crate::partition::Partition;
@@ -23,6 +26,7 @@ pub(crate) fn admit<'a>(
     age_max: Option<Duration>,
 ) -> Result<(&'a Partition, Option<Duration>), StaleAnswer> {
     let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process) && !p.is_stopped);
+    // During a restore, only pages of the ring's own collection, which has the users and settings, stay readable.
     let is_closed = |p: &Partition| {
         if let StaleTarget::Page(name, ..) = target {
             p.records.is_closed(name)
@@ -30,6 +34,7 @@ pub(crate) fn admit<'a>(
             p.records.is_restoring()
         }
     };
+    // A replica without any decided entry has never seen a leader.
     let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !is_closed(p)) else {
         return Err(StaleAnswer::NoReplica);
     };
@@ -60,7 +65,8 @@ pub(crate) fn answer(
     StaleAnswer::Data(data, age)
 }
 
-/// The version of the oldest lock that may hide a committed write from this read.
+/// The version of the oldest lock that may hide a committed write from this read. A transaction's new value stays in its lock
+/// for a short time after the commit. Collections have no such locks.
 fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
     let version = |lock: &Lock| (lock.intent != Intent::Keep).then_some(lock.version);
     match target {

@@ -1,5 +1,8 @@
 //! A sweep of the gateway's own replicas, for a stale listing.
 //!
+//! A *sweep* reads one page of plain keys from many partitions at once. A *stale* read asks no quorum, and reports the *age* of
+//! its replica: the time since that was last known to be current. One request reads only one *part* of the partitions.
+//!
 //! Invariant: a partition is read only if its replica would answer a stale read of it. The others are reported as missing.
 
 use super::{merge, share_of, span_of, to_usize};
@@ -42,6 +45,7 @@ pub(crate) fn read(ctx: &mut Context, replicas: &mut Replicas, request: &LocalSw
             continue;
         };
         ctx.totals.stale_reads.local += 1;
+        // One unknown age makes the age of the whole page unknown.
         oldest = oldest.zip(age).map(|(a, b)| a.max(b));
         admitted.push(id);
     }

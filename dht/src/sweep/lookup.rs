@@ -1,4 +1,7 @@
 //! Reads named keys in a snapshot. They are so few that this needs no time slices.
+//!
+//! A client's snapshot shows all keys at one instant, its *cut*. A replica that is *pinned* for the cut keeps its state of that
+//! instant readable.
 
 use super::{PageDraft, share_of};
 use crate::context::Context;
@@ -38,6 +41,7 @@ pub(super) fn read(
         let Some(p) = replicas.get(ctx.partition(key)) else { continue };
         let Some(view) = p.at_cut(cut) else { continue };
         reply.partitions.insert(p.id);
+        // The keys from the end of the page on are left to the next page.
         if draft.merge.end().is_none_or(|end| key < end)
             && let Some(record) = view.get(key)
         {

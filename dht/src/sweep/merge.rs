@@ -1,6 +1,10 @@
 //! Reads the first plain keys of several replicas at once, for a sweep without a filter.
 //!
-//! It looks up the first key of each replica, and then always takes the lowest of those. So it reads no key that its page lacks.
+//! A *sweep* reads one page of keys from all partitions (see `sweep`). It may read a client's snapshot, which shows the keys at
+//! an earlier instant, its *cut*. A *slice* is the work that a node does before it returns to its other tasks.
+//!
+//! The merge looks up the first key of each replica, and then always takes the lowest of those. So it reads hardly any key that
+//! its page lacks.
 //!
 //! Invariant: a page has all keys of these replicas before its `next` key, which is after the start of the range.
 
@@ -83,6 +87,7 @@ impl<'a> Merge<'a> {
                 || bytes >= self.budget.bytes_max
                 || page.plan.keys_read >= self.budget.keys_max + to_u64(skipped_max)
             {
+                // In reverse, `next` is an exclusive upper bound, so it has to lie just above the first unread key.
                 page.next = Some(if is_reversed { first.0.successor() } else { first.0.clone() });
                 break;
             }
@@ -102,11 +107,13 @@ impl<'a> Merge<'a> {
     /// A key as an entry of the page, unless it did not exist at the snapshot's cut.
     fn found(&self, p: &Partition, key: &Key, state: &KeyView<'_>) -> Option<Found> {
         let value = state.record.and_then(|record| record.value);
+        // A locked key without a value stays in the page, because a committed transaction may be creating it.
         if value.is_none() && !state.is_write_locked() {
             return None;
         }
         let value_bytes = value.map_or(0, |value| to_u64(value.as_bytes().len()));
         let wants_value = matches!(self.query.target, SweepTarget::Range { include_values: true, .. });
+        // The caller reads an unresolved key separately: its lock may have a newer value, or its value does not fit a page.
         let is_unresolved = state.is_write_locked() || wants_value && value_bytes > self.budget.bytes_max;
         let value = if wants_value && !is_unresolved { value.map(store::ValueRef::to_value) } else { None };
         let item = Found::plain_item(key.clone(), state.record.map_or(0, |record| record.version), value);

@@ -1,6 +1,11 @@
 //! A node's side of a sweep: reads its partitions in the time slices of finds. With a filter it reads them one after the other, and
 //! otherwise in groups ([`merge`]).
 //!
+//! A *sweep* reads one page of plain keys from all partitions, with one request to each node (see `sweep`). A *scan* is this
+//! node's work on one such request. It runs in *slices* of bounded work, which is counted in bytes. A *find* is a query with a
+//! filter. A sweep of a client's snapshot reads the replicas that are *pinned*, which keep their state at the snapshot's
+//! instant, its *cut*.
+//!
 //! Invariants:
 //! 1. A reply names a partition only if its page has all of that partition's matches before its `next` key.
 //! 2. The current state of a partition is read only after this node's leadership has been proved.
@@ -32,7 +37,9 @@ pub(super) const SWEEPS_MAX: usize = 256;
 /// The partitions that a scan has yet to read.
 #[derive(Debug)]
 enum Unread {
+    /// For the current state: those that this node leads. Each is ready once a quorum has confirmed that.
     Led(LeadershipProofs),
+    /// For a snapshot: those that this node has pinned.
     Pinned(Vec<PartitionId>),
 }
 
@@ -115,6 +122,7 @@ impl Scan {
             *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
             match &self.request.query.target {
                 SweepTarget::Collections(_) => self.list_collections(p, work_left),
+                // A snapshot supports neither, so the partition is not reported as read.
                 SweepTarget::Count(_) | SweepTarget::ReverseListing { .. } if self.cut().is_some() => {}
                 SweepTarget::Count(_) => self.count(p, work_left),
                 SweepTarget::Range { filter: Some(_), .. } => self.begin_find(ctx, p, work_left),
@@ -144,6 +152,7 @@ impl Scan {
     }
 
     fn count(&mut self, p: &Partition, work_left: &mut usize) {
+        // The uncertain keys are those that a transaction is creating or deleting. The gateway reads them separately.
         let (count, uncertain) = p.count_keys(&self.span);
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * (1 + p.records.locks().count()));
         self.read.insert(p.id);
@@ -173,7 +182,7 @@ impl Scan {
         };
         let mut find = RunningFind::new(ctx, query, self.filter.clone(), self.cut());
         p.choose_index(ctx, &mut find, &mut self.terms, work_left);
-        // Most partitions have nothing for a selective find.
+        // Most partitions have nothing for a selective find. They need no page, if the plan already names their index.
         if find.has_no_candidates() && find.index() == self.named_index.as_ref() {
             self.draft.plan.indexed_reads += 1;
             self.read.insert(p.id);
@@ -198,6 +207,7 @@ impl Scan {
                 current.find.resume_at(next);
                 self.current = Some(current);
             }
+            // The partition is read to its end, or has filled its page, or has used up its work (invariant 3).
             next => {
                 self.named_index = current.find.index().cloned();
                 let page = p.finish_find(ctx, current.find, next);
@@ -240,6 +250,7 @@ impl Scan {
     }
 }
 
+/// Leaves the keys beyond the end of the page out of `span`. In reverse, those are the lower keys.
 fn narrow(span: &mut KeyRange, target: &SweepTarget, end: Option<&Key>) {
     match end {
         Some(end) if !target.is_reversed() => span.end_before(end),
@@ -271,6 +282,7 @@ impl Scans {
         request: SweepRequest,
     ) {
         let cut = request.query.snapshot.map(|id| id.cut);
+        // A request with the name of a running scan is a duplicate, which that scan will answer.
         let name = (gateway.id, request.sweep, request.part);
         if let SweepTarget::Keys(keys) = &request.query.target {
             let reply = cut.map(|cut| lookup::read(ctx, replicas, &request, cut, keys));
@@ -344,6 +356,9 @@ impl Scans {
             }
             let is_late = scan.deadline <= ctx.now;
             let is_too_large = scan.held_bytes() * (self.0.len() + 1) > HELD_BYTES_MAX;
+            // The reply is final if all partitions are read, or if the time is up and the others still lack a proof of
+            // leadership. A scan that could go on replies as unfinished, and is asked again, if it is late and has read
+            // something, or if it takes more than its share of memory.
             if scan.current.is_none() && scan.unread.count() == 0
                 || is_late && scan.ready_at(ctx, replicas) > ctx.now
             {

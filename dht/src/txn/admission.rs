@@ -1,4 +1,9 @@
 //! The checks of a transaction's call, before a coordinator starts.
+//!
+//! A call carries *steps*, which are its operations, and the client's *log* of what earlier calls have read and written. The
+//! log has a *read point* for each partition: the position of that partition's log at the read. A commit's *point* is such a
+//! position in the partition that decides it, and keeps the *sendings* (copies) of the commit from being applied twice
+//! (`docs/design/commits.md`).
 
 use crate::context::Context;
 use crate::gateway::limits;
@@ -44,6 +49,7 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
         return Some(Reply::Failed(Failure::PointUnfit));
     };
+    // A revision is *joint* if its commit also writes plain keys, which the collection's history does not show.
     let is_joint = request.may_write() && ctx.ring_has(Capability::JointRevisions);
     let once = request.once.as_mut()?;
     once.point = Some(point);
@@ -65,6 +71,7 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
 /// The read point of the first key of the log that may be written, or else of its first key. All sendings of a commit must get
 /// the same one, at any node of any release.
 fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
+    // The collection's partition decides such a commit, so a point from a plain key would not fit.
     if request.collection().is_some() {
         return None;
     }
@@ -101,7 +108,7 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
     }
     let edit = part.edit.as_mut()?;
     edit.ignore_deleted_keys();
-    // This depends on the request alone, so no node runs any sending of it.
+    // This denial depends on the request alone, so every node gives it to every sending, and no log has to record it.
     let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
     edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
 }
@@ -119,7 +126,7 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
     overwritten.map(|(key, _)| key.clone()).collect()
 }
 
-/// Whether a call only reads, and the local replicas have write intents on several of its keys.
+/// Whether a call only reads, and the local replicas show that transactions are about to write several of its keys.
 pub(super) fn is_contended(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
     let has_intent = |key: &&Key| {
         replicas.get(ctx.partition(key)).is_some_and(|p| p.records.lookup(key).is_write_locked())

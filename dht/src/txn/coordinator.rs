@@ -1,6 +1,15 @@
 //! The coordinator of one run at one call of a transaction.
 //!
-//! It works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing
+//! A *call* is one request of a transaction. It carries *steps*, which are its operations, and the client's *log* of what
+//! earlier calls have read and written. A *run* is one attempt at a call, and a conflict may lead to another. The commit is a
+//! two-phase commit: the partitions lock their keys and store the new values in the locks, as *write intents*, and then one
+//! entry in the *decision partition*, the *conclusion*, commits.
+//!
+//! A client or a proxy may repeat a commit, and each copy is a *sending*. To *deny* a commit is to report that it was not
+//! applied, which must hold for all sendings. A *fence* is an entry that makes the decision partition refuse later sendings.
+//! `once` explains the *point* that some commits carry.
+//!
+//! A run works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing
 //! of nodes or time. `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each
 //! partition, `locking` and `deciding` are the two phases of the commit. `kind` says how a call commits, and `once` and `resolving`
 //! deal with the other sendings of a commit with and without a point.
@@ -112,11 +121,11 @@ pub(super) struct TxCall {
     pub(super) request: TxRequest,
     /// When the call arrived, by the coordinators' clock.
     pub(super) started_us: u64,
-    /// Its turn, if it reserves keys.
+    /// Its place in the queues of the keys that it reserves after a conflict, if any. See `txn::reservations`.
     pub(super) turn: Option<Turn>,
     /// The round trip to half of the ring at that time. It sets the head start, which must be the same in every run.
     pub(super) round_trip: Duration,
-    /// Whether the decision partition must be locked too, because the coordinator has to compute its writes.
+    /// Whether the decision partition must be locked too, because the coordinator has to compute the writes, or there are none.
     pub(super) locks_decider: bool,
     /// Keys of the log that this node knows to have changed.
     pub(super) overwritten: Vec<Key>,
@@ -142,14 +151,16 @@ pub(super) struct Coordinator {
     round: Round,
     round_len: usize,
     log: TxLog,
-    /// The results of the steps, once they are executed.
+    /// The results of the steps. `Some` also serves as the mark that the steps are executed.
     results: Option<Vec<Reply>>,
     /// The current round, if it is one of reads.
     fetch: Option<Fetch>,
     /// The keys to report if a repeated commit turns out not to be applied.
     conflict_keys: Vec<Key>,
     participants: Vec<Participant>,
+    /// The decision partition. A commit's point names it, and otherwise `plan` chooses it.
     decider: PartitionId,
+    /// The id under which it takes locks. A commit that takes none has no id.
     tx: Option<TxId>,
     /// The version that each key gets if it is written.
     versions: BTreeMap<Key, u64>,
@@ -202,7 +213,9 @@ impl Coordinator {
             self.decider = point.partition;
         }
         let request = &self.call.request;
+        // Whether the earlier calls have read from another ring.
         let is_foreign = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
+        // A commit without any key only ends the client's reservations, which happens when the reply is sent.
         if request.only_releases() {
             self.end(TxOutcome::Committed(Vec::new()));
         } else if is_foreign && self.is_repetition() {
@@ -407,12 +420,13 @@ impl Coordinator {
         }
         let mut results = self.results.take().unwrap_or_default();
         if matches!(outcome, TxOutcome::Conflict(_) | TxOutcome::Denied(_)) {
-            // They may rest on reads that never held together.
+            // The results may rest on values that never existed at the same instant.
             results = Vec::new();
         }
         // A condition on a key of the log fails in every sending alike. A condition on any other key may have
         // failed only because another sending has written that key, or may hold for a later sending.
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
+        // A commit with a point is reported as not applied only after the decision partition has recorded that.
         let needs_proof = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
         let next = self.kind.point().zip(self.next_position);
         let next_point = next.map(|(point, position)| CommitPoint { position, started_us: None, ..point });
@@ -441,7 +455,8 @@ impl Coordinator {
                 | Failure::ValueTooLong { .. }
         );
         if failure == Failure::Full && self.is_repetition() && self.stage != Stage::Resolving {
-            // A full ring refuses the writes before it looks for the id.
+            // A full ring refuses the writes before it looks for the id, so the first sending may have committed. `resolve`
+            // finds that out, unless it is the step that has just failed.
             return self.resolve();
         } else if is_lasting {
             self.deny(Reply::Failed(failure), OtherSendings::MayStillCommit);

@@ -1,5 +1,8 @@
 //! Forgets the commit ids of the partitions that this node leads.
 //!
+//! A partition records the id of each commit, to recognise a repeated request. A *version* is the index of a log entry, and
+//! each id has that of the entry which recorded it. Many ids are forgotten in *slices*, one for each entry.
+//!
 //! A partition has one timer, for the ids that it had when the timer began. Later ids wait for the next one, so an id is
 //! kept for between one and two retention times.
 //!
@@ -27,8 +30,9 @@ struct Expiring {
 
 #[derive(Debug, Default)]
 pub(super) struct Forgetting {
-    /// By running time.
+    /// By `Context::running_time`, which stands still while this node is stalled.
     timers: BTreeMap<(Time, PartitionId), Expiring>,
+    /// The partitions that have a timer.
     partitions: BTreeSet<PartitionId>,
 }
 
@@ -49,7 +53,8 @@ impl Forgetting {
             let ((_, id), Expiring { after, up_to }) = timer.remove_entry();
             self.partitions.remove(&id);
             let Some(p) = replicas.get(id) else { continue };
-            // Applying the last entry starts a new timer for the ids that a large commit has kept.
+            // While a large commit may be on its way, the ids after `kept_point` must stay, or its outcome would be unknown.
+            // Applying the last entry starts a new timer for them.
             let up_to = p.kept_point(ctx).map_or(up_to, |kept| kept.min(up_to));
             let slice_end = p.records.next_slice_of_commits(after, SLICE_IDS).filter(|end| *end < up_to);
             let is_proposed =

@@ -1,4 +1,4 @@
-//! Checks that no other sending of a commit was applied, before the client is told that its commit was not.
+//! Checks that no other sending of a commit was applied, before the client gets the reply that its commit was not.
 //!
 //! A *sending* is one copy of a commit's request, and a *denial* is a reply that says "not applied". A proxy
 //! may repeat a request unchanged, and the client then sees only the reply to the last sending. For example:
@@ -13,8 +13,8 @@
 //! for a denial can end. A ring that was full for this sending may have room for one that is still on its
 //! way. The question is then a log entry that *fences* the id, so that the partition refuses later sendings.
 //!
-//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept. The denial of a
-//! commit with a point is always fenced, and holds for ever.
+//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept. The denial of a commit
+//! with a point (see `coordinator::once`) is always fenced, and holds for ever.
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,5 +1,11 @@
 //! A gateway's part in giving a client the point for a commit.
 //!
+//! A *point* is a position that a partition's log has reached before the commit is first sent. Partitions forget the ids of old
+//! commits, and the point shows whether this commit's id may be among them (`docs/design/commits.md`).
+//!
+//! After a conflict in a collection, the request also *reserves* the transaction's keys: the leader answers when it is this
+//! transaction's *turn* at each of them (see `reservations`). The queues are ordered by start time, which is the *place*.
+//!
 //! The times here decide only how often an outcome stays unknown. No commit is applied twice if they are wrong.
 
 use super::reservations;
@@ -44,16 +50,19 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
         reserved_prefixes,
         place,
     } = request;
+    // A prefix is reserved like a key, under a name that ends with a byte which no UTF-8 key has.
     let name_of = |prefix: &Key| Key::new(&[prefix.as_bytes(), &[ANY_SUFFIX]].concat());
     reserved_keys.extend(reserved_prefixes.iter().map(name_of));
     let mut reservation = None;
     if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
         let clock_us = ctx.tx_clock.next_us(ctx.now);
         let mut turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, clock_us);
+        // A client whose last request has timed out in the queue continues from its place.
         turn.started_us = place.unwrap_or(turn.started_us);
         reservation = Some(ItemReservation { collection: decider, keys: reserved_keys, turn });
     }
     let started_us = reservation.as_ref().map(|reservation| reservation.turn.started_us);
+    // The leader postpones forgetting ids by the time that the commit may take to arrive.
     let extra_retention = Duration::from_millis(commit_bytes / COMMIT_BYTES_PER_MS);
     (GatewayOp::Point(Box::new(PointRead { extra_retention, reservation })), started_us)
 }
@@ -66,6 +75,7 @@ pub(crate) fn reply(
     started_us: Option<u64>,
     result: &OperationResult,
 ) -> Reply {
+    // The request has not got its turn in time.
     if let Some(place) = started_us
         && *result == OperationResult::Rejected(Rejection::Locked)
     {

@@ -1,5 +1,8 @@
 //! Tells the leaders of a transaction's participants that it is not stuck, so that they do not abort it.
 //!
+//! The *participants* are the partitions of the transaction's keys. Their leaders abort a transaction whose locks make no
+//! progress (see `recovery`). A *transfer* is an operation that is slow because of its size.
+//!
 //! A transaction makes progress when one of its operations is answered, and while a large one is under way to a live
 //! leader. The operation's deadline bounds that time.
 

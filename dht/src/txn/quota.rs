@@ -90,6 +90,7 @@ impl Quota {
         let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
         let free_bytes =
             ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(external.granted_bytes + margin_bytes);
+        // Transactions share half of the free memory. Small calls get the uncounted bytes on top of that (invariant 2).
         let fits = if !charge.is_large() {
             small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
         } else if large.bytes == 0 {
@@ -99,12 +100,12 @@ impl Quota {
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
         };
         if !fits && charge.is_large() && large.bytes == 0 {
-            // No other large call will return memory, so history has to make room for the retry.
+            // No other large call will return memory, so old revisions have to be discarded to make room for the retry.
             let lacking_bytes =
                 (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
             ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
         }
-        // Everything but live data ends or gives way, so a call within this limit can succeed later.
+        // Other calls end and history can be discarded, so only live data limits what a later call can get.
         let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
         match fits {
             true => Ok(()),

@@ -1,6 +1,10 @@
 //! Transaction recovery in the partitions that this node leads. It resolves locks whose coordinator is slow
 //! or gone, finishes committed transactions without a coordinator (orphans), and expires old commit ids and reservations.
 //!
+//! A transaction locks its keys, and stores their new values in the locks as *write intents*. One entry in its *decision
+//! partition* then commits or aborts it. A *holder* is a transaction that has locks in a partition, and its *participants* are
+//! the partitions of its keys. `forgetting` and `reservations` explain commit ids and reservations.
+//!
 //! For example, the transaction T has locked the key `a` in partition 3, and is decided in partition 9. Its
 //! coordinator crashes, and a write of `a` waits at the leader of partition 3.
 //!
@@ -10,7 +14,7 @@
 //!    to partition 9, whose log puts that in order with any late decision of the coordinator.
 //! 3. The answer is the decision that came first. The leader drops or applies the intent accordingly.
 //!
-//! If T had committed, its other locks may block nobody. The leader of partition 9 finishes those once the
+//! If T had committed, its other locks may block no request. The leader of partition 9 finishes those once the
 //! coordinator's session is closed, which makes T an orphan.
 //!
 //! Most locks block nothing. So only a partition in which a request waits is checked every few milliseconds, and a *survey*
@@ -48,8 +52,9 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// A transaction holds a lock for about this many round trips: two for its other locks, and two for its decision.
 const LOCKED_ROUND_TRIPS: u32 = 4;
 
-/// How long a transaction may block an operation, and how long that operation waits. Both grow with the round trip, as far
-/// as the abort still precedes the refusal, and the refusal reaches the gateway before its deadline.
+/// Returns how long a transaction may block an operation before it is aborted, and how long that operation waits before it is
+/// refused. Both grow with the round trip, as far as the abort still precedes the refusal, and the refusal reaches the gateway
+/// before its deadline.
 fn lock_timeouts(ctx: &Context) -> (Duration, Duration) {
     let (config, round_trip) = (&ctx.config, ctx.round_trip_max());
     let grown =
@@ -68,6 +73,7 @@ struct TrackedTx {
     /// When the pending status check was sent, if there is one.
     checked_at: Option<Time>,
     backoff: Backoff,
+    /// The earliest time for the next status check.
     next: Time,
 }
 
@@ -105,6 +111,7 @@ impl TrackedTx {
                 stalled >= lock_age_max.max(ctx.config.operation_deadline + round_trip * LOCKED_ROUND_TRIPS)
             }
         };
+        // Whether the holder has used up the short time that it gets to finish by itself.
         let is_late = waited.is_some_and(|waited| waited >= ctx.timeout(Timing::Wound));
         let operation = if self.checked_at.is_some() {
             return None;
@@ -112,7 +119,7 @@ impl TrackedTx {
             ctx.totals.stalled_aborts += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if is_late && blocked == Some(Blocked::OlderTx) {
-            // Wound-wait: the holder may in turn be waiting for the older transaction.
+            // The holder may in turn be waiting for the older transaction, so it is aborted to prevent a deadlock (wound-wait).
             ctx.totals.wounds += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if self.next <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
@@ -137,6 +144,7 @@ pub(crate) struct TxRecovery {
     /// The partitions of the next survey.
     surveyed: PartitionSet,
     next_survey: Option<Time>,
+    /// The orphans that are being finished, each with the participants that have yet to answer.
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
     forgetting: Forgetting,
     next_check: Option<Time>,

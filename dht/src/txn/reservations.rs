@@ -1,5 +1,10 @@
 //! A coordinator's part in reservations: it gives a retried transaction its turn, and tells the leaders when that ends.
 //!
+//! A client has no locks between its reads and its commit, so on a hot key it could conflict again and again. After a conflict,
+//! its reads therefore *reserve* their keys. Each key's leader queues the reserving transactions by age, oldest first. A
+//! transaction's *turn* begins when its read is answered, and the writes of younger transactions wait until the turn ends. A
+//! reservation is only a hint: the commit still compares versions (`docs/design/transactions.md`).
+//!
 //! Invariant: all calls of one run have the age of its first reservation, which the client's log carries.
 
 use crate::context::Context;
@@ -45,6 +50,7 @@ pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, clock_us: u64
 
 /// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
 pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
+    // The keys of a collection were reserved with the request for the commit's point (see `points`), which has their age.
     if let Some(point) = request.once.as_ref().and_then(|once| once.point)
         && let Some(started_us) = point.started_us
     {
@@ -52,6 +58,7 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
         let end = if is_writer { TurnEnd::Writer } else { TurnEnd::Reader };
         end_turn(ctx, gateway, started_us, [(point.partition, end)].into());
     }
+    // Plain keys were reserved by an earlier call, whose age is in the log, or by this one.
     let started_us = request.log.trailer.started_us.or(turn.map(|turn| turn.started_us));
     let Some(started_us) = started_us else { return };
     // The second list overwrites the first, so one written key makes it a writer in that partition.
@@ -61,6 +68,8 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     end_turn(ctx, gateway, started_us, ends);
 }
 
+/// Tells the leaders that the transaction with this start time has ended its turn, and whether it was a writer in each
+/// partition.
 pub(super) fn end_turn(
     ctx: &mut Context,
     gateway: &Gateway,

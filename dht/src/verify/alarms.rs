@@ -1,4 +1,8 @@
 //! The differences that comparisons have found anywhere in the ring, and what this node does about its own.
+//!
+//! A leader compares the replicas of its partition (see `verify`). If a trustworthy majority agrees, the leader's *verdict*
+//! names the replicas that have *diverged*, and each of them is discarded and repaired from a snapshot. Without such a
+//! majority, the partition is *disputed* until an operator chooses a replica.
 
 use super::comparison::can_compare;
 use super::reports::Reports;
@@ -31,7 +35,7 @@ pub(crate) struct Alarms {
     reports: Reports,
     /// The leader that last reported each disputed partition, and when that report expires.
     disputes: BTreeMap<PartitionId, (NodeId, Time)>,
-    /// This node's last report of disputes.
+    /// The disputes that this node last announced, and when it did.
     announced: (PartitionSet, Time),
 }
 
@@ -65,7 +69,8 @@ impl Alarms {
         {
             return;
         }
-        // Every node derives the same number. Each round of a leader has another id.
+        // `last_repair` identifies this repair, which changes values without changing their versions. Every node derives the
+        // same number. Each round of a leader has another id.
         let Divergence { round, ref minority, .. } = verdict.divergence;
         let mix =
             |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -103,7 +108,7 @@ impl Alarms {
         self.reports.iter().map(kept).collect()
     }
 
-    /// The node to ask for a snapshot that `proposed` could send. A node outside the majority of a recent verdict has
+    /// The node to ask for a snapshot, which is normally `proposed`. A node outside the majority of a recent verdict has
     /// perhaps diverged and does not know that yet, so a member of that majority takes its place.
     ///
     /// The request must not simply be dropped. A repaired replica often becomes the leader again at once, and a lagging
@@ -125,7 +130,7 @@ impl Alarms {
             .filter(|node| **node != ctx.me.id)
             .filter_map(|node| Some(ctx.member_info(*node)?.node))
             .collect();
-        // Any one of them may lag too.
+        // The choice is random, because any one of them may lag too.
         let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % others.len().max(1);
         others.get(nth).copied()
     }
@@ -171,6 +176,7 @@ impl Alarms {
         partitions: &PartitionSet,
     ) {
         if from != ctx.me.id {
+            // For the partitions that this node leads, only its own comparisons count.
             self.disputes.retain(|id, (leader, _)| *leader != from || leads(replicas, *id));
             let reported =
                 ctx.partitions.all().filter(|id| partitions.contains(*id) && !leads(replicas, *id));
@@ -194,6 +200,7 @@ impl Alarms {
             }
             is_open
         });
+        // A change is announced at once. Open disputes are also repeated, so that they do not expire at the other nodes.
         if own != self.announced.0 || !own.is_empty() && ctx.now.since(self.announced.1) >= DISPUTE_INTERVAL {
             Alarms::announce(ctx, &VerifyMessage::Disputed(own.clone()));
             self.announced = (own, ctx.now);
@@ -210,9 +217,11 @@ fn repair_source(
     Verdict { divergence, is_chosen, .. }: &Verdict,
 ) -> Option<NodeRef> {
     let p = replicas.get(divergence.partition).filter(|p| !p.is_stopped)?;
+    // The digest is missing if the verdict's round is no longer this replica's latest.
     p.hashing.digest(leader, divergence.round)?;
     let is_intact = |n: &&NodeRef| divergence.majority.contains(&n.id) && ctx.member(n.id).is_live();
     let intact = p.log.members().nodes.iter().filter(is_intact);
     let source = intact.clone().max_by_key(|n| n.id == leader)?;
+    // The majority must still be alive. An operator's choice needs no majority.
     (*is_chosen || intact.count() >= p.log.members().quorum()).then_some(*source)
 }

@@ -1,7 +1,11 @@
 //! One comparison of a partition's members, from its first slice to its last.
 //!
-//! It is judged only at its end. Two replicas may be damaged in different slices, and repairing one from the other would
-//! give the second damage a majority.
+//! A *slice* is a bounded part of the partition's state, which all members hash at the same log index in one *round* of
+//! requests. A replica's *provenance* says whether it is a copy of another one (see `witnesses`). If hashes differ, an
+//! *examination* finds the items that do.
+//!
+//! A comparison is judged only at its end. Two replicas may be damaged in different slices, and repairing one from the other
+//! would give the second damage a majority.
 
 use super::examination::Examination;
 use super::witnesses::Group;
@@ -26,6 +30,7 @@ pub(super) fn can_compare(ctx: &Context, node: NodeId) -> bool {
 
 #[derive(Debug)]
 pub(super) struct Comparison {
+    /// The log index of the membership with which it began.
     pub(super) membership: Index,
     pub(super) began: Time,
     /// Where the next slice begins.
@@ -125,6 +130,7 @@ impl Comparison {
 
     /// Starts to look for the items that differ, if some do.
     pub(super) fn begin_examination(&mut self, ctx: &Context) {
+        // One member of each group lists its items. This node is preferred, because its listing needs no network.
         let lister =
             |group: &Group| group.iter().map(|(node, _)| *node).max_by_key(|node| node.id == ctx.me.id);
         match self.groups().iter().map(lister).collect::<Option<Vec<_>>>() {

@@ -1,4 +1,6 @@
 //! The check of this node's files that `kvnode verify` asks for. The driver reads them.
+//!
+//! The *driver* is the server around this sans-IO core. One *pass*, or scrub, checks the files once.
 
 use crate::context::Context;
 use messages::verify::DiskCheck;

@@ -1,6 +1,8 @@
 //! Finds the items in which replicas differ, by listing the slices whose hashes were not equal.
 //!
-//! One member of each group lists. The work is bounded, because a replica that is wrong keeps serving meanwhile.
+//! A *slice* is a bounded part of a partition's state, and a *group* is a set of replicas whose hashes were all equal. One
+//! member of each group sends a *listing* of the slice's items. The work is bounded, because a replica that is wrong keeps
+//! serving meanwhile.
 
 use messages::verify::DifferingItem;
 use ring::{NodeId, NodeRef};
@@ -83,6 +85,7 @@ impl Examination {
             }
             self.items.push(item);
         }
+        // A listing has ended before the slice does, so the rest is listed in another round.
         if end != slice.until.as_ref() {
             // Damaged keys may be out of order, and must not make this a loop.
             if end > slice.from.as_ref() {
@@ -107,7 +110,7 @@ fn differences(listings: &[&Listing], end: Option<&DigestCursor>) -> Vec<Differi
     all.into_iter().map(|(name, states)| reported(name, states)).collect()
 }
 
-/// No caller may read the ring's own collection, which has the users' credentials.
+/// An item for the report. Keys and values of the ring's own collection are blanked, because it has the users' credentials.
 fn reported(name: &DigestCursor, states: Vec<Option<&ItemState>>) -> DifferingItem {
     let mut item =
         DifferingItem { name: name.clone(), states: states.into_iter().map(Option::<&_>::cloned).collect() };

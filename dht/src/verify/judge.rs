@@ -1,7 +1,12 @@
 //! Draws the consequences of a comparison: confirms copies, orders repairs and carries out an operator's choice.
 //!
-//! Invariant: a choice replaces one replica at a time, and only while all live members have their records. The chosen
-//! replica may lag behind the others, which could not tell it what they have decided if they were silent together.
+//! A comparison sorts a partition's replicas into *groups* that agree. The largest group is *proven* if it has all members, or
+//! a quorum with more witnesses than any other group. A *witness* is a replica that is not merely a copy of another one (see
+//! `witnesses`), and a copy in a proven group is *confirmed* as one. A *verdict* orders replicas to be replaced. Without a
+//! proven group, a difference is a *dispute*, in which an operator's *choice* names the replica to keep.
+//!
+//! Invariant: a choice replaces one replica at a time, and only while all live members have their records. The chosen replica
+//! may lag and need decided entries from the others, but a replica answers nothing while it is being replaced.
 
 use super::alarms::Alarms;
 use super::comparison::{Comparison, can_compare};
@@ -23,14 +28,14 @@ const CHOICE_STEP_TIMEOUT: Duration = Duration::from_secs(600);
 struct Choice {
     node: NodeId,
     until: Time,
-    /// It ends even if a replica keeps differing.
+    /// The replacements that it may still order, so that it ends even if a replica keeps differing.
     steps_left: usize,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     choices: BTreeMap<PartitionId, Choice>,
-    /// The confirmations that have yet to be sent to each member.
+    /// The confirmations that have yet to be sent to each member: a partition, and the last round of its comparison.
     confirmations: BTreeMap<NodeRef, Vec<(PartitionId, u64)>>,
 }
 
@@ -70,6 +75,7 @@ impl Judge {
         if groups.len() > 1 {
             Alarms::announce(ctx, &VerifyMessage::Report(report(p.id, comparison, &groups, replaced)));
         }
+        // A single group that is not proven lacks members, and so neither starts nor ends a dispute.
         if is_proven || groups.len() > 1 {
             let remaining = groups.iter().filter(|group| group.iter().any(|(n, _)| !replaced.contains(n)));
             alarms.set_disputed(ctx, p.id, remaining.count() > 1);
@@ -84,7 +90,8 @@ impl Judge {
         } else if groups.len() > 1 && !is_proven {
             ComparisonState::Disputed
         } else if verdict.is_some() && last != Some(ComparisonState::Pending) {
-            // Only once: a replica that keeps diverging must not keep the cycle from ending.
+            // Another comparison checks the repair, but only once: a replica that keeps diverging must not keep the leader from
+            // ending its pass over the partitions.
             ComparisonState::Pending
         } else if groups.first().is_some_and(|group| group.len() == members.nodes.len()) {
             ctx.totals.partitions_verified += 1;
@@ -115,6 +122,7 @@ impl Judge {
         round: u64,
         groups: &[Group],
     ) -> Option<Verdict> {
+        // A live member without hashes may still be waiting for its snapshot, so the next step waits too.
         let is_missing = |n: &NodeRef| can_compare(ctx, n.id) && !groups.iter().any(|g| contains(g, n.id));
         if p.log.members().nodes.iter().any(is_missing) {
             return None;

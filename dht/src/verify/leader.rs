@@ -1,6 +1,9 @@
 //! Schedules the comparisons of the partitions that this node leads.
 //!
-//! A *cycle* compares each of them once. It consists of *rounds*, each of which sends every member one request, for one
+//! A comparison checks that a partition's replicas have the same data (see `verify`). The members hash one *slice*, a bounded
+//! part of the state, at a time. A partition is *disputed* if its replicas differ and no majority is known to be right.
+//!
+//! A *cycle* compares each led partition once. It consists of *rounds*, each of which sends every member one request, for one
 //! slice of a large partition or for many small partitions. If the hashes differ, further rounds list the items.
 
 use super::alarms::Alarms;
@@ -34,6 +37,7 @@ struct HashRound {
     partitions: Vec<PartitionId>,
     /// The members that have not answered, each with the partitions of its request.
     awaited: BTreeMap<NodeId, Vec<PartitionId>>,
+    /// Each replica's hash, and whether that replica is a copy of another one.
     hashes: BTreeMap<(PartitionId, NodeId), (u32, Provenance)>,
     listings: BTreeMap<NodeId, Listing>,
 }
@@ -63,7 +67,8 @@ pub(super) struct Comparisons {
 }
 
 impl Comparisons {
-    /// A new member is a copy that is no witness yet, so it need not wait for the next cycle.
+    /// The result of the partition's last comparison, or `Pending` if that began before `since` or had other members. A new
+    /// member is a copy that counts as evidence only after a comparison, so it should not wait for the next cycle.
     fn state_since(&self, p: &Partition, since: Time) -> ComparisonState {
         self.results
             .get(&p.id)
@@ -144,6 +149,7 @@ impl Comparisons {
         let led = |id: &PartitionId| replicas.get(*id).filter(|p| p.log.is_serving());
         // A comparison holds only for the members with which it began.
         self.running.retain(|id, c| led(id).is_some_and(|p| p.log.members().index == c.membership));
+        // In this order: end the open round, begin another round, begin another cycle, or stay idle.
         let wait = if let Some(round) = self.round.take() {
             let mut has_retries = false;
             for p in round.partitions.iter().filter_map(led) {
@@ -240,9 +246,11 @@ impl Comparisons {
                 return false;
             }
         }
+        // A replica that differs should be repaired soon. In a known dispute, hurrying would repair nothing.
         if comparison.is_suspect && !alarms.is_disputed(p.id) {
             self.urgent_until = ctx.now + URGENT_FOR;
         }
+        // More slices have to be hashed.
         if comparison.cursor.is_some() {
             return true;
         }
@@ -251,6 +259,7 @@ impl Comparisons {
             comparison.restart(ctx, p);
             return true;
         }
+        // All hashes are in. The items that differ are listed before the verdict, because a repair destroys that evidence.
         if comparison.examination.listers.is_empty() {
             comparison.begin_examination(ctx);
         }

@@ -1,4 +1,8 @@
 //! Answers the leaders' requests for hashes and listings, once the replicas have reached the requested indexes.
+//!
+//! A leader compares its partition's replicas one *slice*, a bounded part of the state, at a time (see `verify`). All members
+//! hash the slice at the same log index, or *list* its items if the hashes have differed. A replica's *provenance* says whether
+//! it is a copy of another one. Only an independent replica is a *witness*, whose agreement counts as evidence.
 
 use super::examination::LISTING_BYTES_MAX;
 use crate::context::Context;

@@ -1,4 +1,7 @@
 //! The latest reports on differing replicas. Every node keeps them, so they outlast the restart of a faulty one.
+//!
+//! A report either has led to a replica being discarded, or describes a *dispute*: a difference in which no replica was
+//! discarded.
 
 use messages::verify::DifferenceReport;
 use ring::Time;
@@ -14,13 +17,14 @@ pub(super) struct Reports(VecDeque<(Time, DifferenceReport)>);
 impl Reports {
     /// Every comparison reports a dispute again, so only its latest report is kept.
     pub(super) fn add(&mut self, now: Time, report: DifferenceReport) {
+        // Of this partition's earlier reports, only those on discarded replicas stay, unless the new one is a duplicate.
         self.0.retain(|(_, kept)| {
             kept.partition != report.partition || kept.has_discarded() && *kept != report
         });
         self.0.push_back((now, report));
         let mut bytes: usize = self.0.iter().map(|(_, kept)| kept.size_bytes()).sum();
         while bytes > KEPT_BYTES_MAX {
-            // Nothing else remains of a discarded replica, so the reports on older disputes give way first.
+            // Nothing else remains of a discarded replica, so the reports on older disputes are dropped first.
             let older = self.0.len() - 1;
             let first = self.0.iter().take(older).position(|(_, kept)| !kept.has_discarded()).unwrap_or(0);
             bytes -= self.0.remove(first).map_or(bytes, |(_, dropped)| dropped.size_bytes());

@@ -1,4 +1,7 @@
 //! The gateway's part of `kvnode verify`: each request asks all nodes for their progress, which also keeps them at full pace.
+//!
+//! A *run* is one verification, which compares the replicas of all partitions and checks the nodes' files. The client polls it
+//! with repeated requests, and each of those is one *survey* of the nodes.
 
 use super::alarms::Alarms;
 use crate::context::Context;
@@ -26,6 +29,7 @@ struct VerifySurvey {
 #[derive(Debug, Default)]
 pub(super) struct VerifySurveys {
     open: BTreeMap<u64, VerifySurvey>,
+    /// The ids of the latest runs, each with the time at which this node first heard of it.
     runs: VecDeque<(u64, Time)>,
 }
 
@@ -44,6 +48,7 @@ impl VerifySurveys {
         if self.open.len() >= OPEN_MAX {
             return ctx.reply(id, Reply::Failed(Failure::Busy));
         }
+        // Run 0 asks for a new run, whose id must therefore not be 0.
         let (survey, run) = (ctx.next_id(), if run == 0 { ctx.rng.next_u64() | 1 } else { run });
         let awaited = Alarms::announce(ctx, &VerifyMessage::Survey { survey, run });
         let (run_began, due) = (self.start_of(ctx.now, run), ctx.now + ctx.timeout(Timing::AdminReply));
@@ -68,7 +73,8 @@ impl VerifySurveys {
     ) {
         let Some(survey) = self.open.get_mut(&survey) else { return };
         for (id, state) in states {
-            // A deposed leader may still report the partition, but its former followers send it no hashes.
+            // A deposed leader may still report the partition, but only as incomplete, because its former followers send it no
+            // hashes. So another node's report replaces that state.
             if let Some(known @ (None | Some(ComparisonState::Incomplete))) =
                 survey.states.get_mut(id.index())
             {

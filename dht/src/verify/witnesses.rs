@@ -1,7 +1,9 @@
 //! Weighs the groups of replicas that agree with each other.
 //!
 //! Independent replicas do not suffer the same damage, so their agreement shows that they are right. A copy has whatever
-//! damage its source had.
+//! damage its source had. A replica's *provenance* says which of the two it is. A group's *witnesses* are the different
+//! independent replicas that its members are, or were copied from. If no group is known to be right, the partition is
+//! *disputed*, and nothing is repaired.
 //!
 //! Invariant: a replica whose provenance is in doubt adds no witness. That can turn a repair into a dispute, but never the reverse.
 
@@ -16,8 +18,9 @@ pub(super) fn contains(group: &Group, id: NodeId) -> bool {
     group.iter().any(|(node, _)| node.id == id)
 }
 
-/// A copy stands for its source, if that is an independent replica in another group: the source has changed since.
-/// Any other source may itself be a copy of a replica in this group.
+/// The number of a group's witnesses, which is at least one. A copy stands for its source if that is an independent replica. In
+/// the same group, the two count once. In another group, the source has changed since it was copied, so the copy adds a
+/// witness. Any other source may itself be a copy of a replica in this group, and does not count.
 fn witnesses(group: &Group, all: &[Group]) -> usize {
     let is_independent =
         |id| all.iter().flatten().any(|(node, from)| node.id == id && *from == Provenance::Independent);
@@ -36,7 +39,8 @@ pub(super) fn is_first_proven(groups: &[Group], members: usize, quorum: usize) -
     first.len() == members || first.len() >= quorum && witnesses(first, groups) > against
 }
 
-/// The members of a wrong group at which its damage may have begun.
+/// The members of a wrong group at which its damage may have begun: its independent replicas or, if it has none, those that are
+/// not known to be copies of another member of the group.
 pub(super) fn origins_of_damage(group: &Group) -> impl Iterator<Item = NodeRef> {
     let has_independent = group.iter().any(|(_, provenance)| *provenance == Provenance::Independent);
     let is_origin = move |provenance| match provenance {

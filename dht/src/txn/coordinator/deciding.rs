@@ -1,5 +1,9 @@
 //! The second phase of a commit: the decision, and the release of the locks.
 //!
+//! In the first phase, the other partitions have locked their keys, and stored the new values in the locks as *write intents*.
+//! Now one log entry in the *decision partition*, the *conclusion*, checks and writes that partition's keys, and commits. Other
+//! nodes may log an abort there, and only the first decision counts. `once` explains *sendings*, *points* and *fences*.
+//!
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 
 use super::plan::Participant;
@@ -17,7 +21,8 @@ impl Coordinator {
         self.participants.partition_point(|participant| participant.id < self.decider)
     }
 
-    /// Others release a transaction's locks only after they have aborted it, so a pending one still holds all of them.
+    /// Asks whether a transaction that writes nothing is still pending, in which case its reads were consistent. Other nodes
+    /// release a transaction's locks only after they have aborted it, so a pending one still has all of them.
     pub(super) fn confirm(&mut self) {
         let tx = self.tx.expect("it holds locks");
         self.submit(Stage::Confirming, smallvec![(0, self.decider, GatewayOp::TxStatus(tx))]);
@@ -60,6 +65,7 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Concluded(concluded))) => {
                 return self.on_concluded_with_collection(*concluded);
             }
+            // The partition may have forgotten the commit's id, so it cannot tell whether an earlier sending was applied.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Forgotten)) => {
                 return Err(Failure::CommitUnknown);
             }
@@ -67,6 +73,7 @@ impl Coordinator {
                 self.on_committed_earlier()
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Conflict(keys))) => {
+                // For a commit with a point, the conclusion has recorded the conflict, and later sendings are refused.
                 self.is_fenced = true;
                 self.on_changed(keys)
             }
@@ -95,6 +102,8 @@ impl Coordinator {
 
     pub(super) fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
         let index = self.decider_index();
+        // For a commit with a point, the conclusion has recorded a refusal itself, so that needs no fence. The entry's position
+        // can be the point of the client's next commit.
         (self.is_fenced, self.next_position) =
             (evaluated.evaluation == Evaluation::Refused, Some(evaluated.point));
         self.record_answer(index, evaluated.point.version, &evaluated.reads);
@@ -139,6 +148,7 @@ impl Coordinator {
     }
 
     fn abort(&mut self) {
+        // Without an id, the transaction has taken no locks that depend on its decision.
         let Some(tx) = self.tx else { return self.unlock() };
         self.submit(Stage::Aborting, smallvec![(0, self.decider, GatewayOp::Execute(Action::Abort { tx }))]);
     }
@@ -153,6 +163,8 @@ impl Coordinator {
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
         let holders = self.participants.iter().enumerate().filter(|(_, p)| p.may_hold_locks);
+        // A leader may keep a deferrable release back until its partition's next entry. The values stay in memory for that
+        // long.
         let (commits, is_deferrable) = (self.is_committed, self.is_committed && self.has_small_values());
         let releases: Operations = holders
             .filter_map(|(i, p)| {
@@ -173,7 +185,8 @@ impl Coordinator {
         size_bytes + self.collection_bytes() <= CALL_VALUE_BYTES + STEP_VALUE_BYTES * self.participants.len()
     }
 
-    /// Only a commit has to be delivered. Transaction recovery drops other locks when their partition has a leader again.
+    /// Repeats the unanswered releases of a committed transaction. After an abort they are not repeated, because
+    /// `txn::recovery` drops those locks when their partition has a leader again.
     pub(super) fn on_unlocked(&mut self, round: &Round) {
         for (index, result) in round {
             self.participants[*index].may_hold_locks = self.is_committed && applied(result).is_none();

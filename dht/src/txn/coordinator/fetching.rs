@@ -56,6 +56,7 @@ impl Fetch {
             ..
         }) = result
         {
+            // The value is needed, so it is read again with a larger limit.
             if read.value_bytes_max > 0 {
                 // A value that keeps growing would never fit a limit of its last size.
                 let factor = if read.was_omitted { 2 } else { 1 };
@@ -84,7 +85,7 @@ impl Fetch {
 impl Coordinator {
     /// Starts a round of reads.
     pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
-        // A validation needs no values.
+        // Only the steps need values, and `results` is set once they are executed. A second read only compares versions.
         let needs_values = self.results.is_none()
             && !keys.is_empty()
             && stage != Stage::Rereading
@@ -109,7 +110,9 @@ impl Coordinator {
 
     pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
         let Some(fetch) = &mut self.fetch else { return };
-        // A read point must precede every sending of the commit, so the commit's own reads give none.
+        // The client's log keeps the position of each partition's read, its *read point*. That shows a partition whether it may
+        // have forgotten the commit's id, provided that it precedes every copy of the commit. So the commit's own reads give
+        // none.
         if let OperationResult::Answered(
             AttemptResult::TxRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
         ) = result
@@ -119,6 +122,8 @@ impl Coordinator {
             self.log.trailer.read_points.insert(partition, point);
         }
         fetch.in_flight -= 1;
+        // The read has waited too long for a key that it reserves. The client gets its place in the queue, to continue from
+        // there (`txn::reservations`).
         if let Some(turn) = self.call.turn
             && result == OperationResult::Rejected(Rejection::Locked)
         {

@@ -1,5 +1,9 @@
 //! The kinds of commits. They differ in how they keep a repeated request from being applied twice, so each has its own conclusion
 //! and its own denial.
+//!
+//! Each copy of a commit's request is a *sending*. The *conclusion* is the log entry that tries to commit, in the *decision
+//! partition*. A *denial* is the reply that the commit is not applied. A *point* is a position that this partition's log had
+//! reached before the first sending, from which the partition can tell whether it may have forgotten the commit's id.
 
 use super::resolving::OtherSendings;
 use super::{Coordinator, CoordinatorOutput};
@@ -22,7 +26,7 @@ pub(super) enum CommitKind {
 }
 
 impl CommitKind {
-    /// The kind of a call that has been admitted, which gives every commit of `Transactions.Commit` its point.
+    /// The kind of a call. `txn::admission` has already given every commit of `Transactions.Commit` its point.
     pub(super) fn of(request: &TxRequest) -> CommitKind {
         if let Some(once) = &request.once
             && let Some(point) = once.point
@@ -81,7 +85,7 @@ impl Coordinator {
                 self.deny_once(OnceTicket { id, point: point.position }, denial)
             }
             CommitKind::WithId { id, is_repeated: false } => self.deny_with_id(id, denial, sendings),
-            // A declared repetition has asked in its own way, see `resolve`.
+            // `resolve` checks the earlier sendings of a declared repetition. Without an id, there is nothing to look up.
             CommitKind::WithId { is_repeated: true, .. } | CommitKind::WithoutId => {
                 self.outputs.push_back(CoordinatorOutput::Reply(denial));
             }

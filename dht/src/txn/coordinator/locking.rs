@@ -1,6 +1,10 @@
 //! The first phase of a commit, which ends with a lock and a write intent on each key outside the decision partition.
 //!
-//! Usually that takes one round. If a partition cannot compute its intents, the coordinator also locks the decision
+//! A *write intent* is a key's new value, which its lock stores until the decision. The *decision partition* usually needs no
+//! locks, because one entry there, the *conclusion*, checks and writes its keys and commits. The *steps* are the operations of
+//! the call, and a *participant* is a partition with the transaction's keys in it.
+//!
+//! Locking usually takes one round. If a partition cannot compute its intents, the coordinator also locks the decision
 //! partition, reads the missing values, executes the steps and sends the intents.
 
 use super::plan::Participant;
@@ -30,6 +34,7 @@ impl Coordinator {
         }
     }
 
+    /// Whether a participant has yet to get a lock request.
     pub(super) fn needs_locks(&self, participant: &Participant) -> bool {
         !participant.may_hold_locks
             && !participant.keys.is_empty()
@@ -71,11 +76,12 @@ impl Coordinator {
         for (index, ..) in &requests {
             self.participants[*index].may_hold_locks = true;
         }
+        // The decision partition is tested unless it has just answered, or is locked too, which tests it anyway.
         if let Some(tx) = self.tx
             && !has_decider_answered
             && (!self.call.locks_decider || self.participants[self.decider_index()].keys.is_empty())
         {
-            // This read only tests the decision partition. A decision that is sent to a partition without a
+            // This read only tests for a quorum. A decision that is sent to a partition without a
             // quorum has an unknown outcome, and would keep the locks for the whole outage.
             requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
         }
@@ -85,7 +91,7 @@ impl Coordinator {
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
         let (tx, mut keys) = (self.tx.expect("locks are requested with an id"), participant.keys.clone());
         if participant.id == self.decider {
-            // Its writes travel with the decision.
+            // The decision partition's writes travel with the conclusion, so `Access::Reserve` locks the keys without intents.
             keys.iter_mut().filter(|k| k.access != Access::Read).for_each(|k| k.access = Access::Reserve);
         }
         GatewayOp::Execute(Action::Prepare { tx, accesses: Box::new(self.accesses(keys)) })
@@ -140,16 +146,17 @@ impl Coordinator {
     }
 
     fn on_granted(&mut self) {
+        // If a partition has refused a change, or found the values too large, the coordinator has to execute the steps itself.
         let is_incomplete = |p: &Participant| p.evaluation.is_some_and(|e| e != Evaluation::Complete);
         self.call.locks_decider |= self.participants.iter().any(is_incomplete);
         if self.participants.iter().any(|p| self.needs_locks(p)) {
             self.request_locks(false);
         } else if self.results.is_none() && self.call.locks_decider {
-            // The coordinator executes the steps itself, and every key is now locked.
+            // The steps are not executed yet. Every key is now locked, so the coordinator can read the values and execute them.
             let unread = self.participants.iter().flat_map(|p| &p.keys).filter(|k| k.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|k| k.key.clone()).collect());
         } else if self.versions.is_empty() && self.call.locks_decider && !self.kind.always_concludes() {
-            // No key is written, so there is no decision to log.
+            // No key is written, because `versions` has one entry for each that may be. So there is no decision to log.
             self.confirm();
         } else {
             self.decide();
@@ -161,7 +168,9 @@ impl Coordinator {
             self.log.replace_read(&key, state);
         }
         self.execute()?;
-        // Nothing will be written. But the reads held together only if no lock was taken away meanwhile.
+        // Nothing will be written if a step has failed or the call only reads, except that a commit with a point (see `once`)
+        // logs even a read-only success. The reads were consistent only if no lock was taken away meanwhile, which `confirm`
+        // checks.
         let request = &self.call.request;
         if self.log.failed.is_some() || !request.may_write() && !self.kind.always_concludes() {
             self.confirm();

@@ -1,12 +1,19 @@
 //! The decision of a commit with a point.
 //!
-//! Such a commit needs none of the timers and second reads of `resolving`, because the decision partition judges every
-//! sending by its point. The coordinator only has to send each outcome through that partition.
+//! A client or a proxy may send a commit several times, and each copy is a *sending*. All sendings have the same id and the
+//! same *point*: a partition, and a position that its log had reached before the first sending. That *decision partition*
+//! records the id with its outcome. It forgets old ids, but can tell from the point whether it may have forgotten this one.
+//!
+//! The *conclusion* is the log entry that tries to commit there. A *denial* is the reply that the commit is not applied, and a
+//! *fence* is an entry that only records a denial, so that later sendings are refused.
+//!
+//! A commit with a point thus needs none of the timers and second reads of `resolving`. The coordinator only has to send each
+//! outcome through the decision partition.
 //!
 //! Invariants:
 //! 1. The point alone names the decision partition, so it is the same for all sendings.
-//! 2. A reply other than a failure has been decided there, by the conclusion or by a fence. The exception is a commit
-//!    without any key, which only ends a reservation.
+//! 2. A reply other than a failure has been decided there, by the conclusion or by a fence. The exception is a commit without
+//!    any key, which only gives up the keys that its client has reserved (`txn::reservations`).
 //!
 //! Source: `docs/design/commits.md`.
 
@@ -21,6 +28,7 @@ impl Coordinator {
         self.call.request.collection().map_or(0, CollectionPart::size_bytes)
     }
 
+    /// Handles the result of a conclusion that also had a part in a collection.
     pub(super) fn on_concluded_with_collection(&mut self, concluded: Concluded) -> Result<(), Failure> {
         match concluded.collection {
             Ok(edited) => {
@@ -28,6 +36,8 @@ impl Coordinator {
                 self.on_concluded(&concluded.evaluated)
             }
             Err(denial) => {
+                // The conclusion has recorded this denial itself, so no fence is needed. The client can use the entry's
+                // position as the point of its next commit.
                 (self.is_fenced, self.next_position) = (true, Some(concluded.evaluated.point));
                 self.end(TxOutcome::Denied(Denial::Collection(denial)));
                 Ok(())
@@ -37,6 +47,8 @@ impl Coordinator {
 
     /// Replies with a denial once the decision partition has made it final for all sendings.
     pub(super) fn deny_once(&mut self, ticket: OnceTicket, denial: Reply) {
+        // A failure speaks only for one sending, and the client would repeat the request. This denial is final, so it is
+        // reported as an outcome.
         let reply = if let Reply::Failed(failure) = denial {
             TxResponse::ended(TxOutcome::Denied(Denial::Failure(failure))).into()
         } else {
@@ -45,6 +57,7 @@ impl Coordinator {
         if self.is_fenced {
             return self.outputs.push_back(CoordinatorOutput::Reply(reply));
         }
+        // The inquiry logs the fence before it replies. If an earlier sending has committed, it reports that instead.
         let (question, deciders) = (Question::FenceOnce(ticket), [self.decider].into());
         let inquiry = Inquiry { question, deciders, reply, results: Vec::new() };
         self.outputs.push_back(CoordinatorOutput::Inquire(Box::new(inquiry)));

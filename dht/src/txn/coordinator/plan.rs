@@ -1,8 +1,18 @@
 //! What a transaction asks of each partition, and which of them records its decision.
 //!
+//! The partitions of a transaction's keys are its *participants*. The log of one of them, the *decision partition* (`decider`),
+//! records whether it has committed. The *client's log* lists what earlier calls have read and written, and the *steps* are the
+//! operations of this call.
+//!
+//! Two kinds of log positions affect the choice of the decision partition. A *read point* is the position at which an earlier
+//! call has read in a partition. A commit's *point* is a position that the client has fixed before it first sent the commit,
+//! and it names the decision partition. From either, that partition can tell whether it may have forgotten an earlier copy of
+//! the commit (`docs/design/commits.md`).
+//!
 //! Invariants:
 //! 1. A key that may be written is locked exclusively from the start, so no lock is ever upgraded.
-//! 2. The request alone fixes the decision partition of a commit with an id. Every release must choose the same one.
+//! 2. The request alone fixes the decision partition of a commit with an id, so that all copies of the request meet in one log.
+//!    Nodes of all versions must choose the same partition.
 
 use super::Coordinator;
 use crate::gateway::{SessionKey, limits};
@@ -14,8 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::transaction::access::{Access, Accesses, EVALUATED_BYTES_MAX, Evaluation, KeyAccess};
 use store::{Change, Condition, Intent, Key, ObservedState};
 
-/// A transaction counts as older by this time and a round trip for each of its partitions. Otherwise the small
-/// transactions that began just before a large one would always abort its first run.
+/// An older transaction may abort a younger one that has a lock which it needs. A transaction counts as older by this time and
+/// a round trip for each of its partitions. Otherwise the small transactions that began just before a large one would always
+/// abort its first attempt to commit.
 const HEAD_START: Duration = Duration::from_millis(3);
 /// Further partitions add nothing, since a stream of large transactions delays small ones by that head start.
 const HEAD_START_PARTITIONS_MAX: usize = 12;
@@ -25,6 +36,7 @@ const HEAD_START_PARTITIONS_MAX: usize = 12;
 pub(super) struct Participant {
     pub(super) id: PartitionId,
     pub(super) keys: Vec<KeyAccess>,
+    /// Set as soon as a lock request is sent, because the request may take its locks even if no answer arrives.
     pub(super) may_hold_locks: bool,
     /// What the partition has computed while it locked the keys.
     pub(super) evaluation: Option<Evaluation>,
@@ -41,17 +53,20 @@ impl Coordinator {
     /// Groups the keys by partition.
     pub(super) fn plan(&mut self) -> Result<(), Failure> {
         let keys = self.key_accesses();
-        // A transaction whose writes the coordinator computes has to read the decision partition's keys under locks.
+        // `Access::Reserve` locks a key whose new value the coordinator computes. It then executes all steps itself, and so has
+        // to read the decision partition's keys under locks too.
         self.call.locks_decider |= keys.iter().any(|k| k.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
         if self.kind.point().is_some() {
-            // Its point has chosen the decision partition, which may have none of its plain keys.
+            // `start` has taken the decision partition from the point. It is a participant even if it has none of the plain
+            // keys.
             by_partition.insert(self.decider, Vec::new());
         } else {
             let writes = || keys.iter().filter(|k| k.access != Access::Read).map(|k| &k.key);
             let deciding_key = self.deciding_key(writes).or(keys.first().map(|k| &k.key));
             self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
-            // A transaction without writes has no conclusion that would compare the decision partition's keys.
+            // A transaction without writes logs no decision, which is the entry that would compare the decision partition's
+            // keys. So those keys are locked like the others.
             self.call.locks_decider |= keys.iter().all(|k| k.access == Access::Read);
         }
         for k in keys {
@@ -86,6 +101,7 @@ impl Coordinator {
                 },
             )
         });
+        // Results exist once the steps are executed. The log then has all their reads and writes.
         if self.results.is_some() {
             return logged.map(|(_, access)| access).collect();
         }
@@ -116,10 +132,14 @@ impl Coordinator {
         limits::check_action_size(sizes.max().unwrap_or(0), self.participant_bytes_max).map_or(Ok(()), Err)
     }
 
+    /// Adds the transaction's age and the limit on values to the keys of one partition.
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
         let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
             * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
-        // A client can forge the age in its log, and must not gain priority without the permission to write.
+        // A transaction that is retried after a conflict *reserves* its keys, to queue for them (`txn::reservations`). It keeps
+        // the start time of that reservation, `reserved_us`, which already includes a head start. The time comes back from the
+        // client, in its log or its point, and can be forged. So it counts only for a call that may write, which needs the
+        // permission to write.
         let ages = [self.log.trailer.started_us, self.kind.point().and_then(|point| point.started_us)];
         let reserved_us =
             if self.call.request.may_write_any_key() { ages.into_iter().flatten().min() } else { None };
@@ -131,7 +151,9 @@ impl Coordinator {
         }
     }
 
-    /// The client sessions that the commit needs. While the keys are being read, these are a guess.
+    /// The client sessions that the commit needs. A session lets a partition apply this node's retried writes only once, and a
+    /// transaction's id is a sequence number in a separate session for decisions. While the keys are being read, the result is
+    /// a guess, so that the sessions can open meanwhile.
     pub(in crate::txn) fn sessions(&self) -> SmallVec<[SessionKey; 4]> {
         let ordinary = |partition| SessionKey { partition, for_decisions: false };
         let decisions = |partition| SessionKey { partition, for_decisions: true };
@@ -140,10 +162,13 @@ impl Coordinator {
             return locked.map(|p| ordinary(p.id)).chain([decisions(self.decider)]).collect();
         }
         let request = &self.call.request;
+        // There is nothing to open in advance if the call does not commit, if its commit is already planned (one that needs
+        // locks was handled above), or if the coordinator has ended.
         if !request.commit || !self.participants.is_empty() || self.is_done() {
             return SmallVec::new();
         }
         let of_first_write = || Some(self.partition(request.possible_writes().min()?));
+        // Without a point or a write, the call usually only reads, which needs no session.
         let Some(decider) = self.kind.point().map(|point| point.partition).or_else(of_first_write) else {
             return SmallVec::new();
         };

@@ -1,5 +1,9 @@
 //! Reads without locks, and their validation in a transaction that writes nothing.
 //!
+//! The transaction's *log* has the versions that it has read and the values that it will write. The *steps* are the operations
+//! of this call, and are executed on the log. A commit that `always_concludes` logs its outcome even without writes (see
+//! `once`). A *repetition* is a commit that the client says it has sent before (see `resolving`).
+//!
 //! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between the rounds.
 
 use super::{Coordinator, Fetched, Stage};
@@ -41,15 +45,16 @@ impl Coordinator {
     fn on_executed(&mut self) {
         let request = &self.call.request;
         let is_consistent = self.log.entries.len() <= 1 || self.log.has_consistent_reads;
-        // A failed condition is normally validated, because it may rest on reads that never held together.
+        // A failed condition is normally validated, because it may rest on values that never existed at the same instant.
         // After earlier calls that is the client's task, as for any other error of its function.
         let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
         if !request.commit || has_failed_earlier {
             self.end_without_writes();
         } else if self.kind.always_concludes() {
-            // Even without writes, only the conclusion can compare both kinds of keys at one instant.
+            // Even without writes, only the committing entry can compare plain keys and a collection's keys at one instant.
             if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
+            // A repetition that could be applied twice must not run. `resolve` only looks up what became of the first copy.
             if self.is_repetition() && !self.may_commit_again() { self.resolve() } else { self.lock() }
         } else if is_consistent {
             self.end_without_writes();
@@ -79,12 +84,12 @@ impl Coordinator {
             self.execute()?;
             self.end_without_writes();
         } else if self.results.is_some() {
-            // The results rest on the old reads, so newer ones cannot replace them. But an absent key is
-            // compared by its partition's latest deletion, which may concern another key. Only locks can
-            // tell whether that is a real conflict.
+            // The steps are already executed, and their results rest on the old reads, so newer ones cannot replace them. But
+            // an absent key is compared by its partition's latest deletion, which may concern another key. Only locks can tell
+            // whether that is a real conflict.
             if are_still_absent { self.lock() } else { self.on_changed(changed) }
         } else {
-            // Nobody has seen these reads, so they are dropped and made again under locks.
+            // No step has used these reads, so they are dropped and made again under locks.
             self.log = TxLog { entries: Default::default(), ..core::mem::take(&mut self.log) };
             self.lock();
         }

@@ -1,5 +1,10 @@
 //! Answers a commit that its client has sent before, or that a proxy may have sent more than once.
 //!
+//! Each copy of the request is a *sending*, and the client may *declare* one as a repetition. The *decision partition* records
+//! the ids of commits, and forgets them after a minute or two. To *fence* an id is to log an entry that makes the partition
+//! refuse later sendings. A *read point* is the log position at which an earlier call has read, and is kept in the client's log
+//! of the transaction. To *deny* a commit is to report that it was not applied.
+//!
 //! For example, a client has read at position 100 of the decision partition's log, and has lost the reply to
 //! its commit X. It declares a repetition, which finds that a key has changed. The coordinator fences X:
 //!
@@ -42,6 +47,8 @@ impl Coordinator {
     /// Replies with a denial once the partitions that may have the commit's id have shown that no other sending was applied.
     pub(super) fn deny_with_id(&mut self, id: CommitId, denial: Reply, sendings: OtherSendings) {
         let request = &self.call.request;
+        // No sending can have written if an earlier call has failed or the request only reads. With `NotApplied`, the decision
+        // partition has already looked for the id.
         if request.log.failed.is_some() || !request.may_write() || sendings == OtherSendings::NotApplied {
             return self.outputs.push_back(CoordinatorOutput::Reply(denial));
         }
@@ -64,9 +71,10 @@ impl Coordinator {
         self.outputs.push_back(CoordinatorOutput::Inquire(Box::new(inquiry)));
     }
 
-    /// Whether an earlier sending of this call may have written something.
+    /// Whether the client has declared a repetition, and an earlier sending may have written something.
     pub(super) fn is_repetition(&self) -> bool {
         let request = &self.call.request;
+        // Results exist once the steps are executed. The log then shows what they really write.
         let writes = if self.results.is_some() {
             self.log.written_keys().next().is_some()
         } else {
@@ -99,6 +107,8 @@ impl Coordinator {
         let request = &self.call.request;
         let (writes, first_written) =
             (request.possible_writes().collect::<BTreeSet<_>>(), self.log.written_keys().next());
+        // This repeats the choice of `plan`. With keys outside the client's log, that chooses before the steps are executed.
+        // Otherwise it chooses afterwards, which is when `results` is set.
         let keys: Vec<&Key> = if request.has_new_keys() {
             self.deciding_key(|| writes.iter().copied()).into_iter().collect()
         } else if self.results.is_some() {
