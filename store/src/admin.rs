@@ -42,7 +42,8 @@ pub enum AdminStep {
         /// The restore.
         restore: Index,
     },
-    /// Like `FinishRestore`, but the collection keeps its locks, and a lease that has ended since the backup guards no commit.
+    /// Like `FinishRestore`, but the collection keeps its locks, and a commit that requires a lease which has ended since the
+    /// backup is refused, although the restore brings that lease back.
     /// Needs feature level 7.
     FinishKeepingLocks {
         /// The restore.

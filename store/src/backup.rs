@@ -165,7 +165,8 @@ impl BackupEntry {
     }
 }
 
-/// Identifies a pin. A backup repeats its cut in rounds, and a later round replaces the pins of an earlier one.
+/// Identifies a pin. A backup may need several rounds of pins to get a consistent state of all partitions, and a later round
+/// replaces the pins of an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinId {
     /// The backup.

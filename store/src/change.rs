@@ -532,6 +532,7 @@ fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutc
         Some(Ok(l)) => Some(l),
         Some(Err(v)) => return wrong(v),
     };
+    // How many occurrences of each item have yet to be removed.
     let mut left: BTreeMap<&[u8], usize> = BTreeMap::new();
     for d in del {
         *left.entry(d).or_default() += 1;

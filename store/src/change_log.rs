@@ -1,9 +1,10 @@
 //! What a replica has changed lately. Watches of plain keys are served from it, and deltas learn from it what was removed.
 //!
-//! It is local to the replica: no command depends on it, and no snapshot has it.
+//! A *delta* is an incremental backup. There is one log for plain keys and one for collections, and the *floor* of each is the
+//! last entry whose changes it may lack. Both are local to the replica: no command depends on them, and no snapshot has them.
 //!
-//! Invariant: each of its two logs has every change of the entries after its floor, under the index of the entry that applied the
-//! change. A version would not do, because that of a transaction's write is the index of its lock.
+//! Invariant: each of the two logs has every change of the entries after its floor, under the index of the entry that applied
+//! the change. A version would not do, because that of a transaction's write is the index of its lock.
 
 use crate::collection::LeaseId;
 use crate::key::Key;

@@ -1,5 +1,8 @@
 //! A collection: a named, ordered MVCC key space that lives in one partition.
 //!
+//! One log entry must not take long, so a large deletion stores its tombstones later, and compacted history is *purged* (freed)
+//! later. The replica does that work in bounded slices, and a collection without such work is *settled*.
+//!
 //! The collection's revision is the index of the log entry that last changed it. Earlier revisions stay
 //! readable until they are compacted, and so do their events, from which watches are served.
 //!

@@ -1,4 +1,7 @@
 //! Reading a collection for a backup, and loading one from it.
+//!
+//! A restore loads the backup into a new collection, which then replaces the former one. A lease is *revived* if it had ended
+//! and the restore brings it back. It keeps its keys, but a commit that requires it is refused.
 
 use super::history::KeyTotals;
 use super::lease::REVIVED;

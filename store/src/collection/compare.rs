@@ -1,4 +1,7 @@
 //! The comparisons of a transaction.
+//!
+//! They are those of etcd's `Txn`. A leader checks a comparison of a large range in advance, and adds a *note* on how far it
+//! holds, so that applying the transaction need not visit every key (see `compare_scan`).
 
 mod note;
 
@@ -105,7 +108,8 @@ impl Compare {
         self.relation.holds(order)
     }
 
-    /// The first revision that violates it, if it asks that nothing has changed. Clients do so for prefixes of any size.
+    /// The bound of a comparison `mod_revision < bound`, which asks that no key has changed since. Clients ask that of prefixes
+    /// of any size, so it must not need a scan.
     fn unchanged_since(&self) -> Option<Index> {
         let CompareOperand::ModRevision(bound) = self.target else { return None };
         if self.relation != Relation::Less {

@@ -1,7 +1,8 @@
 //! Checking comparisons of ranges in slices.
 //!
-//! A leader checks a comparison of many keys in slices, and notes the result in the transaction. Applying that then visits
-//! only the keys that have changed since.
+//! Applying a log entry must not take long. So before a leader proposes a transaction, it checks a comparison of many keys in
+//! *slices* of bounded work, and adds a *note* to the transaction on how far the comparison holds. Applying the transaction
+//! then visits only the keys that have changed since.
 //!
 //! Invariant: such a note changes the work of a transaction, and never its result.
 
@@ -56,7 +57,8 @@ impl Collection {
                     progress = CompareProgress::OneFailed;
                 }
             }
-            // Otherwise each slice would visit all keys that have changed since the first one.
+            // `holds` has just checked the keys that changed since the note's revision, so the note moves up to the current
+            // one. Otherwise each slice would visit all keys that have changed since the first slice.
             if progress == CompareProgress::AllHold
                 && let Some(note) = &mut note
             {

@@ -1,7 +1,8 @@
 //! Deletes many keys in one revision, without visiting their histories in one step.
 //!
 //! The log entry only records which keys are deleted, and reads see their tombstones from then on. The replica stores those
-//! tombstones later, in slices, or when a key is written again.
+//! tombstones later, in slices of bounded work, or when a key is written again. Until then, the deletion is *deferred*. A
+//! *sub-revision* orders the events within one revision.
 //!
 //! Invariants:
 //! 1. No result of a command or a read depends on how many of the tombstones are stored.
@@ -14,7 +15,7 @@ use super::{Collection, IMMEDIATE_KEYS_MAX, KeyRange, LeaseId};
 use crate::key::Key;
 use crate::record::Index;
 
-/// Each read of a key checks every deferred deletion.
+/// The number of deferred deletions at which a leader pauses further ones, because each read of a key checks all of them.
 const DELETIONS_MAX: usize = 16;
 
 impl Collection {
@@ -64,6 +65,7 @@ impl Collection {
         let before = self.stored;
         // This puts the revision into the log of revisions (invariant 2).
         self.delete(pending, &first);
+        // The totals of the keys that still lack a tombstone, which are all but `first`.
         let left = totals.without(before.without(self.stored));
         if left.keys > 0 {
             self.histories.deletions.push(Deletion {

@@ -1,4 +1,7 @@
 //! The items of a collection that replicas compare. [`crate::digest`] says what is left out.
+//!
+//! Replicas hash their state in *slices* of bounded size, and a cursor says where a slice begins. An item is written as its
+//! key, three numbers that complete its position, its numeric fields and its value. A full slice ends with `SliceEnd`.
 
 use super::{Collection, LeaseId};
 use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};

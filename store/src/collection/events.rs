@@ -1,4 +1,7 @@
 //! The events of a collection's revisions, from which watches are served.
+//!
+//! A revision is *large*, and is read in several steps, if it has many events, or if it is a big deletion whose tombstones are
+//! not all stored yet (see `deletion`). A *sub-revision* orders the events within one revision.
 
 use super::history::JOINT_BIT;
 use super::revision_log::ChangedKey;
@@ -82,7 +85,7 @@ impl Collection {
         Ok(all)
     }
 
-    /// Those of some revisions whose commits also wrote plain keys.
+    /// The *joint* revisions among these: those whose commits also wrote plain keys.
     pub fn joint_revisions(&self, among: &[Index]) -> Result<Vec<Index>, StoreError> {
         if among.iter().any(|revision| *revision < self.compacted) {
             return Err(StoreError::Compacted(self.compacted));

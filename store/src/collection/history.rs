@@ -1,5 +1,8 @@
 //! The MVCC histories of a collection's keys.
 //!
+//! A large deletion is *deferred*: it records only which keys it selects, and stores their tombstones later (see `deletion`).
+//! Until then, `KeyHistory` shows each such key with its *unstored* tombstone, as if that were its last version.
+//!
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
 use super::item::{CollectionItem, ITEM_BYTES, KeyRange, LeaseId, RangeEnd};
@@ -14,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 /// What a version counts, excluding its value.
 const VERSION_BYTES: usize = 48;
-/// Set in the sub-revisions of a joint revision. The mark thereby takes no memory, and travels in snapshots with the versions.
+/// Set in the sub-revisions of a *joint* revision, whose commit also wrote plain keys. The mark thereby takes no memory, and
+/// travels in snapshots with the versions.
 pub(super) const JOINT_BIT: u32 = 1 << 31;
 
 /// The state of a key as written by one revision.
@@ -231,7 +235,7 @@ impl<'a> KeyHistory<'a> {
         if last.mod_revision <= revision {
             return Some(last);
         }
-        // Each event asks for the version before the last.
+        // Each watch event asks for the version before the last, so that one is tried before the binary search.
         let previous = Some(self.version(self.len().checked_sub(2)?)).filter(|v| v.mod_revision <= revision);
         previous.or_else(|| Some(self.version(self.count_before(revision + 1).checked_sub(1)?)))
     }
@@ -320,7 +324,8 @@ impl Histories {
         after: Option<&Key>,
         floor: Option<Index>,
     ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
-        // The summaries of subtrees know only the revisions that are stored.
+        // The map skips subtrees by their newest stored revision. That would miss the keys that a restore or a deferred
+        // deletion has changed after `floor`, so then nothing is skipped.
         let is_later = |deletion: &Deletion| Some(deletion.tombstone.mod_revision) > floor;
         let is_summarized = Some(self.restored_at) <= floor && !self.deletions.iter().any(is_later);
         let newer = self.map.iter_newer(after, if is_summarized { floor } else { None });

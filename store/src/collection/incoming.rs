@@ -1,5 +1,8 @@
 //! A collection that arrives in a snapshot. What is derived from its keys is built as they arrive, so the last chunk takes no longer
 //! than the others.
+//!
+//! The derived state is the size counters, the keys of each lease, and the *log of revisions* (`changes`). That log lists the
+//! keys that each revision has changed, for watches and for *purges*, which free compacted versions.
 
 use super::history::KeyTotals;
 use super::revision_log::ChangedKey;
@@ -18,7 +21,7 @@ pub(crate) struct IncomingCollection {
     collection: Collection,
     /// The log of revisions is complete from this one on. Of earlier versions, it has those that leave something to purge.
     logged_from: Option<Index>,
-    /// The keys of the leases that have not arrived.
+    /// The totals of the keys whose leases have not arrived yet, by lease.
     unclaimed: BTreeMap<LeaseId, KeyTotals>,
 }
 
@@ -104,7 +107,8 @@ impl IncomingCollection {
         }
     }
 
-    /// Takes note of the compaction revision. This visits the keys so far, so senders announce it early for a large collection.
+    /// Completes the log of revisions from the compaction revision on. This visits all keys that have arrived so far, so
+    /// senders announce that revision early for a large collection.
     pub(crate) fn set_compacted(&mut self, compacted: Index) {
         if self.logged_from.is_some_and(|first| first <= compacted) {
             return;

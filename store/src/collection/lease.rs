@@ -26,7 +26,8 @@ impl Lease {
         Lease { granted, ttl_s, remaining_ms, ends_with_keys: false, attached: KeyTotals::default() }
     }
 
-    /// Whether it had ended, and a restore of its collection has brought it back. It holds its keys, but guards no commit.
+    /// Whether it had ended, and a restore of its collection has brought it back. It keeps its keys, but a commit that requires
+    /// this lease is refused.
     pub fn is_revived(&self) -> bool {
         self.granted == REVIVED
     }

@@ -1,4 +1,7 @@
 //! The leases of a collection, and the keys that are attached to them.
+//!
+//! The deletion of many keys is *deferred*: reads no longer see the keys, but their tombstones are stored later (see
+//! `deletion`). Until then, those keys stay in `attachments`.
 
 use super::history::DeletedKeys;
 use super::write::{Observer, PendingRevision};
