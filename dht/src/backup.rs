@@ -1,6 +1,11 @@
 //! Coordinates backups and restores. Each request is a series of phases, and a phase runs one operation on each of
 //! several partitions and waits for all results.
 //!
+//! A backup reads a *cut*: the states that all partitions had at one instant. Each leader keeps its partition's state at the
+//! cut in a *pin*, which is a frozen view. A *chain* consists of *links*: a full backup, the *base*, and incremental ones, the
+//! *deltas*. A *probe* asks whether clients' data has changed since a link. A *standby* is a closed ring that applies another
+//! ring's links.
+//!
 //! Source: `docs/design/cuts.md`, "Backup and restore" and "Deltas".
 
 mod chain;
@@ -49,6 +54,7 @@ enum Next {
     Reply(Result<BackupReply, BackupError>),
 }
 
+/// A phase in progress, which ends when it has `awaited` results.
 #[derive(Debug)]
 struct Job {
     request: RequestId,
@@ -122,6 +128,7 @@ impl Backups {
             let result = chain::open(ctx, &mut self.streams, since.as_ref(), &link.cut);
             ctx.reply(request, Reply::Backup(Box::new(result)));
         }
+        // The request has timed out or failed, so no stream will read these pins.
         if !self.streams.contains(link.cut.pin.backup) {
             chain::release(ctx, gateway, &link.cut);
         }
@@ -134,6 +141,7 @@ impl Backups {
         (job_id, partition): (u64, PartitionId),
         result: OperationResult,
     ) {
+        // Operations with the job id 0 belong to no job. Of their results, only that of the inspection in `maintain` matters.
         let Some(job) = self.jobs.get_mut(&job_id) else {
             if let Ok(BackupOpResult::Inspected { is_in_use, restore }) = backup_answer(result) {
                 ctx.restore_wait.observe(restore, || is_in_use);

@@ -1,4 +1,8 @@
 //! The limits and timeouts of the core, with their defaults.
+//!
+//! A *ring* is a cluster, whose keys are sharded into *partitions*, each with its own replicated log. The *gateway* is the node
+//! that has received a client's request. A *durable* node has a write-ahead log (WAL), and a *memory-only* node has none. The
+//! *work* of a command is its cost in CPU time, expressed in bytes. `docs/design/protocol.md` has the glossary.
 
 use core::time::Duration;
 use messages::compat::{Capability, Level, Protocol};
@@ -10,9 +14,11 @@ use ring::{NodeId, Profile, Zone};
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
 const HEADER_BYTES: usize = 1 << 10;
-/// The change logs of a node with much memory. They hold between a quarter and half a million changes.
+/// The limit on the change logs of a node with much memory. A replica's change log names the keys that it has changed lately,
+/// for watches and incremental backups. They hold between a quarter and half a million changes.
 pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
-/// This much of them does not give way to data, so that a full node still serves the watchers that keep up.
+/// This much of the change logs stays even when data needs the memory, so that a full node still serves the watchers that keep
+/// up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
 /// The total size of the retained logs that are no cheaper to send than snapshots.
 pub(crate) const SURPLUS_LOG_BYTES_MAX: usize = 64 << 20;
@@ -40,7 +46,7 @@ pub struct Config {
     pub memory_bytes_max: usize,
     /// This node's failure domain, if the operator has named it.
     pub zone: Option<Zone>,
-    /// The failure domain that it has otherwise.
+    /// The failure domain of this node's machine, which applies if the operator has named none.
     pub machine_zone: Option<Zone>,
     /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. Without it, versions start at 1.
     pub clock_origin_ms: Option<u64>,
@@ -55,7 +61,8 @@ pub struct Config {
     pub spread_bytes_min: usize,
     /// The collections of a partition are busy at this rate. Leaders of busy collections spread over the nodes.
     pub busy_operations_per_second: u64,
-    /// How long a partition keeps a placement override that it no longer needs.
+    /// How long a partition keeps a placement override that it no longer needs. An override names other members than the
+    /// computed ones.
     pub override_hold: Duration,
     /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
@@ -180,7 +187,8 @@ impl Config {
         (self.slice_work_bytes / 16).max(1)
     }
 
-    /// The steps of one slice in which replicas settle. Each takes about as long as writing a key.
+    /// The steps of one slice in which replicas settle, that is, do the bookkeeping that large entries have left for later.
+    /// Each step takes about as long as writing a key.
     pub(crate) fn settle_steps(&self) -> usize {
         (self.slice_work_bytes >> 12).max(16)
     }

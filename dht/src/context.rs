@@ -1,4 +1,8 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
+//!
+//! A *durable* node has a write-ahead log, and keeps its id through a restart. Each of its starts is a *boot*. It sends a
+//! member nothing until they have exchanged a *greeting*, which shows whether its data directory is outdated. An *effect*
+//! is an output of the core: a message, a reply or an event. Effects that depend on unsynced state wait in the `journal`.
 
 pub(crate) mod boots;
 mod capabilities;
@@ -247,13 +251,14 @@ impl Context {
     }
 
     fn route_in_durable_ring(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
-        // These are how a node becomes known in the first place.
+        // A node becomes known through these messages, so they cannot wait for a greeting.
         if message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
             return Some(to);
         }
         if to.id.is_durable()
             && let Some(m) = self.members.get(to.id)
         {
+            // An absent member is a durable one that is declared dead. Its log messages are dropped.
             // Leaders retry for as long as a member is absent, which may be days.
             if m.is_absent() && matches!(message, Message::Log { .. }) {
                 return None;

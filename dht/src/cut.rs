@@ -1,5 +1,10 @@
 //! Snapshots for clients. Their cut is that of a backup (`backup::cut`), with one message to each node in each phase.
 //!
+//! A *snapshot* lets a client read many keys at a *cut*: the states that all partitions had at one instant. In the first phase
+//! of a cut, each leader begins a *hold*, during which new writes wait, and *pins* its partitions, which freezes a
+//! copy-on-write view of each. In the second phase, it confirms that they have not changed, and ends the hold. A *sweep* is a
+//! read of all partitions with one request to each node.
+//!
 //! Every node has three roles: it forwards its clients' requests (`opening`), takes the cuts if the gateways choose it
 //! (`coordinator`), and keeps the pins of the partitions that it led (`participant`). A read is a sweep, and needs only the pins.
 //!
@@ -81,7 +86,8 @@ impl Cuts {
         let Cuts { openings, coordinator, participant } = self;
         match message {
             CutMessage::Open(reader, terms) => {
-                // The coordinator leads a partition, so it takes part in every cut.
+                // The coordinator leads a partition, so it takes part in every cut, and its own participant knows how many cuts
+                // the user has.
                 let has_share = terms.user.is_none_or(|user| participant.has_share_left(ctx, user));
                 coordinator.on_open(ctx, from, reader, terms, has_share)
             }

@@ -3,6 +3,11 @@
 //! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is served
 //! from memory, and the WAL is replayed only at start. `context::journal` holds back what must wait for the disk.
 //!
+//! A *batch* is what one sync adds to the WAL. A *checkpoint* is a snapshot of one replica inside the WAL, and the replica
+//! *pins* the WAL from there on. The batches before the oldest pin are *obsolete*, and can be deleted. A *barrier* holds back
+//! all *effects* (messages, replies and events) until its batch is synced. A replica is *lazy* if only its decided index is
+//! unwritten, which is worth no sync of its own.
+//!
 //! Invariants:
 //! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be older.
 //! 2. A batch is declared obsolete only when all that it holds is stored again by a later one.
@@ -28,6 +33,7 @@ pub(crate) struct WalWriter {
     node: (NodeRecord, u64),
     /// The inputs to that state which change without a notice: the placement version and `has_data`.
     node_inputs: (u64, bool),
+    /// The first batch that is not obsolete.
     retain_from: u64,
     /// The start of the oldest snapshot that was being received when the last batch was issued.
     incoming: Option<WalPosition>,
@@ -68,6 +74,7 @@ impl WalWriter {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
+        // On an exhausted disk, the node's state is written only for a barrier, or if an essential part of it has changed.
         let saves_space = ctx.disk.is_exhausted() && !journal.next.has_barrier;
         if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
             journal.has_node_changed = false;
@@ -75,6 +82,7 @@ impl WalWriter {
             journal.is_lazy_due |= !journal.lazy.is_empty();
             self.node_inputs = (ctx.placement.version(), ctx.members.has_data());
         }
+        // If a batch is written anyway, it includes the lazy replicas.
         journal.is_lazy_due |= node.is_some() || !journal.records.is_empty();
         if journal.is_lazy_due || !journal.dirty.is_empty() {
             replicas.write_updates(journal);
@@ -84,7 +92,8 @@ impl WalWriter {
             }
         }
         let record_count = journal.records.len();
-        // The release that wrote the directory of a held node may be unable to read today's checkpoints.
+        // A held node still waits to raise its ring's feature level. The release that wrote its directory may be unable to read
+        // today's checkpoints.
         if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
@@ -102,6 +111,7 @@ impl WalWriter {
         journal.is_lazy_due = journal.records.len() > record_count;
         replicas.write_updates(journal);
         self.retain_from = retain_from;
+        // Invariant 2: the batch with the node's state is about to become obsolete, so this one repeats that state.
         if node.is_none() && self.node.1 < self.retain_from {
             node = Some(self.node.0.clone());
         }
@@ -199,6 +209,8 @@ fn withhold_effects(ctx: &mut Context) {
     if let Some(barrier) = [Some(&mut journal.next), in_flight].into_iter().flatten().find(|c| c.has_barrier)
     {
         for effect in core::mem::take(&mut ctx.effects) {
+            // A stalled disk must not block reports. Once too many effects wait for it, messages are dropped as if they were
+            // lost.
             if is_stalled && is_report(&effect) {
                 journal.released.push_back(effect);
             } else if !is_backlogged || !matches!(effect, Effect::Send { .. }) {

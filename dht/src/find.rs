@@ -1,10 +1,14 @@
 //! The time slices in which a node runs finds and sweeps, and builds indexes.
 //!
+//! A *find* is a query for the keys whose JSON documents match a filter. A *sweep* is a read of all partitions with one request
+//! to each node. A *slice* is a bounded amount of such work, measured in bytes, after which the event loop handles other
+//! inputs.
+//!
 //! At most one slice runs in each loop iteration. Finds take turns, and share the slices with indexes. While the node has other
 //! operations, slices are short and have pauses between them, because each message of an operation can wait for one.
 //!
 //! Invariants:
-//! 1. An index gives way to data: it is dropped before a write is refused, and built again when there is room.
+//! 1. Data has priority over indexes: an index is dropped before a write is refused, and built again when there is room.
 //!
 //! Source: `docs/design/documents.md`.
 
@@ -65,6 +69,7 @@ impl Finds {
         self.last_operation_at = now;
     }
 
+    /// Whether the node has had another operation lately, so that slices have to be short.
     fn is_shared(&self, now: Time) -> bool {
         now < self.last_operation_at + SHARED_FOR
     }
@@ -130,6 +135,7 @@ impl Finds {
     }
 
     fn update_replicas(&mut self, ctx: &Context, replicas: &mut Replicas) {
+        // An index of a collection exists only in that collection's partition. An index of plain keys exists in all.
         let homes: Vec<_> =
             self.definitions.iter().map(|d| d.collection.as_ref().map(|name| ctx.partition(name))).collect();
         self.building.clear();

@@ -1,5 +1,10 @@
 //! The gateway: tracks each operation from its arrival at this node to its single result.
 //!
+//! An *attempt* is one transmission of an operation to one node. A *client session* is the partition's record of this gateway's
+//! sequence numbers and their results. In each partition, the gateway has one session for ordinary writes, and one for the
+//! commit decisions of transactions (`for_decisions`). A *probe* asks a leader whether it has a write, without sending the
+//! write's data.
+//!
 //! The gateway sends an operation to the leader of its partition, and retries until it has a definite result
 //! or the deadline passes. Each write has a sequence number in this node's client session in that partition,
 //! so it is applied at most once however many attempts arrive.
@@ -70,7 +75,9 @@ const OVERLOADED_BYTES_PER_MS: usize = 64 << 10;
 /// The pending operations of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
+    /// The operations, each in the slot that its id names.
     pending: Vec<Option<PendingOperation>>,
+    /// The empty slots of `pending`.
     free: Vec<usize>,
     count: usize,
     bytes: usize,
@@ -78,13 +85,15 @@ pub(crate) struct Gateway {
     sessions: GatewaySessions,
     /// The latest generation of session names that any partition has refused.
     generation_floor: u64,
-    /// The value of `Members::deaths_refuted` when the sessions were last doubted.
+    /// The value of `Members::deaths_refuted` when the sessions were last doubted, that is, marked for a check before their
+    /// next use.
     deaths_refuted: u64,
     acks: Acks,
     answers: RecentAnswers,
     decisions: UnackedDecisions,
     windows: Windows,
-    /// The timeouts of ordinary attempts, in ascending order. Those of completed operations do not wake the node.
+    /// The timeouts of ordinary attempts, each with its operation's id, in ascending order. Those of completed operations do
+    /// not wake the node.
     timeouts: VecDeque<(Time, u64)>,
     /// The ends of backoffs, and all other timeouts.
     wakeups: BTreeSet<(Time, u64)>,
@@ -194,6 +203,7 @@ impl Gateway {
         let replaced = self.pending[slot_index].replace(pending);
         assert!(replaced.is_none(), "a free slot is empty");
         self.count += 1;
+        // Large writes queue at the gateway, because the leader would reject those beyond its limit on undecided entries.
         let mut may_send = true;
         if ctx.config.is_large(size) {
             may_send = self.windows.enter(partition, slot_index, size, ctx.config.undecided_bytes_max);
@@ -214,6 +224,7 @@ impl Gateway {
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(o) = self.get(op_id) else { return };
         let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
+        // An early attempt is sent right behind the opening of its session, without waiting for the result (see `opening`).
         if o.early_attempts > o.attempt
             && !o.awaits_opening
             && (is_silent(&target) || ctx.target_members(o.partition).iter().any(is_silent))
@@ -296,6 +307,7 @@ impl Gateway {
             }
             GatewayOp::Execute(action) => {
                 let action = action.clone();
+                // A new write waits while the session caches too many unacknowledged results.
                 // A write that has its number must go on, since the acknowledgements may be waiting for it.
                 if needs_seq && self.is_held_back(ctx, session.partition) {
                     self.back_off(ctx, op_id);
@@ -323,8 +335,11 @@ impl Gateway {
         // Each series of redirects that has led nowhere moves on by one member, whatever the hints say.
         let turn = if o.distrusts_hints { Some(o.redirects / REDIRECTS_MAX) } else { None };
         o.distrusts_hints = false;
+        // Here, early means that the operation is younger than one attempt timeout.
         let is_early = turn.is_none() && ctx.now.since(o.began) < ctx.config.attempt_timeout;
         let mut cached = if turn.is_none() { self.sessions.leader(partition) } else { None };
+        // A live cached leader is used, except that a first attempt reconsiders another node that is outranked, which means
+        // that some member is better suited to lead.
         if let Some(leader) = cached {
             let condition = ctx.member(leader.id);
             if !condition.is_live() {
@@ -373,6 +388,8 @@ impl Gateway {
         let Some(o) = self.get(op_id) else { return };
         let partition = o.partition;
         match result {
+            // For a read that reserves its key, this is no refusal: the leader has queued the read until its transaction's
+            // turn.
             AttemptResult::Rejected(Rejection::Locked) if o.operation.reserves() => {
                 self.sessions.set_leader(partition, Some(from));
                 self.on_queued(ctx, op_id);
@@ -401,6 +418,8 @@ impl Gateway {
                             self.back_off(ctx, op_id)
                         }
                     }
+                    // The leader has answered a probe, and lacks the write. The next attempt carries the write itself
+                    // (invariant 4).
                     Rejection::NotReceived => {
                         o.wanted_by = Some(from.id);
                         self.sessions.set_leader(partition, Some(from));
@@ -454,7 +473,8 @@ impl Gateway {
         }
     }
 
-    /// Handles the notice that a read waits for its turn. It is not repeated, and ends well before its client gives up.
+    /// Handles the notice that a read waits for its transaction's turn at a key. The read is not repeated, and ends well before
+    /// its client gives up.
     fn on_queued(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(o) = self.get(op_id) else { return };
         if !o.is_queued {
@@ -471,6 +491,7 @@ impl Gateway {
         let Some(o) = self.get(op_id) else { return };
         let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
         o.unanswered.swap_remove(i);
+        // The attempt may only have overtaken the opening of its session. It then keeps its sequence number.
         let was_early = self.retry_if_early(ctx, op_id, attempt);
         if was_early {
             return;
@@ -523,6 +544,7 @@ impl Gateway {
         entry: OwnEntry,
         answer: CommandResult,
     ) {
+        // The entry can belong to either of this gateway's two sessions in the partition.
         let op_id = [false, true].into_iter().find_map(|for_decisions| {
             let session = SessionKey { partition, for_decisions };
             match entry {

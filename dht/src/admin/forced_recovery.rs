@@ -1,5 +1,9 @@
 //! Forced recovery (`kvnode salvage`) of partitions that have lost their quorum.
 //!
+//! The *recovery epoch* is the upper bits of a log index. A *survey* collects the members' reports (`admin::survey`). A
+//! *durable* member has a data directory, so it can return with its replicas, unless it is *retired*, which means removed for
+//! good.
+//!
 //! All members of the ring report their replicas. If the latest known membership of a partition has no quorum
 //! left, the most up-to-date replica continues as the only member, and rebalancing then replicates it.
 //! Acknowledged writes may be lost, so the recovery epoch records how often this was done.
@@ -77,6 +81,7 @@ impl ForcedRecovery {
     fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(PendingRecovery { request, is_dry_run, survey: s }) = self.pending.take() else { return };
         let absent = silent_durable_members(ctx, &s);
+        // Invariant 3: while such a member could return, the command only reports what it would do.
         let is_dry_run = is_dry_run || !absent.is_empty();
         if !is_dry_run {
             removal::finalize(ctx, replicas);
@@ -135,11 +140,13 @@ fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
 
 /// The version with which a partition continues at `start_index`. It is above all that its lost replicas can have issued.
 fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_index: Index) -> Index {
+    // A witness is a local replica whose versions the new version has to exceed.
     let own = replicas.get(id);
     // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
     let others = if own.is_none() { Some(replicas.iter()) } else { None };
     let witnesses = own.into_iter().chain(others.into_iter().flatten());
     let registry = ctx.partition(&Key::new(SERVICE_REGISTRY));
+    // In a ring that takes no versions from the clock, the jump of the log index raises them.
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
@@ -154,6 +161,7 @@ fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_
     // In a ring from before feature level 7, an earlier recovery may have taken the versions as high as its log index.
     let may_be_ahead = own.is_none() && ctx.first_version == 0 && recovery_epoch(start_index) > 1;
     let floor = if may_be_ahead { start_index } else { ctx.first_version };
+    // The partition of the service registry is no witness for others, because its versions are raised further, as below.
     let witnesses = witnesses.filter(|p| p.id == id || p.id != registry);
     let version = witnesses.map(above).fold(first_version(floor, now_ms), Index::max);
     if id != registry {
@@ -164,7 +172,8 @@ fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_
     ((version >> u32::BITS) + recovery_epoch(start_index)).saturating_mul(1 << u32::BITS)
 }
 
-/// Restarts a partition with this node as its only member, unless the command is stale.
+/// Restarts a partition with this node as its only member, unless the command is stale. `lost_membership` is the log index of
+/// the latest membership that the survey has found. If this node has a later one, the partition has moved on since.
 pub(crate) fn recover_partition(
     ctx: &mut Context,
     replicas: &mut Replicas,

@@ -1,4 +1,8 @@
 //! The record in the ring's own collection that decides the layout, and the operations on it.
+//!
+//! The *layout* is the number of replicas and the rule by which they are placed. The *ring's own collection* is a hidden
+//! collection with the ring's settings. The record is changed by compare-and-swap, so concurrent changes cannot overwrite each
+//! other.
 
 use crate::context::Context;
 use crate::gateway::GatewayOp;

@@ -1,6 +1,8 @@
 //! Lists the collections of a ring. Each member reports those in the partitions that it leads or has just led, and in its
 //! partitions that have no live leader.
 //!
+//! A *collection* is a named set of ordered keys in one partition, so no single node has to know all of them.
+//!
 //! Invariants:
 //! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
 //! 2. The number of members asked is bounded, as are the collections and name bytes in each reply.
@@ -39,7 +41,8 @@ impl PendingListing {
     fn reply(self, ctx: &mut Context) {
         let mut listed = self.listed;
         listed.is_complete &= self.awaited.is_empty();
-        // During a change of leader, two members may report the same collection.
+        // During a change of leader, two members may report the same collection. The report with the highest revision stays,
+        // and among equals one that names a leader.
         let rank = |c: &CollectionSummary| (c.revision, c.leader.is_some());
         listed.collections.sort_by(|a, b| a.name.cmp(&b.name).then(rank(b).cmp(&rank(a))));
         listed.collections.dedup_by(|a, b| a.name == b.name);

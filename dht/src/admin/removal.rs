@@ -1,5 +1,9 @@
 //! `kvnode remove`: retires a node that will not return. Its partitions then treat it as proved dead.
 //!
+//! A node is *retired* when the ring has removed it for good, and *proved dead* when it is certain never to vote again. A
+//! member is *replaced* if it is down and the leaders' gossiped *claims* list every partition without it. A *survey* asks the
+//! live members for their replicas' memberships (`admin::survey`).
+//!
 //! The command needs no quorum, because disaster recovery starts with it. But the node that runs it may be the one that
 //! is cut off. Unless it reaches a strict majority of every partition, the removal is only *pending*. Otherwise two halves
 //! could remove each other, and both accept writes.
@@ -27,9 +31,10 @@ const CONTACT_GRACE: Duration = Duration::from_secs(10);
 /// The most surveys at once. Further removals are pending until the next periodic one.
 const SURVEYS_MAX: usize = 8;
 
-/// The surveys that confirm that this node is with the quorums, each with the command that waits for it.
+/// The surveys that check whether this node reaches a majority of every partition.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
+    /// Each with the request that waits for it and the node to remove, or `None` if it is for the pending removals.
     surveys: Vec<(Survey, Option<(RequestId, NodeId)>)>,
 }
 
@@ -91,7 +96,8 @@ fn conclude(
     ctx.reply(request, Reply::Removed(outcome));
 }
 
-/// Whether a survey could show a majority that this node does not know of.
+/// Whether a survey could show a majority that this node does not know of. That is so if the doubt comes only from replaced
+/// members (invariant 4), or from partitions of which this node has no replica.
 fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
     matches!(ctx.phase, Phase::Member | Phase::Leaving)
         && may_lack_majority(ctx, replicas, None)
@@ -117,6 +123,7 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
         None => replicas.iter().flat_map(|p| &p.log.members().nodes).find(|n| n.id == id).copied(),
     };
     let Some(node) = node else { return RemoveOutcome::Unknown };
+    // A node that is already proved dead cannot be voting in another half of the ring, so its removal needs no majority.
     if !ctx.process.is_dead(id) && lacks_majority {
         let removal = PendingRemoval { node, requested_at: ctx.now, outvoted_at: ctx.now };
         ctx.peers.pending_removals.insert(id, removal);
@@ -136,7 +143,8 @@ fn may_lack_majority(ctx: &Context, replicas: &Replicas, survey: Option<&Survey>
         || may_be_outvoted(ctx, replicas, ctx.partitions.all().all(|id| survey.has_quorum(id)))
 }
 
-/// Whether only other nodes know the members of some partition. A node that has joined one half of it gets no replica.
+/// Whether only other nodes know the members of some partition. For example, a node that has joined one half of a split
+/// partition gets no replica of it.
 fn lacks_replicas(ctx: &Context, replicas: &Replicas) -> bool {
     ctx.partitions.all().any(|id| replicas.get(id).is_none())
 }
@@ -156,6 +164,8 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas, ignores_replaced: bool) -
     let holders: Vec<NodeId> =
         holders.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
     let unreachable = holders.iter().filter(|id| is_unreachable(**id)).count();
+    // For a partition without a local replica, the whole ring is the estimate: the unreachable holders are at least as many as
+    // the live ones, and enough to be half of a partition. A holder is a node of a kind that can have replicas.
     let is_minority = unreachable >= holders.iter().filter(|id| ctx.member(**id).is_live()).count()
         && 2 * unreachable >= ctx.copies();
     ctx.partitions.all().any(|id| match replicas.get(id) {

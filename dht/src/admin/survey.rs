@@ -1,4 +1,6 @@
-//! A survey asks every live member for the memberships of its replicas. Unlike a claim, a reply is newer than the question.
+//! A survey asks every live member for the memberships of its replicas. Removals and forced recoveries use it to learn which
+//! partitions have a quorum. The leaders' gossip also has the memberships, but may be outdated, while a reply is newer than the
+//! question.
 
 use crate::context::Context;
 use crate::context::timing::Timing;

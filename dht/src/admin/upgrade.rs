@@ -1,5 +1,8 @@
 //! `kvnode upgrade finish`: raises the ring's feature level, once every member supports the new one.
 //!
+//! The *feature level* decides which logged commands the ring may use. A *greeting* is the message in which two nodes exchange
+//! their releases and feature levels (`membership::greetings`).
+//!
 //! The node first greets all members to learn what they support. It then raises its own level, and greets them
 //! again. Members pass a higher level on, so the upgrade completes even if this node fails.
 
@@ -35,6 +38,7 @@ impl Upgrade {
         } else if self.pending.is_some() {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
+        // A new revision makes this node greet every member until that member has acknowledged it.
         ctx.peers.revision += 1;
         let (level_before, deadline) = (ctx.peers.feature_level, ctx.now + ctx.timeout(Timing::AdminRound));
         self.pending = Some(PendingUpgrade { request, is_dry_run, level_before, deadline });
@@ -54,6 +58,7 @@ impl Upgrade {
         }
         let is_due = !ctx.peers.feature_level.includes(ctx.config.feature_level_max());
         let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
+        // The request stays pending for a second round of greetings, which spreads the new level. After it, `is_due` is false.
         if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
             u.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
             greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
@@ -73,8 +78,8 @@ impl Upgrade {
     }
 }
 
-/// The members that do not support the newest level, and those that have not said so. No partition needs a
-/// replaced member, which stops if it returns with a release that lacks the level.
+/// The members that do not support the newest level, and those that have not answered. A member that is down is left out if it
+/// is *replaced*, which means that no partition needs it. Such a member stops if it returns with a release that lacks the level.
 fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
     let is_old = |n: &NodeRef| {
         ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))

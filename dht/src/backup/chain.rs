@@ -1,5 +1,10 @@
 //! Turns a cut into a base or a delta, and probes whether a ring has changed since a position.
 //!
+//! A *cut* is the states that all partitions had at one instant, which their leaders keep in frozen views called *pins*. A
+//! *base* is a full backup of a cut, and a *delta* has the changes since an earlier cut. A *position* says where each
+//! partition's log stood at a cut, in one *mark* per partition. One position *leads to* another if the ring got there by its
+//! logs alone: without a restore, a forced recovery or the repair of a replica, which change data without new versions.
+//!
 //! Invariant: a delta begins, and a probe denies a change, only if the earlier position leads to the present one.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
@@ -41,7 +46,8 @@ fn next_position(
     let position = ChainPosition::of(ring, &Vec::from_iter(partitions.values().copied()), repairs);
     match since {
         None => Ok(position),
-        // A leader that has restarted knows of no repair, but the next leader may.
+        // The position keeps the repairs that were known at the base. A leader that has restarted reports none, but the next
+        // leader may report an old one again.
         Some(since) if since.leads_to(&position) => {
             Ok(ChainPosition { repairs: since.repairs.clone(), ..position })
         }
@@ -84,6 +90,7 @@ pub(super) fn open(
     } else {
         let mut sources = EntrySources::default();
         for (partition, (node, progress)) in pins {
+            // A partition without entries can still have a committed write that is stored only in a transaction's lock.
             if progress.entries > 0 || progress.mark.has_write_locks() {
                 sources.add(partition, node, progress.mark.index, Vec::new());
             }

@@ -1,4 +1,7 @@
 //! An operator's steps on one collection. All state is in its partition's log, so any node can coordinate any step.
+//!
+//! The steps delete a collection, set its quotas, or restore it. A restore loads a hidden copy, which replaces the collection
+//! in the last step. That copy is discarded if the restore makes no progress for a minute.
 
 use super::restore::{check_entries, split_by_size};
 use super::{Next, Phase, Results, answer};
@@ -20,11 +23,14 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     } else if matches!(step, AdminStep::SetKeyQuota { .. }) && !ctx.ring_has(Capability::KeyQuotas) {
         return Err(BackupError::UpgradeNotFinished);
     }
+    // The partition's result does not say why it has aborted a step, so the error follows from the kind of step.
     let if_aborted = if step == AdminStep::Delete {
         BackupError::CollectionNotFound
     } else {
         BackupError::CollectionRestoreEnded
     };
+    // A load is split into log entries of limited size. The last step keeps the collection's present locks if the ring's
+    // feature level has the command for that.
     let steps = if let AdminStep::Load { restore, entries } = step {
         check_entries(ctx, &entries)?;
         let mut batches = split_by_size(entries, ctx.config.batch_bytes_max);

@@ -1,5 +1,9 @@
 //! The cut of a backup: one instant at which every partition had its pinned state.
 //!
+//! A *pin* is a frozen view of a partition's state. Its leader also begins a *hold*, during which new writes wait. A *partial*
+//! backup leaves out the partitions that have no quorum. A transaction stores its new values in *locks* on its keys, and they
+//! count only if its *commit decision* is recorded, which may be in another partition.
+//!
 //! A round pins every partition by a linearizable read. After all of those have ended, a second read of each
 //! partition must find the pinned index. Every partition was then unchanged between the two phases.
 //!
@@ -32,7 +36,7 @@ pub(super) struct Cut {
     /// In a partial backup, the partitions that are left out.
     missing: Option<PartitionSet>,
     pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
-    /// Of all rounds.
+    /// The nodes that have made a pin in any round, and so have to release it.
     pub(super) holders: Holders,
 }
 
@@ -69,6 +73,7 @@ impl Cut {
         }
     }
 
+    /// The limit on this round's hold, or `None` if all rounds are used up.
     fn hold_ms(&self) -> Option<u32> {
         HOLDS_MS.get(usize::try_from(self.id.round).ok()?).copied()
     }

@@ -1,5 +1,9 @@
 //! The steps of a restore. All state is in the partitions' logs, so any node can coordinate any step.
 //!
+//! A restore has three steps. `Begin` *closes* every partition to clients, `Load` adds the backup's entries, and `Finish`
+//! *opens* the partitions again. Before that, an inspection checks that no partition is in use, and looks for an interrupted
+//! restore.
+//!
 //! Invariants:
 //! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the rest.
 //! 2. A closed partition is opened empty only if no restore can have opened a loaded one.
@@ -115,6 +119,7 @@ impl RestorePhase {
                 }
                 Err(error) => Err(error),
             },
+            // A restore is cancelled only because the ring has data, so that is the error even if the cancellation succeeds.
             RestorePhase::Cancel => results
                 .into_iter()
                 .try_for_each(|(_, result)| answer(result).map(drop))
@@ -145,7 +150,9 @@ fn on_inspected(
             RestoreState::Standby(_) => return Err(BackupError::Standby),
         }
     }
+    // A restore that is finished in one partition and loading in another was interrupted in its last step (invariant 1).
     match loading.iter().map(|(_, id)| *id).find(|id| finished.contains(id)) {
+        // It has loaded this same backup, so only the remaining partitions have to be opened.
         Some(restore) if restore.backup == backup => {
             return Ok(Next::Reply(Ok(BackupReply::RestoreBegun { restore, is_loaded: true })));
         }
@@ -165,6 +172,7 @@ fn on_inspected(
         RestoreStep::Begin { first_version }
     };
     let operations = on_all_partitions(ctx, restore, &begin);
+    // Cancelling opens partitions empty, so it is ruled out if an earlier restore has left some partition closed (invariant 2).
     Ok(run(RestorePhase::Begin { restore, may_cancel: loading.is_empty() }, operations))
 }
 

@@ -1,4 +1,8 @@
 //! What a stream has yet to read. Entries are read by partition, and a delta's changes by node, because most partitions have few.
+//!
+//! A *stream* reads one backup, page by page, from the *pins*: the frozen views of the partitions on the nodes that led them
+//! when the backup began. A full backup consists of *entries*, which are keys, leases and quotas. A *delta* consists of the
+//! *changes* since an earlier backup.
 
 use super::Operations;
 use crate::gateway::GatewayOp;
@@ -21,7 +25,9 @@ const PARTITIONS_PER_PAGE: usize = 128;
 #[derive(Debug)]
 struct EntrySource {
     node: NodeRef,
+    /// The log index at which the partition was pinned.
     index: Index,
+    /// The committed transactions whose new values are still in locks in this partition.
     committed: Vec<TxId>,
     after: Option<BackupPosition>,
 }
@@ -77,7 +83,8 @@ struct NodeSources {
 
 #[derive(Debug, Default)]
 pub(super) struct ChangeSources {
-    /// Each node's operations run under the name of one of its partitions.
+    /// One item for each node. The gateway needs a partition for every operation, so the key is the first partition that was
+    /// added for that node.
     unread: BTreeMap<PartitionId, NodeSources>,
     /// What the current request has read.
     changes: Vec<BackupChange>,
@@ -94,6 +101,7 @@ impl ChangeSources {
         }
     }
 
+    /// Returns `None` if `name` is unknown, or if the page claims to complete more partitions than were asked for.
     fn on_page(&mut self, name: PartitionId, page: ChangesPage) -> Option<()> {
         let sources = self.unread.get_mut(&name)?;
         let asked = sources.partitions.len().min(PARTITIONS_PER_PAGE);
@@ -148,6 +156,7 @@ impl Sources {
         match (self, result) {
             (Sources::Entries(all), BackupOpResult::Page(page)) => all.on_page(partition, page),
             (Sources::Changes(all), BackupOpResult::Changes(page)) => all.on_page(partition, page)?,
+            // Such a page also has the remaining time of each key with a TTL.
             (Sources::Entries(all), BackupOpResult::ExpiringPage(page, left_ms)) => {
                 // The backup of one collection must not carry the names of plain keys.
                 if all.collection.is_none() {

@@ -1,5 +1,9 @@
 //! The steps of a standby. As in a restore, all state is in the partitions' logs, so any node can coordinate any step.
 //!
+//! A *standby* is a ring that is closed to clients, and applies each new backup of another ring. One attempt to apply a backup
+//! is a *stage*, which has a number. The partitions first store the stage's changes separately, and apply them in bounded
+//! slices once the stage is committed. A partition refuses the steps of an earlier stage.
+//!
 //! Source: `docs/design/standby.md`.
 
 use super::restore::{check_entries, execute};
@@ -21,7 +25,7 @@ use store::standby::{StagedChange, StandbyStep};
 pub(super) enum StandbyPhase {
     Inspect,
     Read,
-    /// `refused` are the partitions that have refused it in earlier rounds.
+    /// `refused` are the partitions that have refused this step in earlier rounds. Each round applies one more slice.
     Step {
         stage: u64,
         refused: Vec<PartitionId>,
@@ -109,6 +113,7 @@ impl StandbyPhase {
                 StandbyReply::Pages(pages)
             }
             StandbyPhase::Step { stage, mut refused } => {
+                // `Committed` means that a partition has applied a slice and has more changes left, so it gets another round.
                 let mut unfinished = Vec::new();
                 for (id, result) in results {
                     let answer = answer(result)?;

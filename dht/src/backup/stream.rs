@@ -1,5 +1,9 @@
 //! Reads the pinned states of a cut, a few pages per request.
 //!
+//! A *cut* is the states that all partitions had at one instant. Each is kept in a *pin*, a frozen view on the node that led
+//! the partition. Those nodes are the *holders*, and drop the pins unless they are kept alive. A page is *late* if its read has
+//! missed its deadline or met a busy node.
+//!
 //! Invariant: a backup reads a late page again, and ends if it cannot read one, so `is_last` follows only a complete sequence.
 
 use super::sources::{EntrySources, Sources};
@@ -36,7 +40,7 @@ struct Stream {
     id: PinId,
     holders: Holders,
     sources: Sources,
-    /// How many of them the next request reads. It grows by one with each request, and drops at a large page.
+    /// How many pages the next request reads. It grows by one with each request, and drops at a large or a late page.
     pages: usize,
     /// How many of the latest requests in a row had a page that missed its deadline.
     late_requests: u32,
@@ -58,6 +62,9 @@ impl Streams {
         Pinned { pins, missing }: Pinned,
         holders: Holders,
     ) -> BackupReply {
+        // A transaction's new values are stored in its locks, and count only if the cut has its commit decision. If that
+        // decision belongs in a partition that is left out, the outcome is unknown, and the reply counts the transaction as
+        // undecided.
         let lock_holders = pins.values().flat_map(|(_, pin)| &pin.locked_by);
         let undecided: BTreeSet<&TxId> = lock_holders.filter(|tx| missing.contains(tx.partition)).collect();
         let undecided_transactions = ring::to_u64(undecided.len());

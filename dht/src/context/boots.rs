@@ -1,4 +1,8 @@
 //! The boot history of a durable node, by which it recognises that its directory is an old copy.
+//!
+//! A *boot* is one start of the node. Its *mark* has the boot's number, a random token, and the number of a batch in the
+//! write-ahead log. Peers remember the latest mark that the node has reported. If the directory's history lacks that mark, the
+//! directory may also lack votes that the node has sent.
 
 use messages::greeting::BootMark;
 
@@ -13,6 +17,7 @@ pub(crate) struct Boots {
     /// Oldest first. The last one is the current boot.
     pub(crate) marks: Vec<BootMark>,
     pub(crate) has_left: bool,
+    /// Whether a peer has shown that the directory is an old copy.
     pub(crate) is_outdated: bool,
 }
 

@@ -1,4 +1,7 @@
 //! Whether a capability can be used with one peer, or in the ring's logs.
+//!
+//! A *capability* is something that a release has added, such as a message or a logged command (`messages::compat`). Two nodes
+//! can use what their negotiated peer protocol has. The ring's *feature level* says what all members support.
 
 use super::Context;
 use messages::compat::Capability;

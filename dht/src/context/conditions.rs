@@ -1,5 +1,10 @@
 //! Derives each member's [`MemberCondition`] from the failure detector, gossip and greetings.
 //!
+//! The *condition* is this node's rating of a member's health (`docs/design/health.md`). Each member gossips a *report* with
+//! its *standing*: whether it is slow, outside the zone that should lead, or far from the others. A member is *outranked* if a
+//! live *holder*, a node that the placement gives replicas, has a better standing. It is *degraded* if it gets too little CPU
+//! time or only small packets reach it, and *impaired* if its disk is stalled, full or gone.
+//!
 //! Invariants:
 //! 1. Who is outranked depends only on the reports, so nodes agree on it as soon as their member tables do.
 //! 2. No member is outranked while the report of one is missing, because that one might hand leadership back.
@@ -33,11 +38,13 @@ enum Host {
 /// The members that would lead worse than others.
 #[derive(Debug, Default)]
 pub(super) struct Ranking {
+    /// Whether the members' reports are complete (invariant 2).
     is_in_force: bool,
     outranked: BTreeMap<NodeId, Standing>,
     degraded: Vec<(NodeRef, Degradation)>,
     /// The members that were impaired at the last refresh.
     impaired: Vec<(NodeId, Impairment)>,
+    /// For each host that has restarted lately, its present node and the delay during which that node does not lead.
     restarts: BTreeMap<Host, (NodeId, HoldDown)>,
 }
 
@@ -217,6 +224,7 @@ impl Context {
         let count = members.len().max(1);
         let (round, preferred) = (partition.index() / count, partition.index() % count);
         // The partitions of a member that does not lead go to the slots on both sides of it.
+        // Every second round of partitions therefore goes through the members backwards.
         let is_reversed = round % 2 == 1 && self.ranking.is_in_force;
         let step = if is_reversed { count - 1 } else { 1 };
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])

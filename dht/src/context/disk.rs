@@ -1,4 +1,7 @@
 //! The state of this node's disk: how long its syncs take, and whether it is stalled, full or gone.
+//!
+//! A *batch* is what one sync adds to the write-ahead log, and at most one is in flight. The disk is *stalled* while that sync
+//! has taken at least `disk_stall_after`, and *gone* if files of the log have vanished.
 
 pub(crate) mod space;
 

@@ -1,6 +1,11 @@
 //! The journal of a durable node: the batch that is being collected, the batch that is being synced, and the
 //! effects that wait for each.
 //!
+//! A *batch* is what one sync adds to the write-ahead log (WAL). An *effect* is an output of the core, such as a message. A
+//! *stream* is a replica's snapshot, written to the WAL in chunks. A *checkpoint* completes it with the state of the replica's
+//! Paxos log, after which the replica needs nothing from before the first chunk. A *pin* keeps the WAL from being deleted from
+//! that position on.
+//!
 //! Invariants:
 //! 1. A promise or vote is released only when the batch with its replica's state at that time is synced.
 //! 2. A *barrier* holds back every effect until its batch is synced. It is for rare changes on which anything
@@ -37,7 +42,9 @@ pub(crate) struct Stream {
 /// Where a snapshot comes from. A partition has at most one open stream of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StreamKind {
+    /// This node's own replica.
     Local,
+    /// Another node, which is sending it.
     Incoming,
 }
 
@@ -55,7 +62,9 @@ impl StreamKind {
 /// What happens when a batch is synced.
 #[derive(Debug, Default)]
 pub(crate) struct Completion {
+    /// For each replica in the batch, how far its log is durable after the sync.
     pub(crate) points: Vec<(PartitionId, SyncPoint)>,
+    /// The effects that wait for the sync.
     pub(crate) held: Vec<Effect>,
     pub(crate) has_barrier: bool,
 }
@@ -73,6 +82,7 @@ pub(crate) struct Journal {
     pub(crate) replay_work: BTreeMap<PartitionId, usize>,
     /// The batch that is being synced, and when it was issued.
     pub(crate) in_flight: Option<(Completion, Time)>,
+    /// The effects whose batch is synced, and which the driver has yet to take.
     pub(crate) released: VecDeque<Effect>,
     /// How long recent syncs took. It follows a slower sync at once, and faster ones gradually.
     pub(crate) sync_latency: Duration,
@@ -172,6 +182,7 @@ impl Journal {
         }
     }
 
+    /// Sets the position from which a replica needs the WAL. `None` means that the replica is removed.
     pub(crate) fn pin(&mut self, partition: PartitionId, position: Option<WalPosition>) {
         self.replay_work.remove(&partition);
         if let Some(before) = self.pins.remove(&partition) {

@@ -1,5 +1,9 @@
 //! The ring's layout, as this node knows it.
 //!
+//! The *layout* is the number of replicas of each partition and the rule by which they are placed, with a version that rises at
+//! each change. The *founding* layout is the one with which the ring was created. A *holder* is a node that the placement gives
+//! replicas.
+//!
 //! A change is decided in the ring's own collection (`admin::layout_record`), and spreads by gossip: each member publishes the
 //! layout that it follows, and adopts any higher one in the member table.
 //!

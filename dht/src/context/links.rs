@@ -1,5 +1,9 @@
 //! What the core knows about its links, from the transport's reports: their backlog, their rate, and what is in transit.
 //!
+//! A *link* is the connection to one peer, and its *backlog* is the bytes in its send queue. A *lane* is a sequence of messages
+//! that stay in order, such as those of one partition's log. A *class* is a group of messages that gets a share of the link:
+//! control, small, medium, large or snapshot (`messages::link`).
+//!
 //! Invariants:
 //! 1. Entries and snapshot chunks are produced only while their class has room, so a slow link holds about
 //!    [`BACKLOG_TIME`] of each class, and one message more.
@@ -62,7 +66,7 @@ impl RateMeter {
 struct PeerLink {
     /// The reported backlog, and what was sent since.
     backlog_bytes: PerClass<usize>,
-    /// Entries wait only for other entries, or reads could starve replication.
+    /// The part of the backlog that is log messages. Entries wait only for that part, or reads could starve replication.
     log_backlog_bytes: PerClass<usize>,
     valid_until: Time,
     busy_lanes: Vec<Lane>,
@@ -98,6 +102,7 @@ impl PeerLink {
     fn room_for_entries(&self) -> Option<LinkRoom> {
         let bytes_max = self.backlog_bytes_max();
         (self.has_backlog() || bytes_max < BACKLOG_BYTES_MAX).then(|| {
+            // Each class is paired with the largest entry that stays below it. The smallest class without room sets the limit.
             let limits =
                 [(Class::Small, 0), (Class::Medium, SMALL_BYTES_MAX), (Class::Large, MEDIUM_BYTES_MAX)];
             let entry_bytes_max = limits
@@ -244,6 +249,7 @@ impl Context {
                 self.process.set_link_room(*id, None);
                 resumable.insert(*id);
             }
+            // A closed link stays until its deferred partitions have been resumed.
             !is_closed || !link.deferred.is_empty()
         });
     }

@@ -1,4 +1,7 @@
 //! The memory that this node uses outside its replicas, and the writes that were refused for lack of memory.
+//!
+//! The memory limit consists of the *memory for data* and a *reserve*, which data never gets, so that a full node still serves
+//! reads and deletes. A *change log* names the keys that a replica has changed lately. A *pin* is a frozen view of a replica.
 
 use super::Context;
 use crate::config::{CHANGE_LOG_BYTES_MAX, CHANGE_LOG_BYTES_MIN};
@@ -13,7 +16,7 @@ const WINDOW_S: u64 = 60;
 pub struct MemoryUsage {
     /// The records without their history, and the room for changes of health.
     pub live_bytes: usize,
-    /// History, retained log, change logs, indexes and the pins of snapshots and backups, which give way when memory is short.
+    /// History, retained log, change logs, indexes and the pins of snapshots and backups, which are freed when memory is short.
     pub reclaimable_bytes: usize,
     /// The part of that which is history, retained log and change logs.
     pub history_bytes: usize,

@@ -1,5 +1,7 @@
 //! This node's knowledge of the placement overrides of all partitions.
 //!
+//! An *override* names the members that a partition should have instead of those that are computed from the member table.
+//!
 //! An override is state of its partition's log. Leaders announce theirs periodically, so that every node finds and
 //! reports the right members. This copy is only a hint: a leader refreshes it from its replica before acting on it.
 

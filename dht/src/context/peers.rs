@@ -1,5 +1,10 @@
 //! What this node knows about other members from their greetings, and what it has to tell them.
 //! `membership::greetings` has the protocol.
+//!
+//! A *greeting* is the message in which two nodes exchange their state. A node's *revision* counts the changes of that state,
+//! and the node greets a member until the member has acknowledged the latest one. A *boot* is one start of a node, and has a
+//! random *token*. A *mark* names a boot and a batch of the write-ahead log, by which a durable node can detect that its data
+//! directory is an old copy.
 
 use messages::compat::{Level, Protocol};
 use messages::greeting::{BootMark, Willingness};
@@ -32,7 +37,8 @@ pub(crate) struct PeerState {
     pub(crate) token: u64,
     /// The revision of this node that it has acknowledged, and its boot token at that time.
     pub(crate) acked: (u64, u64),
-    /// When this node found that what the member remembers of it is in its history.
+    /// When this node found the mark that the member remembers of it in its own history, so that the member has no sign of an
+    /// old copy.
     pub(crate) verified_at: Option<Time>,
     pub(crate) greeted_at: Option<Time>,
 }

@@ -1,4 +1,8 @@
 //! Where this node thinks that each partition should be.
+//!
+//! The *placement* is computed from the member table and the *layout*, which is the number of replicas and the placement rule.
+//! A *holder* is a node that it gives replicas. An *override* replaces the computed members of one partition, and the result is
+//! that partition's *target members*. A *profile* is a node's zone, process and memory limit.
 
 use super::Context;
 use super::overrides::Overrides;
@@ -153,6 +157,7 @@ impl Context {
             self.placement.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
         let holders = self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
         let is_outdated = self.refresh_reboots() || self.placement.computed.layout() != layout;
+        // `holders` is `None` if the member table has nothing new. A changed layout or zone still needs a new placement.
         if let Some(holders) = holders.or_else(|| is_outdated.then(|| self.hash_ring().clone())) {
             let profile = |(_, n): (_, NodeRef)| Some((n.id, Arc::clone(self.present_profile(n.id)?)));
             let profiles = holders.iter().filter_map(profile).collect();

@@ -3,7 +3,7 @@
 //! The node that creates the ring marks its id. So every member knows from its first moment, and nothing has to be written.
 //!
 //! Invariants:
-//! 1. A waiting ring has no data before a restore begins, so it gives way to any ring that has.
+//! 1. A waiting ring has no data before a restore begins, so its nodes can still switch to another ring that has data.
 //! 2. A node that enters a ring with data refuses nothing, unless it finds a restore unfinished.
 //! 3. A node that has seen the ring open never closes it again.
 
@@ -27,6 +27,7 @@ pub fn is_marked_for_restore(ring: RingId) -> bool {
 pub(crate) fn ring_id(random: u64, awaits_restore: bool) -> RingId {
     match RingId(random.max(1)) {
         _ if awaits_restore => RingId(random & !MARK_MASK | MARK),
+        // A random id must not have the mark by accident.
         id if is_marked_for_restore(id) => RingId(id.0 ^ 1),
         id => id,
     }
@@ -62,6 +63,7 @@ impl RestoreWait {
         if *self != RestoreWait::Open {
             match restore {
                 RestoreState::Loading(_) | RestoreState::Standby(_) => *self = RestoreWait::Closed,
+                // An empty partition that no restore has touched shows nothing. One that is in use shows that the ring is open.
                 RestoreState::None if !is_in_use() => {}
                 RestoreState::None | RestoreState::Finished(_) => *self = RestoreWait::Open,
             }
@@ -84,6 +86,7 @@ pub(crate) fn refusal(ctx: &Context, request: &Request) -> Option<Reply> {
             let error = BackupError::Failed(failure);
             return (!is_restore).then(|| Reply::Backup(Box::new(Err(error))));
         }
+        // The ring's own collection has the users and settings. A write to it would give an empty ring data (invariant 1).
         Request::Query { collection, .. } => collection.is_ring_collection(),
         Request::Edit { collection, .. } => collection.is_ring_collection() && ctx.members.has_data(),
         Request::History(read) => matches!(**read, HistoryRead::Summary(_)),

@@ -1,5 +1,8 @@
 //! The clock that gives transactions their ages.
 //!
+//! When transactions contend for a key, the older one has priority. A *head start* makes a transaction count as older than it
+//! is.
+//!
 //! It runs with the node's own clock, and jumps ahead when a partition reports a later time or a local replica applies one.
 //! Coordinators that contend for keys therefore agree on it, whatever their system clocks say. It affects only fairness.
 //!

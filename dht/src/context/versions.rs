@@ -1,5 +1,8 @@
 //! Versions from the wall clock, where those of earlier histories are unknown.
 //!
+//! Clients keep versions and fencing tokens beyond the life of a ring. So where a partition's history may have lost its end,
+//! its versions continue from the wall clock, which is ahead of all that it has issued.
+//!
 //! Source: `docs/design/cuts.md`, "Versions".
 
 use super::Context;
@@ -25,6 +28,7 @@ impl Context {
     ///
     /// The log may then have lost its end, which was written before that member's present boot.
     pub(crate) fn version_after_repair(&self, nodes: &[NodeRef]) -> Option<Index> {
+        // A repair skips `RECOVERY_BOOTS` boots, and the high bits of an incarnation are the member's boot count.
         let is_repaired = |member: &&MemberInfo| member.incarnation >> BOOT_SHIFT >= RECOVERY_BOOTS;
         let booted_by = |member: &MemberInfo| match member.node.id {
             id if id == self.me.id => self.started_at,

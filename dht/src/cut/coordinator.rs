@@ -1,5 +1,10 @@
 //! Takes one cut at a time, for all snapshots that wait for one, and for the link that has waited longest.
 //!
+//! A *cut* is the states that all partitions had at one instant. In its first phase, each leader begins a *hold*, during which
+//! new writes wait, and *pins* its partitions, which freezes a view of each. In the second phase, the leaders confirm that
+//! those partitions have not changed. A *reader* is one client's request for a snapshot. A *link* is a full or an incremental
+//! backup in a chain of backups.
+//!
 //! Invariants:
 //! 1. A snapshot or a link gets only a cut whose second phase began after its request had arrived.
 //! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every partition. All of them
@@ -42,6 +47,7 @@ struct LinkRequest {
 
 #[derive(Debug)]
 enum CutPhase {
+    /// With the pins that the nodes have reported so far.
     Pin(Vec<(NodeRef, CutPins)>),
     /// With the readers that share the cut.
     Confirm(Vec<u64>),
@@ -69,7 +75,9 @@ pub(super) struct CutCoordinator {
     attempt: Option<CutAttempt>,
     /// The latest snapshots, for a repeated request that has crossed its reply.
     opened: VecDeque<ClientSnapshotId>,
+    /// The same for the latest link, with the number of its request.
     opened_link: Option<(u64, ChainCut)>,
+    /// No cut begins before this time, so that holds do not starve writes.
     paused_until: Time,
     obstacle: CutObstacle,
     /// How long it last took to pin every partition.
@@ -77,6 +85,7 @@ pub(super) struct CutCoordinator {
 }
 
 impl CutCoordinator {
+    /// Queues a request for a snapshot, or answers its repetition. `has_share` says whether its user may have another cut.
     pub(super) fn on_open(
         &mut self,
         ctx: &mut Context,
@@ -115,9 +124,12 @@ impl CutCoordinator {
     fn pin(&mut self, ctx: &mut Context) {
         let cut = ctx.rng.next_u64();
         let hold = (HOLD_MIN + 2 * self.pin_time.max(ctx.round_trip_max())).min(HOLD_MAX);
+        // Every member that is not known to be down may lead a partition.
         let nodes = ring_members(ctx).into_iter().filter(|node| ctx.member(node.id).votes(Vote::Possibly));
         let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
         let link = (!self.links.is_empty()).then(|| ChainCut { pin: link_pin(cut), nodes: Vec::new() });
+        // Moving a partition adds to its log even during a hold. After a cut has failed because of a change, a link therefore
+        // asks the leaders to postpone their moves.
         let message = match link {
             Some(_) => CutMessage::PinLink(cut, hold, self.obstacle == CutObstacle::Changed),
             None => CutMessage::Pin(cut, hold),
@@ -152,6 +164,7 @@ impl CutCoordinator {
 
     fn confirm(&mut self, ctx: &mut Context, pinned: Vec<(NodeRef, CutPins)>) {
         let Some(attempt) = &mut self.attempt else { return };
+        // Every partition is pinned, so the nodes that have not replied are not needed.
         for late in core::mem::take(&mut attempt.awaited).into_values() {
             send(ctx, late, CutMessage::Abort(attempt.cut));
         }
@@ -164,6 +177,8 @@ impl CutCoordinator {
         attempt.phase = CutPhase::Confirm(readers.iter().map(|(id, _)| *id).collect());
         (attempt.missing, attempt.deadline) =
             (ctx.partitions.all().collect(), ctx.now + ctx.timeout(Timing::Reply));
+        // A transaction with a lock in the cut counts as committed only if the cut also has its commit decision. Each node
+        // learns which of its locks belong to such transactions, and reads the new values from those locks.
         let mut undecided: BTreeSet<TxId> =
             pinned.iter().flat_map(|(_, pins)| &pins.locked_by).copied().collect();
         for tx in pinned.iter().flat_map(|(_, pins)| &pins.commits) {
@@ -253,7 +268,8 @@ impl CutCoordinator {
         let pause = held * PAUSE_FACTOR + ctx.jitter(2 * PAUSE_MIN + held);
         self.pause(ctx, pause);
         self.obstacle = obstacle;
-        // Until its gateway asks again, a link without room for its pins lets the snapshots have their cuts.
+        // A node has no room for the link's pins. Every cut would be for that link and fail, so the link leaves the queue.
+        // The snapshots then get their cuts until the link's gateway asks again.
         if attempt.link.is_some()
             && obstacle == CutObstacle::TooMany
             && let Some(link) = self.links.pop_front()

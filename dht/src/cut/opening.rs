@@ -1,4 +1,8 @@
 //! The gateway's side of opening a snapshot or a link: it repeats the request until the coordinator has taken a cut.
+//!
+//! A *cut* is the states that all partitions had at one instant. One node, the *coordinator*, takes the cuts, so that many
+//! requests can share one. A *snapshot* is a client's view of a cut, and its *reader* is the random number of its request. A
+//! *link* is a full or an incremental backup in a chain of backups.
 
 use super::{READERS_MAX, send};
 use crate::context::Context;
@@ -20,6 +24,7 @@ pub(super) const LINKS_MAX: usize = 8;
 #[derive(Debug)]
 struct Opening<T> {
     request: RequestId,
+    /// A snapshot's TTL and user, or the position from which a link starts.
     terms: T,
     deadline: Time,
     obstacle: CutObstacle,
@@ -53,7 +58,8 @@ fn link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
 
 impl Openings {
     pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: ClientSnapshotTerms) {
-        // Requests that wait for their user's share leave half of the places to others.
+        // A user may have only a share of the open cuts. If that share is used up, the user's requests must not fill the queue,
+        // so they leave half of it to other users.
         let waits_for_share = |o: &Opening<ClientSnapshotTerms>| {
             o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed
         };
@@ -106,6 +112,7 @@ impl Openings {
         self.stop_if_idle();
     }
 
+    /// Records why the coordinator has taken no cut yet, for the reply at the deadline. `reader` may also be a link's number.
     pub(super) fn on_waiting(&mut self, reader: u64, obstacle: CutObstacle) {
         self.waiting.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
         self.links.entry(reader).and_modify(|opening| opening.obstacle = obstacle);

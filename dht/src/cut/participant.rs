@@ -1,10 +1,15 @@
 //! A leader's side of the cuts for snapshots and links: its hold, and the life of the snapshots' pins.
 //!
+//! A *cut* is the states that all partitions had at one instant. In its first phase, this node begins a *hold*, during which
+//! new writes wait in the partitions that it leads, and *pins* them, which freezes a copy-on-write view of each. In the second
+//! phase, it confirms the pins and ends the hold. The cut is then *open*: clients' snapshots can read its pins. A *link* is a
+//! full or an incremental backup in a chain of backups, and has pins of its own.
+//!
 //! Invariants:
 //! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and this node has
 //!    proved that it led then. The first phase therefore needs no leadership check.
 //! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
-//! 3. Pins give way to data: no write is refused for their memory, and the oldest cut ends when memory is short.
+//! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory is short.
 //! 4. A link's pins are made with those of the snapshots, and share their fate until the cut is open. Then they are a backup's.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, send};
@@ -49,6 +54,7 @@ enum Stage {
     Pinned {
         nonce: u64,
     },
+    /// The coordinator's message, the leadership checks in progress, and the partitions that have passed theirs.
     Confirming(CutConfirmation, LeadershipProofs, PartitionSet),
 }
 
@@ -62,6 +68,7 @@ struct Participation {
     link: Option<LinkPartitions>,
     stage: Stage,
     began: Time,
+    /// `None` once the hold has ended.
     hold_until: Option<Time>,
     deadline: Time,
 }
@@ -131,6 +138,7 @@ impl CutParticipant {
     ) {
         let current = self.current.as_ref().map(|current| current.cut);
         let is_open = self.open.iter().any(|open| open.cut == cut);
+        // The request is a duplicate.
         if current == Some(cut) || is_open || replicas.knows_backup(link_pin(cut).backup) {
             return;
         }
@@ -139,6 +147,7 @@ impl CutParticipant {
         ctx.memory.is_watched |= is_link;
         let led: Vec<_> =
             replicas.iter().filter(|p| p.log.is_leader()).map(|p| (p.id, p.log.last())).collect();
+        // A cut that is still in progress is an obstacle only during its hold. After that, the new cut replaces it.
         if led.is_empty() {
             return send(ctx, coordinator, CutMessage::Pinned(cut, CutPins::default()));
         } else if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
@@ -194,9 +203,11 @@ impl CutParticipant {
         mut confirmation: CutConfirmation,
     ) {
         let Some(current) = self.current.as_mut().filter(|current| current.cut == cut) else { return };
+        // The nonce shows that these are the pins whose locks and decisions the coordinator has seen.
         if !matches!(current.stage, Stage::Pinned { nonce } if nonce == confirmation.nonce) {
             return;
         }
+        // Invariant 1: leadership is proved only for the partitions whose log still ends at the pinned entry.
         let is_unchanged = |p: &Partition| p.at_cut(cut).is_some_and(|view| view.index() == p.log.last());
         let caller = (current.coordinator.id, confirmation.promise_count);
         let proofs = LeadershipProofs::begin(ctx, replicas, caller, is_unchanged);
@@ -209,6 +220,7 @@ impl CutParticipant {
     fn end_hold(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(current) = &mut self.current else { return };
         let Some(until) = current.hold_until.take() else { return };
+        // The end of a hold proposes the writes that have waited, so a longer log counts as a delayed write (invariant 2).
         let mut has_delayed = false;
         for (id, last) in &current.led {
             replicas.change(*id, |p| {
@@ -259,6 +271,8 @@ impl CutParticipant {
         let Stage::Confirming(CutConfirmation { committed, readers, .. }, _, confirmed) = stage else {
             return;
         };
+        // The same applies to the snapshots' pins and to the link's: a confirmed pin learns which transactions have committed,
+        // and any other is dropped.
         for pins in [cut].into_iter().chain(link.as_ref().map(|_| link_pin(cut).backup)) {
             for (id, _) in &led {
                 replicas.change(*id, |p| match confirmed.contains(*id) {
@@ -287,7 +301,8 @@ impl CutParticipant {
         open.and_then(|open| open.readers.get(&snapshot.reader)).is_some_and(|(end, _)| *end > ctx.now)
     }
 
-    /// Whether a user holds no cut, or fewer than are free. The first user gets half of them, and the next half of the rest.
+    /// Whether a user may have another cut: the user has none, or fewer than are free. The first user thus gets half of
+    /// `CUTS_MAX`, and the next half of the rest.
     pub(super) fn has_share_left(&self, ctx: &Context, user: u64) -> bool {
         let held = self.open.iter().filter(|open| open.users.get(&user).is_some_and(|end| *end > ctx.now));
         held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
@@ -326,6 +341,7 @@ impl CutParticipant {
         let current = self.current.as_ref().map(|current| (current.deadline, current.cut));
         let ends = self.open.iter().map(|open| (open.ends_at, open.cut)).chain(current);
         let ((_, oldest), first) = (ends.clone().next()?, ends.min()?);
+        // Invariant 3: if the pins take too much memory, the oldest cut ends now, unless another is due anyway.
         let gives_way = first.0 > ctx.now && replicas.cut_bytes() > replicas.cut_bytes_max(ctx);
         Some(if gives_way { (ctx.now, oldest) } else { first })
     }

@@ -1,5 +1,8 @@
 //! Bounds the WAL by writing the replica with the oldest checkpoint again, a few chunks per batch.
 //!
+//! The WAL is the write-ahead log of all replicas, and a *batch* is what one sync adds to it. A *checkpoint* is a snapshot of
+//! one replica inside the WAL, written as a *stream* of chunks. The WAL before the oldest checkpoint can be deleted.
+//!
 //! A checkpoint is the stream that a new replica gets, so it needs no frozen copy and pauses nothing. Rewriting
 //! starts when the WAL is half as long again as the live data, plus `wal_slack_bytes`. Each byte of log thereby
 //! causes at most two bytes of checkpoints, and the WAL stays below three times the live data plus the slack even if
@@ -52,6 +55,7 @@ pub(super) fn rewrite_oldest(
                 p.written_in = journal.head.batch;
             }
         } else if let Some(log) = replicas.damaged.get_mut(&stream.partition) {
+            // A damaged replica has its votes but no data, so its checkpoint has no chunks.
             journal.write_checkpoint(Stream { id: 0, ..stream }, log);
         }
         budget = budget.saturating_sub(bytes);

@@ -1,5 +1,9 @@
 //! Rebuilds a node's state from the batches of its WAL.
 //!
+//! The WAL is the write-ahead log of all replicas, and a *batch* is what one sync has added to it. A *stream* is a replica's
+//! snapshot in the WAL, in chunks. A *checkpoint* record completes it with the state of the replica's Paxos log. A replica
+//! *retains* applied entries in memory, so that lagging members can catch up without a snapshot.
+//!
 //! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
 //!
 //! Every stream is built beside its partition's replica, so a driver passes only the chunks of the last checkpoints
@@ -85,6 +89,7 @@ pub struct ReplaySummary {
 #[derive(Debug)]
 pub(crate) struct ReplayedReplica {
     pub(crate) partition: Partition,
+    /// The position from which it needs the WAL.
     pub(crate) pin: WalPosition,
     pub(crate) is_damaged: bool,
     is_truncated: bool,
@@ -174,6 +179,7 @@ impl Replay {
         Ok(())
     }
 
+    /// Truncates the retained logs if together they exceed their share of the memory.
     /// The WAL has every entry that an absent member lacks, including those that the running node had no memory for.
     fn limit_logs(&mut self) {
         let partitions = || self.replicas.values().map(|r| &r.partition);
@@ -317,6 +323,7 @@ impl Replay {
             node.retired.retain(|retired| *retired != id);
             vec![WalRecord::Node(Box::new(node))]
         });
+        // Without the node's own state, no replica is written either.
         let count = if node.is_some() { usize::MAX } else { 0 };
         let replicas = (1..).zip(self.replicas.into_values().take(count)).map(|(unique, r)| {
             let (mut journal, mut p) = (Journal::default(), r.partition);

@@ -3,6 +3,9 @@
 //! One WAL holds all replicas, so a batch that finds no space stops the votes of all. A node therefore turns away data
 //! that does not fit, and only the partitions of that data wait for space.
 //!
+//! When the free space is used up, the WAL still has a preallocated segment, which elections and deletes need. Snapshots and
+//! entries may each take a small *allowance* of it.
+//!
 //! Invariants:
 //! 1. Entries that add no data, such as those of elections and deletes, are never turned away.
 //! 2. Neither are undecided entries for which the quorum needs this node.
@@ -34,6 +37,7 @@ pub(super) struct SpaceBudget {
 
 impl SpaceBudget {
     pub(super) fn set(&mut self, space: WalSpace) {
+        // The allowances start again unless the space was already exhausted.
         if !core::mem::replace(&mut self.space, space).is_exhausted {
             (self.snapshot_bytes, self.entry_bytes) = (0, 0);
         }
@@ -89,6 +93,7 @@ fn added_bytes(entry: &Entry<Command>) -> usize {
 /// The bytes in a message that the partition can do without at this node: entries that were decided without it, and large
 /// proposals while the members with space are a quorum.
 fn optional_bytes(ctx: &Context, log: &Replica<Command>, body: &PaxosBody<Command>) -> usize {
+    // This node is spare if the other members with space are a quorum without it (invariant 2).
     let is_spare = || log.has_quorum(&ctx.process, |id| id != ctx.me.id && ctx.member(id).takes_replicas());
     let optional = |index: Index, chosen: Index, entry: &Entry<Command>| {
         let bytes = if index > log.last() { added_bytes(entry) } else { 0 };
