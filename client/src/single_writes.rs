@@ -11,7 +11,8 @@ use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::{Error, Outcome, is_from_node};
 use crate::pool::Node;
-use crate::unary::Write;
+use crate::transaction::Decider;
+use crate::unary::{Write, Written};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -87,7 +88,14 @@ impl Client {
 
     /// The point for the ticket of a write, if it gets one.
     async fn ticket_point(&self, write: Write<'_>, begin: Instant) -> Result<Option<Bytes>, Error> {
-        let Some(decider) = write.decider.filter(|_| self.0.config.expects_proxies) else { return Ok(None) };
+        if !self.0.config.expects_proxies {
+            return Ok(None);
+        }
+        let decider = match write.decider {
+            Some(Written::Key(name)) => Decider { client: self, name, is_collection: false },
+            Some(Written::Collection(name)) => Decider { client: self, name, is_collection: true },
+            None => return Ok(None),
+        };
         match decider.point(write.request.size_bytes(), begin).await {
             Ok(point) => Ok(Some(point)),
             // The key or the caller is refused, and the write's own error says that best. Or a proxy allows only some methods.

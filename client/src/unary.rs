@@ -5,7 +5,6 @@ use crate::call_stream::Encode;
 use crate::channel::{Channel, decode};
 use crate::pool::Node;
 use crate::route::Target;
-use crate::transaction::Decider;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -21,6 +20,13 @@ pub(crate) const GRANT: &str = "/kvnode.v1.Collections/Grant";
 pub(crate) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
 pub(crate) const COMMIT: &str = "/kvnode.v1.Transactions/Commit";
 
+/// The plain key or the collection that a write changes.
+#[derive(Clone, Copy)]
+pub(crate) enum Written<'a> {
+    Key(&'a str),
+    Collection(&'a str),
+}
+
 /// A call that must not be applied twice.
 #[derive(Clone, Copy)]
 pub(crate) struct Write<'a> {
@@ -28,7 +34,7 @@ pub(crate) struct Write<'a> {
     pub(crate) request: &'a dyn Encode,
     pub(crate) target: Target<'a>,
     /// Where its ticket is recorded if it goes on its own. `None` for a commit, which has an id.
-    pub(crate) decider: Option<Decider<'a>>,
+    pub(crate) decider: Option<Written<'a>>,
     pub(crate) attempt_max: Duration,
 }
 
@@ -45,7 +51,7 @@ impl Client {
         path: &'static str,
         request: &'a dyn Encode,
     ) -> Write<'a> {
-        let decider = Some(Decider { client: self, name: key, is_collection: false });
+        let decider = Some(Written::Key(key));
         Write { path, request, target: Target::Leader(key), decider, attempt_max: self.0.config.deadline }
     }
 
@@ -56,7 +62,7 @@ impl Client {
         path: &'static str,
         request: &'a dyn Encode,
     ) -> Write<'a> {
-        let decider = Some(Decider { client: self, name, is_collection: true });
+        let decider = Some(Written::Collection(name));
         Write { decider, ..self.key_write(name, path, request) }
     }
 
