@@ -9,6 +9,7 @@ mod http;
 mod programs;
 mod rows;
 mod rust;
+mod watchers;
 
 use benches::report::{median, rounded};
 use benches::runtime;

@@ -1,7 +1,8 @@
 //! The servers, their data and the connections to them.
 
 use super::programs::{self, Driver};
-use super::rows::{CONSUL_KEYS, Call, INDEXED, Interface, LOADED, Operation};
+use super::rows::{COLLECTION, CONSUL_KEYS, Call, INDEXED, Interface, LOADED, Operation};
+use super::watchers::Watchers;
 use super::{etcd, http, rust};
 use benches::closed_loop::Servers;
 use benches::consul_cluster::ConsulCluster;
@@ -14,15 +15,10 @@ use harness::{Etcd, Res, Ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::transport::Channel;
 
-/// The collection that a node serves through etcd's API.
-pub(super) const COLLECTION: &str = "etcd";
 const IDLE_TIME: Duration = Duration::from_secs(3);
-const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The servers' processes. Dropping it ends them.
 pub(super) struct Processes {
@@ -68,23 +64,6 @@ impl System {
     pub(super) fn busy_ms_since(&self, before: &ThreadTimes, began: Instant) -> Res<f64> {
         let used: Duration = self.times()?.since(before).sum();
         Ok((used.as_secs_f64() - self.idle_share * began.elapsed().as_secs_f64()).max(0.0) * 1e3)
-    }
-}
-
-/// Open watchers, which end when it is dropped.
-pub(super) struct Watchers {
-    pub(super) tasks: JoinSet<()>,
-    /// Gets one message for each event.
-    pub(super) sender: UnboundedSender<()>,
-    events: UnboundedReceiver<()>,
-}
-
-impl Watchers {
-    pub(super) async fn receive(&mut self, events: usize) -> Res<()> {
-        for _ in 0..events {
-            timeout(EVENT_TIMEOUT, self.events.recv()).await.map_err(|_| "a watcher has got no event")?;
-        }
-        Ok(())
     }
 }
 
@@ -190,8 +169,7 @@ impl Clusters {
                 .await
                 .map_err(|e| e.to_string())?;
         }
-        let (sender, events) = unbounded_channel();
-        let mut watchers = Watchers { tasks: JoinSet::new(), sender, events };
+        let mut watchers = Watchers::new();
         for (prefix, channel) in call.watched.iter().zip(self.servers(via).channels.iter().cycle()) {
             if matches!(via, Interface::EtcdApi | Interface::Etcd) {
                 etcd::watch(channel, prefix, &mut watchers).await.map_err(|e| e.to_string())?;

@@ -1,7 +1,7 @@
 //! The operations through etcd's API, which both etcd and kvnode answer.
 
-use super::clusters::Watchers;
 use super::rows::{self, Call, Operation, small_value};
+use super::watchers::Watchers;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
 use proto::etcd::etcdserverpb::request_op::Request;

@@ -1,8 +1,7 @@
 //! The operations through other programs: the two command lines, and the drivers of the Python and Go clients.
 
-use super::clusters::COLLECTION;
 use super::etcd::LEASE_MARK;
-use super::rows::{self, Call, Interface, MARK, Operation};
+use super::rows::{self, COLLECTION, Call, Interface, MARK, Operation};
 use harness::Res;
 use harness::binary::{scratch, workspace};
 use harness::daemon::output;

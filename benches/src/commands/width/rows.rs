@@ -5,6 +5,8 @@ use Interface::{
 };
 use client::Value;
 
+/// The collection that a node serves through etcd's API.
+pub(super) const COLLECTION: &str = "etcd";
 /// The prefix of the keys that are loaded at the start, and their number. Consul's API gets fewer.
 pub(super) const LOADED: &str = "k/";
 pub(super) const KEYS: usize = 100_000;

@@ -1,7 +1,7 @@
 //! The operations through the Rust client, on plain keys or in a collection.
 
-use super::clusters::{COLLECTION, Watchers};
-use super::rows::{self, Call, Interface, Operation, small_value};
+use super::rows::{self, COLLECTION, Call, Interface, Operation, small_value};
+use super::watchers::Watchers;
 use client::{Client, Condition, Data, Error, Filter, Listing, Span, Start, Value};
 use std::ops::Range;
 
