@@ -2,8 +2,10 @@
 
 use crate::Res;
 use crate::load::{Client, Connect, WriteOutcome};
-use crate::process::bare_command;
+use crate::process::{bare_command, without_settings};
 use serde_json::Value;
+use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 
 /// The result of running the program.
@@ -24,7 +26,16 @@ pub fn run(args: &[&str]) -> Res<Output> {
 
 /// Runs `kvnode` with these arguments and variables.
 pub fn run_with(args: &[&str], env: &[(&str, &str)]) -> Res<Output> {
-    let out = bare_command()?
+    output(bare_command()?, args, env)
+}
+
+/// Like [`run_with`], but with another build of the program.
+pub fn run_program(program: &Path, args: &[&str], env: &[(&str, &str)]) -> Res<Output> {
+    output(without_settings(Command::new(program)), args, env)
+}
+
+fn output(mut command: Command, args: &[&str], env: &[(&str, &str)]) -> Res<Output> {
+    let out = command
         .args(args)
         .envs(env.iter().copied())
         .output()

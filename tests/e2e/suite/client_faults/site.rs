@@ -30,6 +30,8 @@ pub(crate) struct Site {
     is_paused: [bool; NODES],
     /// The program of the nodes that start, if not the one under test.
     program: Option<PathBuf>,
+    /// The program that the ring began with. It stays the command line, because nodes are upgraded before their clients.
+    first_program: Option<PathBuf>,
 }
 
 impl Site {
@@ -67,8 +69,18 @@ impl Site {
     ) -> Res<Site> {
         let (folder, ips) = (empty_scratch("site")?, [2, 3, 4].map(loopback));
         let (nodes, is_paused) = ([const { None }; NODES], [false; NODES]);
-        let mut site =
-            Site { folder, ips, nodes, flags: Vec::new(), is_secured, retention, is_paused, program };
+        let first_program = program.clone();
+        let mut site = Site {
+            folder,
+            ips,
+            nodes,
+            flags: Vec::new(),
+            is_secured,
+            retention,
+            is_paused,
+            program,
+            first_program,
+        };
         if is_secured {
             cli::run(&["secret", "new", &site.path(SECRET)])?;
         }
@@ -160,7 +172,10 @@ impl Site {
         let (endpoints, secret) = (self.endpoints(), self.path(SECRET));
         let mut env = vec![("KVNODE_ENDPOINT", endpoints.as_str())];
         env.extend(self.is_secured.then_some(("KVNODE_SECRET_FILE", secret.as_str())));
-        cli::run_with(args, &env)
+        match &self.first_program {
+            Some(program) => cli::run_program(program, args, &env),
+            None => cli::run_with(args, &env),
+        }
     }
 
     /// Runs a command as the administrator, and returns its output.
