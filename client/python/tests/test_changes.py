@@ -174,6 +174,11 @@ class Changes(Case):
             position = next(watch).position
         self.count_up(1)
         self.kv.remove_history_rule(self.p)
+        self.count_up(1)
         self.kv.keep_history(self.p)
+        self.count_up(1)
+        # The node may still have the first round from the first watch. No change may follow the missing round.
         with self.fails(kvnode.HistoryGoneError, "KV-COL-001"):
-            take(self.closing(self.kv.watch_changes(self.p, position=position)), 1)
+            watch = self.closing(self.kv.watch_changes(self.p, position=position))
+            events, _ = read(watch, lambda events: any(event.value > 1 for event in events))
+            self.fail(f"the watch has skipped changes: {events}")
