@@ -45,7 +45,13 @@ pub enum Query {
     LeaseKeysAfter(LeaseId, Option<(Index, Key)>),
     /// Those of these revisions whose commits also wrote plain keys. Needs feature level 7.
     JointRevisions(Vec<Index>),
+    /// A summary of each of these leases that exists. Needs feature level 7. The leader refuses it as too large if the summaries
+    /// do not fit into a message, or while it is deleting many keys.
+    LeaseSummaries(Vec<LeaseId>),
 }
+
+/// The most leases in a [`Query::LeaseSummaries`].
+pub const LEASE_SUMMARIES_MAX: usize = 1000;
 
 /// The most revisions in a [`Query::JointRevisions`].
 pub const JOINT_REVISIONS_MAX: usize = 512;
@@ -104,6 +110,8 @@ pub enum QueryData {
     },
     /// To [`Query::JointRevisions`].
     JointRevisions(Vec<Index>),
+    /// To [`Query::LeaseSummaries`].
+    LeaseSummaries(Vec<LeaseSummary>),
 }
 
 impl QueryResult {
@@ -114,6 +122,7 @@ impl QueryResult {
             QueryData::Changes { revisions, .. } => revisions.iter().map(RevisionEvents::size_bytes).sum(),
             QueryData::Leases(leases) | QueryData::LeasePage { leases, .. } => 8 * leases.len(),
             QueryData::JointRevisions(revisions) => 10 * revisions.len(),
+            QueryData::LeaseSummaries(leases) => leases.iter().map(LeaseSummary::size_bytes).sum(),
             QueryData::Lease(None) => 0,
             QueryData::Lease(Some(view)) | QueryData::LeaseKeyPage { view, .. } => {
                 view.keys.iter().map(|k| 8 + k.as_bytes().len()).sum()
@@ -197,6 +206,24 @@ pub struct LeaseView {
     pub remaining_ms: u64,
     /// The keys attached to the lease.
     pub keys: Vec<Key>,
+}
+
+/// A lease as a list shows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseSummary {
+    /// Its ID.
+    pub id: LeaseId,
+    /// The number of its keys.
+    pub key_count: u64,
+    /// The lease, with only the first of its keys.
+    pub view: LeaseView,
+}
+
+impl LeaseSummary {
+    /// An upper bound of its encoded size.
+    pub fn size_bytes(&self) -> usize {
+        48 + self.view.keys.first().map_or(0, |key| key.as_bytes().len())
+    }
 }
 
 /// The result of a [`Query`].

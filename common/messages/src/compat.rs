@@ -49,6 +49,8 @@ pub enum Capability {
     RangeGuards,
     /// A sweep counts plain keys without listing them.
     CountingSweeps,
+    /// One query summarizes many leases.
+    LeaseSummaries,
 }
 
 /// What a capability depends on.
@@ -62,7 +64,9 @@ enum Need {
 impl Capability {
     const fn need(self) -> Need {
         match self {
-            Self::BackupExpiry | Self::CountingSweeps | Self::LongQueues => Need::Protocol(Protocol::V9),
+            Self::BackupExpiry | Self::CountingSweeps | Self::LeaseSummaries | Self::LongQueues => {
+                Need::Protocol(Protocol::V9)
+            }
 
             Self::ClockVersions
             | Self::MachineZones

@@ -40,6 +40,7 @@ impl CollectionRates {
             | Query::LeaseOutside(..)
             | Query::LeasesAfter(_)
             | Query::LeaseKeysAfter(..)
+            | Query::LeaseSummaries(_)
             | Query::Txn(_)
             | Query::Renew(_)
             | Query::Versions(..) => self.count(name),

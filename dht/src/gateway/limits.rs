@@ -118,6 +118,9 @@ pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Opt
     if matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions) {
         return Some(Failure::UpgradeNotFinished);
     }
+    if matches!(query, Query::LeaseSummaries(_)) && !ctx.ring_has(Capability::LeaseSummaries) {
+        return Some(Failure::UpgradeNotFinished);
+    }
     None
 }
 

@@ -7,7 +7,9 @@
 
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
-use messages::collections::{CollectionSummary, LeaseView, Query, QueryData, QueryResult};
+use messages::collections::{
+    CollectionSummary, LEASE_SUMMARIES_MAX, LeaseSummary, LeaseView, Query, QueryData, QueryResult,
+};
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
@@ -48,6 +50,27 @@ impl Partition {
         QueryData::LeasePage { index, total: to_u64(collection.lease_count()), leases }
     }
 
+    /// Summarizes leases. One that is expiring has no time left, because waiting for each expiry could outlast the deadline.
+    fn lease_summaries(&self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<QueryData, StoreError> {
+        let collection = self.records.collections().get(name);
+        // Counting the keys of each lease would visit all keys of an unfinished deletion.
+        if ids.len() > LEASE_SUMMARIES_MAX || collection.is_deleting() {
+            return Err(StoreError::TooLarge);
+        }
+        let mut summaries = Vec::with_capacity(ids.len());
+        for &id in ids {
+            let Some(lease) = collection.lease(id) else { continue };
+            let left = self.lease_remaining(ctx, name, id).unwrap_or_default();
+            let view = LeaseView {
+                ttl_s: lease.ttl_s,
+                remaining_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
+                keys: collection.lease_keys(id, Key::new(b"")).take(1).cloned().collect(),
+            };
+            summaries.push(LeaseSummary { id, key_count: to_u64(collection.lease_key_count(id)), view });
+        }
+        Ok(QueryData::LeaseSummaries(summaries))
+    }
+
     /// Handles a query of a collection. A watch query without changes to report is parked.
     pub(super) fn handle_query(
         &mut self,
@@ -86,6 +109,7 @@ impl Partition {
             | Query::Changes { .. }
             | Query::Leases
             | Query::LeasesAfter(_)
+            | Query::LeaseSummaries(_)
             | Query::Txn(_)
             | Query::Summary
             | Query::JointRevisions(_)
@@ -127,6 +151,7 @@ impl Partition {
             Query::JointRevisions(among) => collection.joint_revisions(among).map(QueryData::JointRevisions),
             Query::Txn(txn) => collection.read_txn(txn).map(QueryData::Txn),
             Query::LeasesAfter(after) => Ok(self.lease_page(&name, *after)),
+            Query::LeaseSummaries(ids) => self.lease_summaries(ctx, &name, ids),
             Query::Leases => Ok(QueryData::Leases(collection.leases().map(|(id, _)| id).collect())),
             Query::Summary => Ok(QueryData::Summary(Box::new(summary(&name, &collection, Some(ctx.me))))),
             Query::Lease(id) | Query::LeaseOutside(id, _) | Query::LeaseKeysAfter(id, _) => {
@@ -151,7 +176,12 @@ impl Partition {
         // three quarters of a message, because an encoded lease ID is a quarter larger than it counts.
         let is_list = matches!(
             query,
-            Query::Leases | Query::Lease(_) | Query::LeaseKeysAfter(..) | Query::Renew(_) | Query::Txn(_)
+            Query::Leases
+                | Query::Lease(_)
+                | Query::LeaseKeysAfter(..)
+                | Query::LeaseSummaries(_)
+                | Query::Renew(_)
+                | Query::Txn(_)
         );
         let result =
             data.map(|data| QueryResult { revision: collection.revision(), data }).and_then(|result| {

@@ -10,6 +10,7 @@ mod expiry_and_undo;
 mod history;
 mod history_polls;
 mod layouts;
+mod lease_summaries;
 mod limits;
 mod log;
 mod patch;

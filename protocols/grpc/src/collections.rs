@@ -9,7 +9,7 @@ use crate::limits::{EDIT, check_operations};
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::Diagnostic;
-use messages::collections::{LeaseView, Query, QueryData};
+use messages::collections::{LEASE_SUMMARIES_MAX, LeaseSummary, LeaseView, Query, QueryData};
 use proto::client_api::condition_from_wire;
 use proto::collections::{
     edit_from_wire, edited_to_wire, item_to_wire, range_from_wire, revision_to_wire, span_from_wire,
@@ -84,13 +84,11 @@ fn lease_to_wire(lease: LeaseId, view: Option<LeaseView>) -> v1::Lease {
     }
 }
 
-/// The most IDs in `summaries_of`.
-const SUMMARIES_MAX: usize = 1000;
-
 impl GrpcApi {
     async fn lease_summaries(&self, name: &Key, r: &v1::LeasesRequest) -> RpcResult<v1::LeasesResponse> {
-        if r.lease != 0 || r.summaries_of.len() > SUMMARIES_MAX {
-            let cause = format!("'summaries_of' has more than {SUMMARIES_MAX} IDs, or 'lease' is set too");
+        if r.lease != 0 || r.summaries_of.len() > LEASE_SUMMARIES_MAX {
+            let cause =
+                format!("'summaries_of' has more than {LEASE_SUMMARIES_MAX} IDs, or 'lease' is set too");
             let fix = "split the IDs among several calls, and omit 'lease'";
             let report =
                 Diagnostic::new(errors::REQUEST_MALFORMED, "the leases cannot be summarized", cause, fix);
@@ -98,12 +96,11 @@ impl GrpcApi {
         }
         let summaries = self.collections().summarize_leases(name, &r.summaries_of).await;
         let summaries = summaries.map_err(|t| collection_error(name, t))?;
-        self.hold_response(
-            summaries.iter().flat_map(|(_, _, view)| &view.keys).map(|key| key.as_bytes().len()).sum(),
-        )?;
-        let leases = summaries
-            .into_iter()
-            .map(|(id, count, view)| v1::Lease { key_count: Some(count), ..lease_to_wire(id, Some(view)) });
+        self.hold_response(summaries.iter().map(LeaseSummary::size_bytes).sum())?;
+        let leases = summaries.into_iter().map(|LeaseSummary { id, key_count, view }| v1::Lease {
+            key_count: Some(key_count),
+            ..lease_to_wire(id, Some(view))
+        });
         Ok(Response::new(v1::LeasesResponse { leases: leases.collect() }))
     }
 }
@@ -247,6 +244,7 @@ impl Service for GrpcApi {
             | QueryData::Txn(_)
             | QueryData::LeasePage { .. }
             | QueryData::LeaseKeyPage { .. }
+            | QueryData::LeaseSummaries(_)
             | QueryData::Summary(_) => {
                 return Err(collection_error(&name, CollectionError::UnexpectedReply).into());
             }

@@ -109,6 +109,7 @@ impl Wire for Query {
         match self {
             Self::Txn(txn) => txn.level_min().protocol_min(),
             Self::JointRevisions(_) => Capability::JointRevisions.protocol(),
+            Self::LeaseSummaries(_) => Capability::LeaseSummaries.protocol(),
             _ => Protocol::OLDEST,
         }
     }
@@ -136,6 +137,7 @@ impl Wire for QueryResult {
     fn needs(&self) -> Protocol {
         match self.data {
             QueryData::JointRevisions(_) => Capability::JointRevisions.protocol(),
+            QueryData::LeaseSummaries(_) => Capability::LeaseSummaries.protocol(),
             _ => Protocol::OLDEST,
         }
     }

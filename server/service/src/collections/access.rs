@@ -119,6 +119,7 @@ impl Collections {
             | Query::Changes { .. }
             | Query::Leases
             | Query::LeasesAfter(_)
+            | Query::LeaseSummaries(_)
             | Query::Txn(_)
             | Query::Summary
             | Query::JointRevisions(_)

@@ -5,13 +5,14 @@
 
 use super::{CollectionError, Collections, RANGE_BYTES_MAX};
 use futures_util::future::try_join_all;
-use messages::collections::{LeaseView, Query, QueryData, QueryResult};
+use messages::Failure;
+use messages::collections::{LeaseSummary, LeaseView, Query, QueryData, QueryResult};
 use ring::to_u64;
 use runtime::budget::Class;
 use runtime::handle::HandleError;
 use store::{Key, LeaseId, StoreError};
 
-/// How many leases are summarized at once. Each read returns a page of keys.
+/// How many leases are read at once if one query cannot summarize them. Each read returns a page of keys.
 const SUMMARY_READS_MAX: usize = 32;
 
 /// The query for the next page of a list that is still incomplete.
@@ -57,12 +58,33 @@ fn complete(list: QueryData) -> Option<QueryData> {
 }
 
 impl Collections {
-    /// Those of these leases that exist, each with the number of its keys and only the first of them.
+    /// Summarizes those of these leases that exist.
     pub async fn summarize_leases(
         &self,
         collection: &Key,
         leases: &[i64],
-    ) -> Result<Vec<(LeaseId, u64, LeaseView)>, CollectionError> {
+    ) -> Result<Vec<LeaseSummary>, CollectionError> {
+        let query = Query::LeaseSummaries(leases.iter().copied().map(LeaseId).collect());
+        let queried = self.query_once(collection, query).await;
+        if let Err(
+            CollectionError::Failure(Failure::UpgradeNotFinished)
+            | CollectionError::Store(StoreError::TooLarge),
+        ) = queried
+        {
+            return Box::pin(self.summarize_singly(collection, leases)).await;
+        }
+        let QueryData::LeaseSummaries(summaries) = queried?.data else {
+            return Err(CollectionError::UnexpectedReply);
+        };
+        Ok(summaries)
+    }
+
+    /// Makes one query for each lease, which also the nodes of the previous release answer.
+    async fn summarize_singly(
+        &self,
+        collection: &Key,
+        leases: &[i64],
+    ) -> Result<Vec<LeaseSummary>, CollectionError> {
         let mut summaries = Vec::new();
         for chunk in leases.chunks(SUMMARY_READS_MAX) {
             let mut reads = Vec::new();
@@ -79,12 +101,12 @@ impl Collections {
         &self,
         collection: &Key,
         id: LeaseId,
-    ) -> Result<Option<(LeaseId, u64, LeaseView)>, CollectionError> {
+    ) -> Result<Option<LeaseSummary>, CollectionError> {
         // The count includes every key, so the handle demands the permission for the whole collection.
         let page = self.query_once(collection, Query::LeaseKeysAfter(id, None)).await?;
         let QueryData::LeaseKeyPage { total, view } = page.data else { return Ok(None) };
         let keys = Vec::from_iter(view.keys.first().cloned());
-        Ok(Some((id, total, LeaseView { keys, ..view })))
+        Ok(Some(LeaseSummary { id, key_count: total, view: LeaseView { keys, ..view } }))
     }
 
     /// Lists the keys of a lease, or else all leases.
@@ -117,6 +139,37 @@ impl Collections {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use messages::{Reply, Request};
+    use runtime::handle::NodeHandle;
+
+    #[tokio::test]
+    async fn leases_are_read_singly_only_if_one_query_cannot_summarize_them() {
+        let answer = |data| Reply::Queried(Box::new(Ok(QueryResult { revision: 1, data })));
+        let view = LeaseView { ttl_s: 5, remaining_ms: 4000, keys: vec![Key::new(b"a")] };
+        let summaries = vec![LeaseSummary { id: LeaseId(7), key_count: 2, view: view.clone() }];
+        let singly = [
+            (Query::LeaseKeysAfter(LeaseId(7), None), answer(QueryData::LeaseKeyPage { total: 2, view })),
+            (Query::LeaseKeysAfter(LeaseId(8), None), answer(QueryData::Lease(None))),
+        ];
+        for (first_reply, later) in [
+            (answer(QueryData::LeaseSummaries(summaries.clone())), &singly[..0]),
+            (Reply::Failed(Failure::UpgradeNotFinished), &singly[..]),
+            (Reply::Queried(Box::new(Err(StoreError::TooLarge))), &singly[..]),
+        ] {
+            let (handle, mut core) = NodeHandle::channel(100);
+            let (collections, name) = (Collections::new(handle), Key::new(b"c"));
+            let first = (Query::LeaseSummaries(vec![LeaseId(7), LeaseId(8)]), first_reply);
+            let serve = async {
+                for (expected, reply) in [first].into_iter().chain(later.iter().cloned()) {
+                    let queued = core.recv().await.expect("a request");
+                    assert!(matches!(&queued.request, Request::Query { query, .. } if *query == expected));
+                    queued.reply.send(reply);
+                }
+            };
+            let (read, ()) = tokio::join!(collections.summarize_leases(&name, &[7, 8]), serve);
+            assert_eq!(read.as_ref(), Ok(&summaries));
+        }
+    }
 
     #[test]
     fn a_list_is_complete_only_with_the_length_that_its_first_page_announced() {

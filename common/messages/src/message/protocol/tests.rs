@@ -51,8 +51,8 @@ fn every_new_variant_of_a_message_is_classified() {
     check::<crate::backup::BackupOp>(8, &["StandbyPage"]);
     check::<crate::backup::BackupOpResult>(9, &["ExpiringPage", "ExpiringChanges"]);
     check::<crate::balance::BalanceMessage>(6, &[]);
-    check::<crate::collections::Query>(11, &["JointRevisions"]);
-    check::<crate::collections::QueryData>(10, &["JointRevisions"]);
+    check::<crate::collections::Query>(11, &["JointRevisions", "LeaseSummaries"]);
+    check::<crate::collections::QueryData>(10, &["JointRevisions", "LeaseSummaries"]);
     check::<crate::cut::CutMessage>(14, &[]);
     check::<crate::find::FindScope>(2, &[]);
     check::<crate::greeting::Willingness>(3, &[]);

@@ -94,6 +94,24 @@ fn a_renewed_lease_survives_failover_and_then_expires_with_its_keys() {
 }
 
 #[test]
+fn one_query_summarizes_the_leases_that_exist() {
+    let mut h = Hosts::ring(1, 4);
+    for id in [7, 9] {
+        edit(&mut h, 1, CollectionEdit::Grant { lease: LeaseId(id), ttl_s: 60 });
+    }
+    edit(&mut h, 2, put("b", 7));
+    edit(&mut h, 3, put("a", 7));
+    let query = Query::LeaseSummaries(vec![LeaseId(7), LeaseId(8), LeaseId(9)]);
+    let (_, QueryData::LeaseSummaries(summaries)) = run_query(&mut h, 1, query) else {
+        panic!("expected summaries")
+    };
+    assert!(summaries.iter().all(|lease| lease.view.ttl_s == 60 && lease.view.remaining_ms > 0));
+    let found: Vec<_> =
+        summaries.into_iter().map(|lease| (lease.id.0, lease.key_count, lease.view.keys)).collect();
+    assert_eq!(found, [(7, 2, vec![Key::new(b"a")]), (9, 0, Vec::new())]);
+}
+
+#[test]
 fn a_watch_delivers_each_change_once_across_failover() {
     let mut h = Hosts::ring(2, 4);
     let mut after = edit(&mut h, 1, put("first", 0)).revision;
