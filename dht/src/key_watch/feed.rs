@@ -165,17 +165,7 @@ impl Feed {
                 }
             }
         }
-        for (partition, lane) in self.lanes.iter().take(request.share.end).skip(request.share.start) {
-            // A request is current only if it wants changes, is exactly at the shared position, and has no unfinished work
-            // there, such as a listing.
-            let index = request.position.indexes[partition.index()];
-            if index != lane.reached
-                || request.goal != Goal::Changes
-                || request.position.progress.contains_key(&partition)
-            {
-                request.behind.insert(partition);
-            }
-        }
+        request.find_behind(&self.lanes.overview().position);
         self.requests.insert(number, request);
         (self.last_request, self.next_round) = (ctx.now, Some(ctx.now));
         self.settle(ctx, number);
@@ -187,10 +177,12 @@ impl Feed {
         if request.goal == Goal::Changes {
             let mut behind = core::mem::take(&mut request.behind);
             behind.retain(|partition| {
-                let recent = self.lanes[*partition].events_after(request.position.indexes[partition.index()]);
-                let (Some(recent), None) = (recent, request.position.progress.get(partition)) else {
+                // The kept events can neither finish a listing, nor help a position that is outside them.
+                if request.position.progress.contains_key(partition) {
                     return true;
-                };
+                }
+                let index = request.position.indexes[partition.index()];
+                let Some(recent) = self.lanes[*partition].events_after(index) else { return true };
                 let events: Vec<&WatchEvent> =
                     recent.filter(|event| has_prefix(&event.name, &request.prefixes)).collect();
                 let has_room = request.has_room(&events);
@@ -233,19 +225,18 @@ impl Feed {
     fn reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(mut request) = self.remove(ctx.now, number) else { return };
         let silence_max = ctx.config.watch_poll_timeout + ctx.timeout(Timing::Reply) * 3;
-        let (mut unreachable, mut lag_ms) = (Vec::new(), 0);
-        for (partition, lane) in self.lanes.iter_mut().take(request.share.end).skip(request.share.start) {
-            let is_behind = request.behind.contains(&partition);
-            if request.goal == Goal::Changes && !is_behind {
-                request.position.indexes[partition.index()] = lane.reached;
+        self.lanes.mark_silent(&request.share, ctx.now, silence_max);
+        if request.goal == Goal::Probe {
+            // The leaders of these partitions have not answered the probe.
+            for partition in &request.behind {
+                self.lanes[*partition].is_unreachable = true;
             }
-            lane.is_unreachable |=
-                request.goal == Goal::Probe && is_behind || ctx.now.since(lane.heard_at) > silence_max;
-            unreachable.extend(lane.is_unreachable.then_some(partition));
-            lag_ms = lag_ms.max(lane.lag_ms);
         }
-        let Waiting { id, events, position, lag, .. } = request;
-        let lag = lag.max(Duration::from_millis(lag_ms));
+        let overview = self.lanes.overview();
+        request.complete_position(&overview.position);
+        let unreachable = overview.unreachable_in(&request.share);
+        let lag = request.lag.max(overview.lag_in(&request.share));
+        let Waiting { id, events, position, .. } = request;
         ctx.reply(id, Reply::KeyChanges(Box::new(KeyChanges { events, position, unreachable, lag })));
     }
 
@@ -280,6 +271,16 @@ impl Feed {
             self.interests.forget_unused(now, poll_timeout);
         }
         let live: BTreeSet<NodeId> = ctx.live_members().map(|m| m.node.id).collect();
+        self.give_up_lost_polls(now, &live);
+        self.forget_lost_leaders(&live);
+        for number in self.readers.clone() {
+            self.settle(ctx, number);
+        }
+        self.end_overdue(ctx);
+    }
+
+    /// Gives up the polls that are overdue, and the links to nodes that are not `live`.
+    fn give_up_lost_polls(&mut self, now: Time, live: &BTreeSet<NodeId>) {
         self.links.retain(|node, link| {
             let is_lost = |sent: &mut SentPoll| sent.overdue_at <= now || !live.contains(node);
             if let Some(sent) = link.sent.take_if(is_lost) {
@@ -292,12 +293,20 @@ impl Feed {
             }
             live.contains(node)
         });
-        let leaders = self.lanes.iter_mut().map(|(_, lane)| &mut lane.leader);
-        if leaders.filter_map(|leader| leader.take_if(|leader| !live.contains(leader))).count() > 0 {
+    }
+
+    /// Forgets the leaders that are not `live`. The next polls then ask every node for their partitions.
+    fn forget_lost_leaders(&mut self, live: &BTreeSet<NodeId>) {
+        let mut has_lost_one = false;
+        for (_, lane) in self.lanes.iter_mut() {
+            if lane.leader.is_some_and(|leader| !live.contains(&leader)) {
+                lane.leader = None;
+                has_lost_one = true;
+            }
+        }
+        if has_lost_one {
             self.outdate_polls();
         }
-        self.readers.clone().into_iter().for_each(|number| self.settle(ctx, number));
-        self.end_overdue(ctx);
     }
 
     fn end_overdue(&mut self, ctx: &mut Context) {
@@ -310,12 +319,13 @@ impl Feed {
             // reported.
             Goal::Changes => poll_timeout + doubt_timeout(ctx, PositionLoss::Ahead) * 2,
         };
-        let waits =
-            self.requests.iter().map(|(number, request)| (*number, request, ctx.now.since(request.began)));
-        let overdue: Vec<(u64, Goal, Duration)> = waits
-            .filter(|(_, request, waited)| *waited >= timeout(request) || request.is_ready())
-            .map(|(number, request, waited)| (number, request.goal, waited))
-            .collect();
+        let mut overdue = Vec::new();
+        for (number, request) in &self.requests {
+            let waited = ctx.now.since(request.began);
+            if waited >= timeout(request) || request.is_ready() {
+                overdue.push((*number, request.goal, waited));
+            }
+        }
         for (number, goal, waited) in overdue {
             match goal {
                 Goal::Start => self.end(ctx, number, Reply::Failed(Failure::Unavailable { waited })),
@@ -336,24 +346,37 @@ impl Feed {
             ctx.members.in_ring().map(|m| m.node).filter(|node| ctx.member(node.id).has_joined()).collect();
         // Otherwise a request would always read from the same few nodes first.
         self.rounds = self.rounds.wrapping_add(1);
-        let (first, reads) =
-            (self.rounds.checked_rem(nodes.len()).unwrap_or(0), nodes.len().clamp(1, READS_MAX));
+        let first = self.rounds.checked_rem(nodes.len()).unwrap_or(0);
         nodes.rotate_left(first);
+        let reads = nodes.len().clamp(1, READS_MAX);
         for node in nodes {
-            let link = self.links.entry(node.id).or_default();
-            let (has_shared, next_shared) = (link.has_shared, link.next_shared);
-            let sent = link.sent.as_ref().map(|sent| (sent.waits, sent.is_outdated));
-            // A poll that is answered at once is never replaced (invariant 2). A request may send its own poll only after a
-            // shared one was answered (invariant 3).
-            if sent.is_some_and(|(waits, _)| !waits) || has_shared && self.send_own_poll(ctx, node, reads) {
-                continue;
+            self.send_next_poll(ctx, node, reads);
+        }
+    }
+
+    /// Sends one node its next poll, if that is due.
+    fn send_next_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) {
+        let link = self.links.entry(node.id).or_default();
+        // A poll that is answered at once is never replaced (invariant 2).
+        if link.sent.as_ref().is_some_and(|sent| !sent.waits) {
+            return;
+        }
+        let (has_shared, next_shared) = (link.has_shared, link.next_shared);
+        let has_long_poll = link.sent.is_some();
+        let is_outdated = link.sent.as_ref().is_some_and(|sent| sent.is_outdated);
+        // A request may send its own poll only after a shared one was answered (invariant 3).
+        if has_shared && self.send_own_poll(ctx, node, reads) {
+            return;
+        }
+        if has_long_poll {
+            if is_outdated {
+                self.send_shared_poll(ctx, node, false, reads);
             }
-            match sent {
-                Some((_, is_outdated)) if is_outdated => self.send_shared_poll(ctx, node, false, reads),
-                Some(_) => {}
-                None if has_shared && next_shared > ctx.now => self.schedule(next_shared),
-                None => self.send_shared_poll(ctx, node, has_shared, reads),
-            }
+        } else if has_shared && next_shared > ctx.now {
+            // The node's changes add up during this pause.
+            self.schedule(next_shared);
+        } else {
+            self.send_shared_poll(ctx, node, has_shared, reads);
         }
     }
 
@@ -388,19 +411,10 @@ impl Feed {
     /// Sends the poll of the first request that is behind and needs one from this node. Returns whether there was one. A
     /// request's limit on events is divided among `reads` nodes.
     fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) -> bool {
-        let mut wake_at: Option<Time> = None;
-        let mut wanted = self.readers.iter().filter_map(|number| Some((*number, self.requests.get(number)?)));
-        let found = wanted.find_map(|(number, request)| {
-            if let Some(at) = request.paused.get(&node.id).copied().filter(|at| *at > ctx.now) {
-                wake_at = Some(wake_at.map_or(at, |earliest| earliest.min(at)));
-                return None;
-            }
-            self.own_poll(request, node.id).map(|poll| (number, poll))
-        });
-        wake_at.into_iter().for_each(|at| self.schedule(at));
-        let Some((number, mut poll)) = found else { return false };
+        let Some((number, mut poll)) = self.next_reader(ctx.now, node.id) else { return false };
         let Some(request) = self.requests.get_mut(&number) else { return false };
         if request.goal != Goal::Changes {
+            // One poll for all of the node's partitions serves every request that waits for the current position.
             poll.led = self
                 .cursors_of(Some(node.id))
                 .into_iter()
@@ -416,6 +430,28 @@ impl Feed {
         let events_max = (request.events_max / reads).max(1);
         self.send(ctx, node, poll, Purpose::Read(Read { request: number, cursors, progress }), events_max);
         true
+    }
+
+    /// The first request that has something to ask of a node now, with its poll. If a request before it is pausing, a round is
+    /// scheduled for the end of that pause.
+    fn next_reader(&mut self, now: Time, node: NodeId) -> Option<(u64, ChangePoll)> {
+        let mut found = None;
+        let mut wake_at: Option<Time> = None;
+        for number in &self.readers {
+            let Some(request) = self.requests.get(number) else { continue };
+            if let Some(&paused_until) = request.paused.get(&node)
+                && paused_until > now
+            {
+                wake_at = Some(wake_at.map_or(paused_until, |earliest| earliest.min(paused_until)));
+            } else if let Some(poll) = self.own_poll(request, node) {
+                found = Some((*number, poll));
+                break;
+            }
+        }
+        if let Some(at) = wake_at {
+            self.schedule(at);
+        }
+        found
     }
 
     /// What a request has to ask of a node, if anything.
@@ -491,12 +527,13 @@ impl Feed {
                 let mut touched = self.readers.clone();
                 // Invariant 1: the reports of a narrow poll may lack the events of a newer request.
                 if !is_narrow {
-                    reply
-                        .reports
-                        .into_iter()
-                        .for_each(|report| self.on_shared_report(ctx, report, &mut touched));
+                    for report in reply.reports {
+                        self.on_shared_report(ctx, report, &mut touched);
+                    }
                 }
-                touched.into_iter().for_each(|number| self.settle(ctx, number));
+                for number in touched {
+                    self.settle(ctx, number);
+                }
             }
         }
     }
@@ -505,13 +542,16 @@ impl Feed {
     fn next_shared(&self, now: Time, sent: &SentPoll, reply: &WatchReply) -> Time {
         let events: usize = reply.reports.iter().map(|report| report.events.len()).sum();
         if !reply.is_complete {
+            // More changes are waiting already.
             now
-        } else if self.source == WatchSource::Latest || events == 0 {
-            sent.sent_at + if sent.waits { POLL_PAUSE_MAX } else { Duration::ZERO }
+        } else if self.source != WatchSource::Latest && events > 0 {
+            let further_events = u32::try_from(events - 1).unwrap_or(u32::MAX);
+            now + EVENT_PAUSE.saturating_mul(further_events).min(POLL_PAUSE_MAX)
+        } else if sent.waits {
+            // The time for which the poll was parked counts towards the pause.
+            sent.sent_at + POLL_PAUSE_MAX
         } else {
-            now + EVENT_PAUSE
-                .saturating_mul(u32::try_from(events - 1).unwrap_or(u32::MAX))
-                .min(POLL_PAUSE_MAX)
+            sent.sent_at
         }
     }
 
@@ -609,15 +649,17 @@ impl Feed {
     /// Moves the shared position of a partition. Adds the requests that this concerns to `touched`.
     fn on_shared_report(&mut self, ctx: &Context, mut report: WatchReport, touched: &mut BTreeSet<u64>) {
         let (partition, reached) = (report.partition, self.lanes[report.partition].reached);
-        // Invariant 4: the shared position jumps at a loss, at a report that starts after it, at unfinished work and at a
-        // listing.
-        let is_relisted = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
         if reached == CURSOR_NOW {
+            // The partition has no shared position yet, and only its leader can give one.
             if report.is_leader && report.loss.is_none() {
                 self.lanes[partition].restart_at(report.up_to);
             }
             return;
-        } else if report.loss.is_some()
+        }
+        // Invariant 4: the shared position jumps at a loss, at a report that starts after it, at unfinished work and at a
+        // listing.
+        let is_relisted = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
+        if report.loss.is_some()
             || report.after > reached
             || report.progress.is_some()
             || report.events.iter().any(is_relisted)
@@ -627,15 +669,17 @@ impl Feed {
                 self.jump(partition, touched);
             }
             return;
-        } else if report.up_to <= reached {
+        }
+        if report.up_to <= reached {
+            // The report has nothing beyond the shared position.
             return;
         }
         report.events.retain(|event| event.index > reached);
         let mut wanted = BTreeMap::<u64, Vec<&WatchEvent>>::new();
         for event in &report.events {
-            self.interests
-                .requests_for(&event.name)
-                .for_each(|number| wanted.entry(number).or_default().push(event));
+            for number in self.interests.requests_for(&event.name) {
+                wanted.entry(number).or_default().push(event);
+            }
         }
         for (number, events) in wanted {
             let Some(request) = self.requests.get_mut(&number).filter(|r| r.is_current_in(partition)) else {
@@ -644,6 +688,7 @@ impl Feed {
             if request.has_room(&events) {
                 request.take(partition, &events);
             } else {
+                // Its reply is full, so its position stays before these events.
                 request.fall_behind(partition, reached);
             }
             touched.insert(number);

@@ -8,10 +8,12 @@
 //! 1. A lane has every event with one of the polled prefixes after `kept_after` and up to `reached`. A watcher whose position
 //!    is between the two can therefore join the others.
 //! 2. A partition that was reported as unreachable stays so until a leader of it replies.
+//! 3. The [`Overview`] describes the lanes as they are, because any mutable access to a lane discards it.
 
 use crate::context::Context;
 use crate::replication::Replicas;
-use core::ops;
+use core::ops::{self, Range};
+use core::time::Duration;
 use messages::key_watch::{CURSOR_NOW, WatchEvent};
 use paxos::Index;
 use ring::{NodeId, PartitionId, Time};
@@ -51,6 +53,48 @@ impl Lane {
     }
 }
 
+/// What every request needs to know of all lanes. One event can end thousands of requests, which then share one pass over the
+/// lanes.
+#[derive(Debug, Default)]
+pub(super) struct Overview {
+    /// The shared position, by partition.
+    pub(super) position: Vec<Index>,
+    unreachable: Vec<PartitionId>,
+    /// The partitions that have a lag, each with that lag in milliseconds.
+    lagging: Vec<(PartitionId, u64)>,
+    /// The oldest `heard_at` of the lanes that count as reachable.
+    heard_at_min: Option<Time>,
+}
+
+impl Overview {
+    fn of(lanes: &[Lane]) -> Overview {
+        let mut overview = Overview { position: Vec::with_capacity(lanes.len()), ..Overview::default() };
+        for (partition, lane) in (0..).map(PartitionId).zip(lanes) {
+            overview.position.push(lane.reached);
+            if lane.lag_ms > 0 {
+                overview.lagging.push((partition, lane.lag_ms));
+            }
+            if lane.is_unreachable {
+                overview.unreachable.push(partition);
+            } else if overview.heard_at_min.is_none_or(|oldest| lane.heard_at < oldest) {
+                overview.heard_at_min = Some(lane.heard_at);
+            }
+        }
+        overview
+    }
+
+    /// The unreachable partitions among those of a watcher, in order.
+    pub(super) fn unreachable_in(&self, share: &Range<usize>) -> Vec<PartitionId> {
+        self.unreachable.iter().copied().filter(|partition| share.contains(&partition.index())).collect()
+    }
+
+    /// The greatest lag among the partitions of a watcher.
+    pub(super) fn lag_in(&self, share: &Range<usize>) -> Duration {
+        let lagging = self.lagging.iter().filter(|(partition, _)| share.contains(&partition.index()));
+        Duration::from_millis(lagging.map(|(_, lag_ms)| *lag_ms).max().unwrap_or(0))
+    }
+}
+
 /// The lanes of one feed, by partition.
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
@@ -58,6 +102,8 @@ pub(super) struct Lanes {
     /// The parts in which the latest events have arrived, oldest first, each with its last entry and its size.
     parts: VecDeque<(PartitionId, Index, usize)>,
     bytes: usize,
+    /// It is `None` if a lane may have changed since it was last needed (invariant 3).
+    overview: Option<Overview>,
 }
 
 impl Lanes {
@@ -88,12 +134,28 @@ impl Lanes {
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PartitionId, &mut Lane)> {
+        self.overview = None;
         (0..).map(PartitionId).zip(&mut self.all)
+    }
+
+    pub(super) fn overview(&mut self) -> &Overview {
+        self.overview.get_or_insert_with(|| Overview::of(&self.all))
+    }
+
+    /// Marks those partitions of a watcher as unreachable whose leaders have been silent for longer than `silence_max`.
+    pub(super) fn mark_silent(&mut self, share: &Range<usize>, now: Time, silence_max: Duration) {
+        let is_too_long_ago = |heard_at: Time| now.since(heard_at) > silence_max;
+        // Usually no leader is silent, and the overview then stays valid for the next request.
+        if self.overview().heard_at_min.is_some_and(is_too_long_ago) {
+            for (_, lane) in self.iter_mut().take(share.end).skip(share.start) {
+                lane.is_unreachable |= is_too_long_ago(lane.heard_at);
+            }
+        }
     }
 
     /// Drops the kept events, and leaves the shared positions as they are.
     pub(super) fn forget_events(&mut self) {
-        self.all.iter_mut().for_each(|lane| lane.restart_at(lane.reached));
+        self.iter_mut().for_each(|(_, lane)| lane.restart_at(lane.reached));
         (self.parts, self.bytes) = (VecDeque::new(), 0);
     }
 
@@ -136,6 +198,39 @@ impl ops::Index<PartitionId> for Lanes {
 
 impl ops::IndexMut<PartitionId> for Lanes {
     fn index_mut(&mut self, partition: PartitionId) -> &mut Lane {
+        self.overview = None;
         &mut self.all[partition.index()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_overview_follows_each_change_of_a_lane() {
+        let lane = |heard_at_ms: u64| Lane {
+            leader: None,
+            heard_at: Time::from_millis(heard_at_ms),
+            is_unreachable: false,
+            lag_ms: 0,
+            reached: 5,
+            kept_after: 5,
+            recent: VecDeque::new(),
+        };
+        let mut lanes = Lanes { all: vec![lane(0), lane(900), lane(0)], ..Lanes::default() };
+        assert_eq!(lanes.overview().position, [5, 5, 5]);
+        lanes[PartitionId(1)].restart_at(7);
+        assert_eq!(lanes.overview().position, [5, 7, 5]);
+
+        lanes[PartitionId(2)].lag_ms = 30;
+        assert_eq!(lanes.overview().lag_in(&(0..2)), Duration::ZERO);
+        assert_eq!(lanes.overview().lag_in(&(0..3)), Duration::from_millis(30));
+
+        let (now, silence_max) = (Time::from_millis(1000), Duration::from_millis(500));
+        lanes.mark_silent(&(0..2), now, silence_max);
+        assert_eq!(lanes.overview().unreachable_in(&(0..3)), [PartitionId(0)]);
+        lanes.mark_silent(&(1..3), now, silence_max);
+        assert_eq!(lanes.overview().unreachable_in(&(1..3)), [PartitionId(2)]);
     }
 }

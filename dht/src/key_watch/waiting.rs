@@ -104,6 +104,38 @@ impl Waiting {
             && !self.behind.contains(&partition)
     }
 
+    /// Finds the partitions in which a new request is behind its feed's position. It is current only if it wants changes, is
+    /// exactly at that position, and has no unfinished work there, such as a listing.
+    pub(super) fn find_behind(&mut self, shared: &[Index]) {
+        let WatchPosition { indexes, progress, .. } = &self.position;
+        let (share, wants_changes) = (self.share.clone(), self.goal == Goal::Changes);
+        // Most watchers return with the position that they have just got.
+        if wants_changes && progress.is_empty() && indexes[share.clone()] == shared[share.clone()] {
+            return;
+        }
+        for partition in (0..).map(PartitionId).take(share.end).skip(share.start) {
+            let is_elsewhere = indexes[partition.index()] != shared[partition.index()];
+            if !wants_changes || is_elsewhere || progress.contains_key(&partition) {
+                self.behind.insert(partition);
+            }
+        }
+    }
+
+    /// Completes `position` for the reply, with its feed's position wherever the request is current.
+    pub(super) fn complete_position(&mut self, shared: &[Index]) {
+        if self.goal != Goal::Changes {
+            // Its position has come from the leaders.
+            return;
+        }
+        let (indexes, share) = (&mut self.position.indexes, self.share.clone());
+        let own: Vec<(PartitionId, Index)> =
+            self.behind.iter().map(|partition| (*partition, indexes[partition.index()])).collect();
+        indexes[share.clone()].copy_from_slice(&shared[share]);
+        for (partition, index) in own {
+            indexes[partition.index()] = index;
+        }
+    }
+
     /// Makes it read a partition by itself, after this entry.
     pub(super) fn fall_behind(&mut self, partition: PartitionId, index: Index) {
         self.position.indexes[partition.index()] = index;
@@ -128,7 +160,8 @@ impl Waiting {
 
     pub(super) fn take(&mut self, partition: PartitionId, events: &[&WatchEvent]) {
         for event in events {
-            (self.bytes, self.has_news) = (self.bytes + event.size_bytes(), true);
+            self.bytes += event.size_bytes();
+            self.has_news = true;
             self.events.push((partition, (*event).clone()));
         }
     }
@@ -155,7 +188,8 @@ impl Waiting {
         let has_begun_work = index == CURSOR_UNLISTED || progress.is_some();
         let has_moved = report.up_to != index || report.progress.as_deref() != progress || !events.is_empty();
         // A request without events takes a report of any size, since its sender has kept to the limits as far as it could.
-        if !has_moved || report.up_to == CURSOR_NOW || !self.events.is_empty() && !self.has_room(&events) {
+        let fits = self.events.is_empty() || self.has_room(&events);
+        if !has_moved || report.up_to == CURSOR_NOW || !fits {
             return Ok(false);
         }
         self.take(partition, &events);
