@@ -9,6 +9,7 @@ use super::{merge, share_of, span_of, to_usize};
 use crate::context::Context;
 use crate::replication::Replicas;
 use crate::stale::replica;
+use core::hint::black_box;
 use core::time::Duration;
 use messages::api::Reply;
 use messages::keys::KeyQuery;
@@ -32,15 +33,31 @@ fn read_of(query: &SweepQuery, partition: PartitionId, budget: PageBudget) -> Op
     }))
 }
 
+/// Loads what [`replica::admit`] reads into the CPU's cache. That function is too long for the cache misses of successive
+/// replicas to overlap, but these passes are short (see `replication::prefetch`).
+fn prefetch(replicas: &Replicas, ids: &[PartitionId]) {
+    let all = || ids.iter().filter_map(|id| replicas.get(*id));
+    for p in all() {
+        black_box((p.is_stopped, p.log.chosen(), p.records.is_restoring(), p.freshness.is_confirmed()));
+    }
+    for p in all() {
+        black_box((p.log.votes_end(), p.log.members().nodes.first().map(|member| member.id)));
+    }
+}
+
 /// The first keys of one part of the partitions, with the age of the oldest replica that was read.
 pub(crate) fn read(ctx: &mut Context, replicas: &mut Replicas, request: &LocalSweep) -> Reply {
     let (query, partitions) = (&request.query, to_usize(ctx.partitions.count().into()));
+    let ids: Vec<PartitionId> =
+        ctx.partitions.all().filter(|id| id.0 % LOCAL_SWEEP_PARTS == request.part).collect();
+    prefetch(replicas, &ids);
     let (mut admitted, mut missing, mut oldest) = (Vec::new(), PartitionSet::default(), Some(Duration::ZERO));
-    for id in ctx.partitions.all().filter(|id| id.0 % LOCAL_SWEEP_PARTS == request.part) {
-        let target = read_of(query, id, query.budget);
-        let age_of =
-            |target: StaleTarget| Some(replica::admit(ctx, replicas, id, &target, request.age_max).ok()?.1);
-        let Some(age) = target.and_then(age_of) else {
+    for id in ids {
+        let Some(target) = read_of(query, id, query.budget) else {
+            missing.insert(id);
+            continue;
+        };
+        let Ok((_, age)) = replica::admit(ctx, replicas, id, &target, request.age_max) else {
             missing.insert(id);
             continue;
         };
