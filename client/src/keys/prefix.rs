@@ -2,10 +2,13 @@
 
 use super::{Keys, Kind, Listing, Pages};
 use crate::{Client, Collection, Condition, Edit, EditOutcome, Error, Operation, Span};
+use ring::{Offset, Space};
 
 /// Limits on the plain keys in one batch. The last key may exceed the limit on bytes.
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// The default of `--replication-factor`, on which a key's partition depends.
+const USUAL_REPLICATION_FACTOR: u8 = 3;
 /// Limits on each revision of a collection's deletion that needs several. The last page of keys may exceed them.
 const PART_KEYS: usize = 50_000;
 const PART_KEY_BYTES: usize = 4 << 20;
@@ -97,9 +100,20 @@ async fn page_ends(pages: &mut Pages<'_>) -> Result<Vec<String>, Error> {
     Ok(ends)
 }
 
+/// Orders keys by their partitions, whatever their number. With another replication factor, each partition's keys form a few runs
+/// instead of one, so the client need not know the ring.
+fn partition_order(key: &str) -> Option<Offset> {
+    let (_, offset) = Space::new(USUAL_REPLICATION_FACTOR)?.locate(key.as_bytes());
+    Some(offset)
+}
+
 async fn delete_plain_keys(kv: &Client, mut pages: Pages<'_>, deleted: &mut u64) -> Result<(), Error> {
     let mut keys_max = BATCH_KEYS_MAX;
-    while let Some(page) = pages.next().await? {
+    while let Some(mut page) = pages.next().await? {
+        if page.len() > BATCH_KEYS_MAX {
+            // Each partition of a batch needs its own messages and votes, so a batch should have few of them.
+            page.sort_by_cached_key(|listed| partition_order(listed.key()));
+        }
         let mut keys = page.iter().peekable();
         while keys.peek().is_some() {
             let (mut batch, mut bytes, unsent) = (Vec::new(), 0, keys.clone());
@@ -124,4 +138,23 @@ async fn delete_plain_keys(kv: &Client, mut pages: Pages<'_>, deleted: &mut u64)
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ring::Partitions;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn a_batch_of_a_full_page_has_few_partitions() {
+        let mut keys: Vec<String> = (0..10_000).map(|number| format!("k/{number}")).collect();
+        keys.sort_by_cached_key(|key| partition_order(key));
+        let partitions = Partitions::new(Space::new(3).unwrap(), Partitions::COUNT_DEFAULT).unwrap();
+        for batch in keys.chunks(BATCH_KEYS_MAX) {
+            let used: BTreeSet<_> = batch.iter().map(|key| partitions.locate(key.as_bytes()).0).collect();
+            // In the order of the keys, it would have about 400.
+            assert!(used.len() < 80, "{}", used.len());
+        }
+    }
 }
