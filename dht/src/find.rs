@@ -77,15 +77,20 @@ impl Finds {
     /// When there is work for a slice.
     pub(crate) fn ready_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let has_work = !ctx.find_turns.is_empty() || !self.building.is_empty();
-        Some(if has_work { ctx.now } else { self.scans.ready_at(ctx, replicas)?.max(ctx.now) })
+        if has_work {
+            return Some(ctx.now);
+        }
+        // A scan may have to wait for a proof of leadership.
+        self.scans.ready_at(ctx, replicas).map(|at| at.max(ctx.now))
     }
 
     fn next_slice_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let ready_at = self.ready_at(ctx, replicas)?;
-        Some(match self.is_shared(ctx.now) {
-            true => ready_at.max(self.last_slice_at + SHORT_SLICE_INTERVAL),
-            false => ready_at,
-        })
+        if self.is_shared(ctx.now) {
+            // The pause between two slices belongs to the other operations.
+            return Some(ready_at.max(self.last_slice_at + SHORT_SLICE_INTERVAL));
+        }
+        Some(ready_at)
     }
 
     /// A late slice makes up for those that were missed, so finds keep a share of a busy node.
@@ -121,6 +126,7 @@ impl Finds {
     /// Gives indexes to the replicas that have come from a snapshot or a restore, and tries a dropped index again.
     pub(crate) fn maintain(&mut self, ctx: &Context, replicas: &mut Replicas) {
         let room = || replicas.index_bytes_max(ctx).saturating_sub(replicas.index_bytes());
+        // Half as much again must fit, so that an index that grows is not dropped again at once.
         let fits =
             |d: &DroppedIndex| ctx.now.since(d.at) >= DROPPED_FOR && d.bytes.saturating_mul(3) / 2 < room();
         // The room is known only once the other indexes are complete.
@@ -163,6 +169,7 @@ impl Finds {
         }
         let mut work_left = self.slice_bytes(ctx);
         self.last_slice_at = ctx.now;
+        // The first turn can use up the slice, so it rotates.
         let turns = [Finds::build_indexes, Finds::run_finds, Finds::run_sweeps];
         self.first_turn = (self.first_turn + 1) % turns.len();
         for turn in turns.iter().cycle().skip(self.first_turn).take(turns.len()) {

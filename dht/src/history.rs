@@ -50,13 +50,14 @@ impl HistoryKeeper {
 
     #[inline]
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        if ctx.history_rules.all.is_empty() && !replicas.has_history_rules()
-            || !matches!(ctx.phase, Phase::Member | Phase::Leaving)
-        {
+        // A replica may still have a rule that the ring has removed, and that needs a step too.
+        let has_rules = !ctx.history_rules.all.is_empty() || replicas.has_history_rules();
+        if !has_rules || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
             return None;
         }
         let is_busy = self.has_work || replicas.event_bytes() > self.unchecked_bytes_max;
-        Some((self.last_pass + if is_busy { BUSY_INTERVAL } else { INTERVAL }).max(ctx.now))
+        let interval = if is_busy { BUSY_INTERVAL } else { INTERVAL };
+        Some((self.last_pass + interval).max(ctx.now))
     }
 
     pub(crate) fn handle_timeout(
@@ -80,8 +81,8 @@ impl HistoryKeeper {
         let mut growth_max = limits.min().unwrap_or(usize::MAX);
         for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {
             let bytes_max = queues.bytes_max();
-            growth_max =
-                growth_max.min(bytes_max.saturating_sub(queues.bytes).max(bytes_max / RECHECK_DIVISOR));
+            let room = bytes_max.saturating_sub(queues.bytes);
+            growth_max = growth_max.min(room.max(bytes_max / RECHECK_DIVISOR));
             if queues.bytes > bytes_max {
                 // Going a quarter below the limit makes the trims of each partition rare.
                 self.has_work |= reclaim.trim(ctx, gateway, queues.trims(bytes_max / 4 * 3, Loss::Bytes));

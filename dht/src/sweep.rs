@@ -174,13 +174,14 @@ impl PendingSweep {
         let now = ctx.now;
         for (id, asked) in self.asked.extract_if(.., |_, asked| asked.wake_at <= now).collect::<Vec<_>>() {
             let is_in_transit = ctx.links.is_reply_arriving(id) || ctx.links.is_sending(id, Lane::Other);
-            // A request or a reply that is still being transmitted gets more time. Otherwise the node is asked again if it was
-            // unfinished, or if it is alive and may be the only one with a snapshot's pins. Any other node is given up.
+            let was_unfinished = !asked.is_in_flight;
+            let may_have_pins =
+                self.query.snapshot.is_some() && self.has_asked_all && ctx.member(id).is_live();
             if asked.is_in_flight && is_in_transit && ctx.member(id).votes(Vote::Possibly) {
+                // A request or a reply that is still being transmitted gets more time.
                 self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
-            } else if !asked.is_in_flight
-                || self.query.snapshot.is_some() && self.has_asked_all && ctx.member(id).is_live()
-            {
+            } else if was_unfinished || may_have_pins {
+                // No other node can stand in for one that has a snapshot's pins. Any other silent node is given up.
                 self.ask(ctx, asked.node, asked.part, self.missing.clone());
             }
         }

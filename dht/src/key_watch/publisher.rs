@@ -170,8 +170,10 @@ impl ParkedPoll {
     /// The indexes in `cursors` of `only` some partitions, or of all, in the order in which to read them.
     fn places(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
         let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
-        let mut places: Vec<usize> = only
-            .map_or_else(|| (0..self.cursors.len()).collect(), |ids| ids.iter().filter_map(place).collect());
+        let mut places: Vec<usize> = match only {
+            Some(ids) => ids.iter().filter_map(place).collect(),
+            None => (0..self.cursors.len()).collect(),
+        };
         // Otherwise the first partitions could fill every reply.
         let first = usize::try_from(self.id).unwrap_or(0).checked_rem(places.len()).unwrap_or(0);
         places.rotate_left(first);
@@ -191,66 +193,78 @@ impl ParkedPoll {
         let payload_bytes = ctx.config.payload_bytes_max();
         let bytes = REPLY_BYTES_MAX.min(payload_bytes / 4);
         let mut budget = Budget { bytes, events: self.events_max, entry_bytes: payload_bytes - bytes };
-        let (mut reports, check_interval) = (Vec::new(), ctx.timeout(Timing::Freshness));
+        let check_interval = ctx.timeout(Timing::Freshness);
+        let mut reports = Vec::new();
         for place in self.places(only) {
             *looks += 1;
-            let cursor = &mut self.cursors[place];
-            let replica =
-                replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
-            let (mut report, progress) = (cursor.report(), cursor.progress.clone());
-            match (replica, &self.source) {
-                (None, _) => report.is_leader = false,
-                (Some(p), WatchSource::Latest) => {
-                    cursor.read_change_log(p, &self.prefixes, &mut budget, &mut report)
-                }
-                (Some(p), WatchSource::History(scope, rule)) => {
-                    let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, check_interval };
-                    report.is_leader = p.log.is_serving()
-                        && p.age(ctx, None).is_none_or(|age| age <= check_interval * CONFIRMED_CHECKS);
-                    let loss = cursor.read_history(p, &wanted, &mut budget, &mut report).err();
-                    if report.is_leader {
-                        (report.loss, cursor.lag_ms) = (loss, cursor.lag_ms(ctx, p, &wanted));
-                    }
-                }
-            }
-            // News ends the wait. Besides events and losses, that is a wrong guess about the leader, a report that starts
-            // elsewhere than asked, progress in a listing, and any advance in a partition for which the gateway seeks a
-            // replica.
-            cursor.has_news = report.is_leader != cursor.is_led
-                || !report.events.is_empty()
-                || report.loss.is_some()
-                || report.after != cursor.asked
-                || cursor.progress != progress
-                || !cursor.is_led && cursor.reached > cursor.asked;
-            if cursor.has_news {
-                let progress = cursor.progress.clone();
-                reports.push(WatchReport {
-                    up_to: cursor.reached,
-                    progress,
-                    lag_ms: cursor.lag_ms,
-                    ..report
-                });
-            }
+            reports.extend(self.follow_log(ctx, replicas, place, check_interval, &mut budget));
         }
         let is_due = !reports.is_empty() || budget.is_spent() || self.deadline <= ctx.now;
         if is_due {
-            // Cursors that have only passed other keys' changes do not end the wait, but are reported with any reply (invariant
-            // 2).
-            let has_moved = |c: &&Cursor| !c.has_news && (c.reached != c.asked || c.lag_ms > 0);
-            reports.extend(
-                self.cursors
-                    .iter()
-                    .filter(has_moved)
-                    .map(|c| WatchReport { progress: c.progress.clone(), ..c.report() }),
-            );
-            let reply = WatchReply { id: self.id, reports, is_complete: !budget.is_spent() };
-            let message = match self.source {
-                WatchSource::Latest => Message::ChangePollReply(Box::new(reply.into())),
-                WatchSource::History(..) => Message::HistoryPollReply(Box::new(reply)),
-            };
-            ctx.send(self.gateway, message);
+            self.reply(ctx, reports, !budget.is_spent());
         }
         is_due
+    }
+
+    /// Moves the cursor at this place along its partition's log. Returns its report if it has news.
+    fn follow_log(
+        &mut self,
+        ctx: &Context,
+        replicas: &mut Replicas,
+        place: usize,
+        check_interval: Duration,
+        budget: &mut Budget,
+    ) -> Option<WatchReport> {
+        let cursor = &mut self.cursors[place];
+        let replica =
+            replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
+        let (mut report, former_progress) = (cursor.report(), cursor.progress.clone());
+        match (replica, &self.source) {
+            (None, _) => report.is_leader = false,
+            (Some(p), WatchSource::Latest) => cursor.read_change_log(p, &self.prefixes, budget, &mut report),
+            (Some(p), WatchSource::History(scope, rule)) => {
+                let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, check_interval };
+                // Invariant 5: a leader that no quorum has confirmed lately counts as a follower.
+                report.is_leader = p.log.is_serving()
+                    && p.age(ctx, None).is_none_or(|age| age <= check_interval * CONFIRMED_CHECKS);
+                let loss = cursor.read_history(p, &wanted, budget, &mut report).err();
+                if report.is_leader {
+                    report.loss = loss;
+                    cursor.lag_ms = cursor.lag_ms(ctx, p, &wanted);
+                }
+            }
+        }
+        let is_leader_mistaken = report.is_leader != cursor.is_led;
+        let starts_elsewhere = report.after != cursor.asked;
+        // The gateway seeks any replica that can move this partition on, even without an event.
+        let has_sought_advance = !cursor.is_led && cursor.reached > cursor.asked;
+        cursor.has_news = !report.events.is_empty()
+            || report.loss.is_some()
+            || cursor.progress != former_progress
+            || is_leader_mistaken
+            || starts_elsewhere
+            || has_sought_advance;
+        if !cursor.has_news {
+            return None;
+        }
+        let progress = cursor.progress.clone();
+        Some(WatchReport { up_to: cursor.reached, progress, lag_ms: cursor.lag_ms, ..report })
+    }
+
+    /// Sends the reports that have news. Cursors that have only passed other keys' changes do not end the wait, but they are
+    /// reported with any reply (invariant 2).
+    fn reply(&self, ctx: &mut Context, mut reports: Vec<WatchReport>, is_complete: bool) {
+        for cursor in &self.cursors {
+            if !cursor.has_news && (cursor.reached != cursor.asked || cursor.lag_ms > 0) {
+                reports.push(WatchReport { progress: cursor.progress.clone(), ..cursor.report() });
+            }
+        }
+        let reply = WatchReply { id: self.id, reports, is_complete };
+        let message = match self.source {
+            WatchSource::Latest => Message::ChangePollReply(Box::new(reply.into())),
+            WatchSource::History(..) => Message::HistoryPollReply(Box::new(reply)),
+        };
+        ctx.send(self.gateway, message);
     }
 }
 
@@ -295,6 +309,7 @@ impl Cursor {
             // report.
             (report.after, self.reached) = (log.floor(), log.floor());
         }
+        // Either nothing is new, or this replica cannot continue from the cursor.
         if !(log.floor()..chosen).contains(&self.reached) {
             return;
         }

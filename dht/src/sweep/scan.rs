@@ -136,14 +136,19 @@ impl Scan {
 
     /// Reads `first` together with as many further partitions as are expected to fit into the slice.
     fn merge_group(&mut self, ctx: &Context, replicas: &Replicas, first: &Partition, work_left: &mut usize) {
-        let (share, key_work_bytes) = (self.draft.merge.budget(), PLAIN_SCAN_WEIGHT * STEP_WORK_BYTES);
+        let share = self.draft.merge.budget();
         let keys_max = to_usize(share.keys_max);
-        let further_max = *work_left / (STEP_WORK_BYTES + key_work_bytes * keys_max / self.partitions);
+        let key_work_bytes = PLAIN_SCAN_WEIGHT * STEP_WORK_BYTES;
+        // Keys are hashed, so each partition is expected to have an equal part of the page.
+        let partition_work_bytes = STEP_WORK_BYTES + key_work_bytes * keys_max / self.partitions;
+        let further_max = *work_left / partition_work_bytes;
         let mut group = vec![first];
         group.extend(core::iter::from_fn(|| self.next_replica(ctx, replicas)).take(further_max));
-        let expected = to_u64(keys_max * group.len() / self.partitions);
-        let budget = PageBudget { keys_max: (expected + KEYS_MARGIN).min(share.keys_max), ..share };
+
+        let expected_keys = to_u64(keys_max * group.len() / self.partitions);
+        let budget = PageBudget { keys_max: (expected_keys + KEYS_MARGIN).min(share.keys_max), ..share };
         let page = merge::first_keys(ctx, &group, &self.request.query, &self.span, budget);
+        // The caller has counted the step to the first partition.
         let work_bytes = STEP_WORK_BYTES * (group.len() - 1) + key_work_bytes * to_usize(page.plan.keys_read);
         *work_left = work_left.saturating_sub(work_bytes);
         group.iter().for_each(|p| self.read.insert(p.id));
@@ -282,14 +287,18 @@ impl Scans {
         request: SweepRequest,
     ) {
         let cut = request.query.snapshot.map(|id| id.cut);
-        // A request with the name of a running scan is a duplicate, which that scan will answer.
-        let name = (gateway.id, request.sweep, request.part);
         if let SweepTarget::Keys(keys) = &request.query.target {
+            // Named keys are few, so they are read at once. Only a snapshot has such a target.
             let reply = cut.map(|cut| lookup::read(ctx, replicas, &request, cut, keys));
             return send(ctx, gateway, &request, reply.unwrap_or_default());
-        } else if self.0.iter().any(|scan| (scan.gateway.id, scan.request.sweep, scan.request.part) == name) {
+        }
+        // A request with the name of a running scan is a duplicate, which that scan will answer.
+        let name = (gateway.id, request.sweep, request.part);
+        if self.0.iter().any(|scan| (scan.gateway.id, scan.request.sweep, scan.request.part) == name) {
             return;
-        } else if self.0.len() >= SWEEPS_MAX {
+        }
+        if self.0.len() >= SWEEPS_MAX {
+            // The gateway asks again after a pause.
             return send(ctx, gateway, &request, SweepReply { is_unfinished: true, ..SweepReply::default() });
         }
         let is_wanted = |p: &Partition| request.partitions.contains(p.id);
@@ -340,7 +349,10 @@ impl Scans {
         mut compile: impl FnMut(&Arc<FilterSource>) -> Option<(Arc<Filter>, usize)>,
     ) {
         for _ in 0..self.0.len() {
-            let Some(mut scan) = self.0.pop_front_if(|_| *work_left > 0) else { return };
+            if *work_left == 0 {
+                return;
+            }
+            let Some(mut scan) = self.0.pop_front() else { return };
             if let (SweepTarget::Range { filter: Some(source), .. }, None) =
                 (&scan.request.query.target, &scan.filter)
             {
@@ -355,15 +367,13 @@ impl Scans {
                 proofs.retry(ctx, replicas);
             }
             let is_late = scan.deadline <= ctx.now;
+            let has_read_all = scan.current.is_none() && scan.unread.count() == 0;
+            let lacks_proof_for_too_long = is_late && scan.ready_at(ctx, replicas) > ctx.now;
             let is_too_large = scan.held_bytes() * (self.0.len() + 1) > HELD_BYTES_MAX;
-            // The reply is final if all partitions are read, or if the time is up and the others still lack a proof of
-            // leadership. A scan that could go on replies as unfinished, and is asked again, if it is late and has read
-            // something, or if it takes more than its share of memory.
-            if scan.current.is_none() && scan.unread.count() == 0
-                || is_late && scan.ready_at(ctx, replicas) > ctx.now
-            {
+            if has_read_all || lacks_proof_for_too_long {
                 scan.reply(ctx, false);
-            } else if is_late && !scan.read.is_empty() || is_too_large {
+            } else if (is_late && !scan.read.is_empty()) || is_too_large {
+                // The scan could go on. So it replies as unfinished, and the gateway asks for the other partitions again.
                 scan.reply(ctx, true);
             } else {
                 self.0.push_back(scan);
