@@ -124,6 +124,13 @@ struct Position {
     after: Option<Key>,
 }
 
+/// The partitions that a sweep has not read.
+struct Unswept {
+    unread: PartitionSet,
+    /// The number of all partitions of the ring.
+    partitions: usize,
+}
+
 impl Api {
     /// Lists the plain keys with a prefix that the caller may read, after the key `after`. A `limit` of 0 is the default.
     pub async fn list_keys(
@@ -164,6 +171,7 @@ impl Api {
                 if !read.value.has_more {
                     break;
                 }
+                // A page that has more must not be empty. If none of the keys has existed after all, the next ones are read.
                 page.has_more = !page.keys.is_empty();
             }
             if page.keys.is_empty() {
@@ -193,13 +201,13 @@ impl Api {
         Instant::now() + self.info().settings.core.operation_deadline / 2
     }
 
-    /// Adds what a sweep finds to the page. Returns the partitions that are left, and the number of all.
+    /// Adds what a sweep finds to the page. Returns the partitions that are left.
     async fn merge_sweep(
         &self,
         listing: &PlainListing<'_>,
         at: &Position,
         merge: &mut PageMerge<KeyInfo>,
-    ) -> Result<Stale<(PartitionSet, usize)>, ApiError> {
+    ) -> Result<Stale<Unswept>, ApiError> {
         let (prefix, after) = (at.prefix.clone(), at.after.clone());
         let target = match listing.is_reversed {
             true => SweepTarget::ReverseListing { prefix, after },
@@ -209,7 +217,8 @@ impl Api {
         let Some(Staleness { age_max, .. }) = listing.staleness else {
             let swept = self.sweep(query, listing.prefix).await?;
             add_swept(merge, swept.page);
-            return Ok(Stale { value: (swept.missing, swept.partitions), age: Some(Duration::ZERO) });
+            let unswept = Unswept { unread: swept.missing, partitions: swept.partitions };
+            return Ok(Stale { value: unswept, age: Some(Duration::ZERO) });
         };
         let (mut unread, mut partitions, mut age) = (PartitionSet::default(), 0, Some(Duration::ZERO));
         for part in 0..LOCAL_SWEEP_PARTS {
@@ -223,7 +232,7 @@ impl Api {
             (partitions, age) = (swept.partitions, older(age, read.age));
             add_swept(merge, swept.page);
         }
-        Ok(Stale { value: (unread, partitions), age })
+        Ok(Stale { value: Unswept { unread, partitions }, age })
     }
 
     /// The first keys of all partitions. Those that a stale or partial read cannot reach are added to `missing`.
@@ -235,20 +244,22 @@ impl Api {
         missing: &mut PartitionSet,
     ) -> Result<Stale<KeyPage>, ApiError> {
         let (began, staleness) = (Instant::now(), listing.staleness);
-        let Stale { value: (mut unread, partitions), mut age } =
+        let Stale { value: Unswept { mut unread, partitions }, mut age } =
             self.merge_sweep(listing, at, &mut merge).await?;
         let skipped = listing.skipped.as_ref().filter(|_| staleness.is_none() && !unread.is_empty());
         if let Some(skipped) = skipped {
             let lost = self.lost_partitions().await?;
-            unread
-                .iter()
-                .filter(|id| skipped.contains(*id) || lost.contains(*id))
-                .for_each(|id| missing.insert(id));
+            for id in unread.iter() {
+                if skipped.contains(id) || lost.contains(id) {
+                    missing.insert(id);
+                }
+            }
             unread.subtract(missing);
         }
         // A partial listing asks all at once, so that it waits only once for those that do not answer.
         let (deadline, reads_max) =
-            (skipped.map(|_| self.partial_deadline()), skipped.map_or(READS_MAX, |_| partitions));
+            if skipped.is_some() { (Some(self.partial_deadline()), partitions) } else { (None, READS_MAX) };
+        // More reads at once share the same memory.
         let bytes_max = PARTITION_BYTES_MAX / ring::to_u64(reads_max.div_ceil(READS_MAX));
         let budget = PageBudget { keys_max: merge.keys_per_partition(partitions), bytes_max };
         let read = |partition| {
@@ -278,6 +289,7 @@ impl Api {
                 Some(Err(_)) | None => missing.insert(partition),
             }
         }
+        // Without any partition, an empty page would look like an answer.
         if missing.iter().count() >= partitions {
             return Err(listing_failure(&Failure::Unavailable { waited: began.elapsed() }, listing.prefix));
         }
@@ -308,16 +320,20 @@ impl Api {
         let mut reads = stream::iter(locked).map(resolve).buffered(LOCKED_READS_MAX);
         for (key, info) in named {
             let state = if is_unresolved(&info) {
-                reads.next().await.flatten().transpose()?
+                let Some(read) = reads.next().await.flatten() else {
+                    // The deadline has passed before the outcome of the key's transaction was known.
+                    page.undecided.push(key);
+                    continue;
+                };
+                read?
+            } else if info.version > 0 {
+                Some((info.version, info.value_bytes, info.ttl))
             } else {
-                Some((info.version > 0).then_some((info.version, info.value_bytes, info.ttl)))
+                // A transaction has locked the key in order to create it, which a stale read does not wait for.
+                None
             };
-            match state {
-                Some(Some((version, value_bytes, ttl))) => {
-                    page.keys.push(PlainKey { key, version, value_bytes, ttl })
-                }
-                Some(None) => {}
-                None => page.undecided.push(key),
+            if let Some((version, value_bytes, ttl)) = state {
+                page.keys.push(PlainKey { key, version, value_bytes, ttl });
             }
         }
         Ok(())
