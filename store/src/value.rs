@@ -17,7 +17,7 @@ mod view;
 
 pub use borrowed::ValueRef;
 pub use builder::{Builder, Mark};
-pub use view::{Elements, ObjectMembers, Shape, View};
+pub use view::{Elements, ObjectMembers, RawView, Shape, View};
 
 use crate::defragment::{Heap, move_bytes};
 use crate::varint;
@@ -306,8 +306,16 @@ fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
 }
 
 /// Reads a length and that many bytes, and moves `rest` past them.
+#[inline]
 pub(crate) fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError> {
-    let len = take_len(rest)?;
+    let (&first, tail) = rest.split_first().ok_or(ValueError::Malformed)?;
+    // Most parts of a document are short.
+    let len = if first < 0x80 {
+        *rest = tail;
+        usize::from(first)
+    } else {
+        take_len(rest)?
+    };
     if len > rest.len() {
         return Err(ValueError::Malformed);
     }
@@ -322,7 +330,8 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
         return Err(ValueError::TooDeep);
     }
     let (&kind, mut rest) = bytes.split_first().ok_or(ValueError::Malformed)?;
-    let is_text = |b: &[u8]| core::str::from_utf8(b).is_ok();
+    // For a short string, the call of `from_utf8` costs more than the check.
+    let is_text = |b: &[u8]| b.is_ascii() || core::str::from_utf8(b).is_ok();
     let is_valid = match kind {
         NULL | FALSE | TRUE => rest.is_empty(),
         // Only the shortest encoding is canonical: a leading 0 or 0xff must be needed for the sign.

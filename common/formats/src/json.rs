@@ -4,8 +4,10 @@
 //! than 60 000 digits are written as `{"$hex": "<digits>"}`.
 
 mod encoder;
+mod writer;
 
 pub use encoder::ValueSeed;
+pub use writer::{plain_len, write_int, write_string};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,9 +15,7 @@ use core::marker::PhantomData;
 use errors::text::look_alike_hint;
 use num_bigint::BigInt;
 use serde::de::DeserializeSeed;
-use serde::{Serialize, Serializer};
 use serde_json::{Map, Number, Value as Json};
-use store::value::View;
 use store::{Data, Value};
 
 /// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
@@ -52,33 +52,15 @@ pub fn to_json(data: &Data) -> Json {
 
 /// Serializes a value like [`to_json`], without building an intermediate tree.
 pub fn to_text(value: &Value) -> String {
-    serde_json::to_string(&Streamed(value.view())).unwrap_or_default()
+    let mut text = Vec::with_capacity(value.as_bytes().len() + 2);
+    // Writing to a vector cannot fail.
+    _ = write(value, &mut text);
+    String::from_utf8(text).unwrap_or_default()
 }
 
 /// Writes the text of [`to_text`].
-pub fn write(value: &Value, out: impl std::io::Write) -> std::io::Result<()> {
-    Ok(serde_json::to_writer(out, &Streamed(value.view()))?)
-}
-
-struct Streamed<'a>(View<'a>);
-
-impl Serialize for Streamed<'_> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        match self.0.clone() {
-            View::Null => to.serialize_unit(),
-            View::Bool(b) => to.serialize_bool(b),
-            View::Int(i) => match i64::try_from(&i) {
-                Ok(i) => to.serialize_i64(i),
-                Err(_) => to_json(&Data::Int(i)).serialize(to),
-            },
-            View::Double(d) if d.is_finite() => to.serialize_f64(d),
-            View::Double(d) => to_json(&Data::Double(d)).serialize(to),
-            View::String(s) => to.serialize_str(s),
-            View::Bytes(b) => to.collect_map([(BYTES_KEY, STANDARD.encode(b))]),
-            View::List(elements) => to.collect_seq(elements.map(Streamed)),
-            View::Object(members) => to.collect_map(members.map(|(name, member)| (name, Streamed(member)))),
-        }
-    }
+pub fn write(value: &Value, out: &mut impl std::io::Write) -> std::io::Result<()> {
+    writer::write_view(value.raw_view(), out)
 }
 
 /// Parses JSON text into a value.

@@ -118,14 +118,10 @@ impl Json {
 
 /// Splits `text` before the first character that needs an escape in a JSON string.
 fn split_plain(text: &str) -> (&str, &str) {
-    let is_special = |b: &u8| *b < 0x20 || *b == b'"' || *b == b'\\';
-    // Without an early exit, the compiler can vectorize the check of a chunk.
-    let is_plain = |chunk: &&[u8; 16]| !chunk.iter().fold(false, |any, b| any | is_special(b));
-    let whole = 16 * text.as_bytes().as_chunks().0.iter().take_while(is_plain).count();
-    text.split_at(whole + text.as_bytes()[whole..].iter().take_while(|b| !is_special(b)).count())
+    text.split_at(formats::json::plain_len(text.as_bytes()))
 }
 
-pub(crate) fn write_string(out: &mut String, mut text: &str) {
+fn write_string(out: &mut String, mut text: &str) {
     out.push('"');
     loop {
         let (plain, rest) = split_plain(text);

@@ -12,14 +12,15 @@
 //! Differences from Scalaris: a list and a string are always distinct, and arrays inside objects are lists too.
 
 use crate::call_error::CallError;
-use crate::json::{Json, write_string};
+use crate::json::Json;
 use base64::Engine as _;
 use base64::alphabet::STANDARD;
+use base64::display::Base64Display;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use formats::json::INTEGER_DIGITS_MAX;
+use formats::json::{INTEGER_DIGITS_MAX, write_int, write_string};
 use num_bigint::BigInt;
-use std::collections::BTreeMap;
-use store::value::{DEPTH_MAX, ObjectMembers, View};
+use std::io::{self, Write};
+use store::value::{Builder, DEPTH_MAX, ObjectMembers, RawView, View};
 use store::{Data, Value};
 
 /// The bit length of the largest such integer, so that every value that can be written can also be read.
@@ -87,39 +88,41 @@ pub fn value_of_typed(json: &Json) -> Result<Value, CallError> {
 
 /// Parses an untyped value.
 pub fn value_of_json(json: &Json) -> Result<Value, CallError> {
-    // A tree of `Data` and its encoding would be two more copies of a long string.
-    Ok(if let Json::String(text) = json {
-        Value::string(text)
-    } else {
-        Value::encode(&data_of_json(json, 0)?)
-    })
+    // The builder would hold one more copy of a long string.
+    if let Json::String(text) = json {
+        return Ok(Value::string(text));
+    }
+    let mut builder = Builder::default();
+    build(&mut builder, json, 0)?;
+    builder.finish().map_err(|error| CallError::invalid(error.to_string()))
 }
 
 /// Serializes a stored value as a typed value.
 pub fn typed_of_value(value: &Value) -> Result<Json, Unrepresentable> {
-    let mut out = String::with_capacity(value.as_bytes().len() + TYPE_BYTES);
-    let view = value.view();
-    if let View::Bytes(_) = view {
-        write_view(&mut out, view, true)?;
-    } else {
-        out.push_str(AS_IS);
-        write_view(&mut out, view, true)?;
-        out.push('}');
-    }
-    Ok(Json::Serialized(out.into()))
+    let mut out = Vec::with_capacity(value.as_bytes().len() + TYPE_BYTES);
+    let view = value.raw_view();
+    let [before, after] = if let RawView::Bytes(_) = view { ["", ""] } else { [AS_IS, "}"] };
+    out.extend_from_slice(before.as_bytes());
+    write_view(&mut out, view, true).map_err(|_| Unrepresentable)?;
+    out.extend_from_slice(after.as_bytes());
+    Ok(Json::Serialized(String::from_utf8(out).unwrap_or_default().into()))
 }
 
 /// The approximate size of a value as JSON. A control character takes six bytes, which also covers the tags inside lists and objects.
 pub(crate) fn json_bytes(value: &Value) -> usize {
-    if let View::Bytes(bytes) = value.view() {
+    if let Some(bytes) = value.as_binary() {
         return bytes.len().div_ceil(3) * 4;
     }
-    let escapes = value.as_bytes().iter().map(|byte| match byte {
-        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
-        ..0x20 => 5,
-        _ => 0,
-    });
-    value.as_bytes().len() + escapes.sum::<usize>()
+    // Without branches, and with a sum that fits into a byte, the compiler can vectorize a chunk.
+    let escape_bytes = |&byte: &u8| {
+        let (is, control) = (|other: u8| u8::from(byte == other), u8::from(byte < 0x20));
+        is(b'"') + is(b'\\') + 5 * control - 4 * (is(b'\n') + is(b'\r') + is(b'\t'))
+    };
+    let of_chunk = |chunk: &[u8]| usize::from(chunk.iter().map(escape_bytes).sum::<u8>());
+    let (chunks, rest) = value.as_bytes().as_chunks::<32>();
+    value.as_bytes().len()
+        + chunks.iter().map(|chunk| of_chunk(chunk.as_slice())).sum::<usize>()
+        + of_chunk(rest)
 }
 
 fn typed(name: &str, value: Json) -> Json {
@@ -150,29 +153,47 @@ fn pair(members: &[(String, Json)]) -> Option<(&str, &Json)> {
     }
 }
 
-fn data_of_json(json: &Json, level: usize) -> Result<Data, CallError> {
+/// Encodes JSON that is inside `level` lists and objects.
+fn build(builder: &mut Builder, json: &Json, level: usize) -> Result<(), CallError> {
     if level > DEPTH_MAX {
         return Err(CallError::invalid(format!("a value is nested deeper than {DEPTH_MAX} levels")));
     }
-    Ok(match json {
-        Json::Null => Data::Null,
-        Json::Bool(b) => Data::Bool(*b),
-        Json::Number(text) => number(text)?,
-        Json::String(text) => Data::String(text.clone()),
+    match json {
+        Json::Null => builder.data(&Data::Null),
+        Json::Bool(b) => builder.data(&Data::Bool(*b)),
+        Json::Number(text) => match text.parse::<i64>() {
+            Ok(i) => builder.int(i.into()),
+            Err(_) => builder.data(&number(text)?),
+        },
+        Json::String(text) => builder.string(text),
         Json::Serialized(_) => return Err(CallError::invalid("a value that was not parsed")),
         Json::Array(items) => {
-            Data::List(items.iter().map(|j| data_of_json(j, level + 1)).collect::<Result<_, _>>()?)
+            builder.begin_list();
+            for item in items {
+                let child = builder.begin_child();
+                build(builder, item, level + 1)?;
+                builder.end_child(child);
+            }
         }
         Json::Object(members) => match parse_tagged(members, level == 0) {
-            Some(Tagged::Data(data)) => data,
-            Some(Tagged::Wrapped(inner)) => Data::Object(object(inner, level)?),
-            None => Data::Object(object(members, level)?),
+            Some(Tagged::Data(data)) => builder.data(&data),
+            Some(Tagged::Wrapped(inner)) => build_object(builder, inner, level)?,
+            None => build_object(builder, members, level)?,
         },
-    })
+    }
+    Ok(())
 }
 
-fn object(members: &[(String, Json)], level: usize) -> Result<BTreeMap<String, Data>, CallError> {
-    members.iter().map(|(name, j)| Ok((name.clone(), data_of_json(j, level + 1)?))).collect()
+fn build_object(builder: &mut Builder, members: &[(String, Json)], level: usize) -> Result<(), CallError> {
+    let object = builder.begin_object();
+    for (name, member) in members {
+        builder.name(name);
+        let child = builder.begin_child();
+        build(builder, member, level + 1)?;
+        builder.end_child(child);
+    }
+    builder.end_object(object);
+    Ok(())
 }
 
 fn number(text: &str) -> Result<Data, CallError> {
@@ -221,46 +242,66 @@ fn parse_tagged(members: &[(String, Json)], is_outermost: bool) -> Option<Tagged
     }
 }
 
-/// Appends a value without building a tree of it.
-fn write_view(out: &mut String, view: View<'_>, is_outermost: bool) -> Result<(), Unrepresentable> {
+/// Appends a value without building a tree of it. It fails only for an integer that is too large.
+fn write_view(out: &mut Vec<u8>, view: RawView<'_>, is_outermost: bool) -> io::Result<()> {
     match view {
-        View::Null => Json::Null.write_to(out),
-        View::Bool(b) => Json::Bool(b).write_to(out),
-        View::Int(i) if i.bits() > INTEGER_BITS_MAX => return Err(Unrepresentable),
-        View::Int(i) => out.push_str(&i.to_string()),
-        View::Double(d) => double(d).write_to(out),
-        View::String(text) => write_string(out, text),
-        View::Bytes(bytes) => {
-            out.push_str(r#"{"type":"as_bin","value":""#);
-            BASE64.encode_string(bytes, out);
-            out.push_str("\"}");
+        RawView::Null => out.write_all(b"null"),
+        RawView::Bool(true) => out.write_all(b"true"),
+        RawView::Bool(false) => out.write_all(b"false"),
+        RawView::Int(i) => write_int(i, out),
+        RawView::LargeInt(bytes) => {
+            let i = BigInt::from_signed_bytes_be(bytes);
+            if i.bits() > INTEGER_BITS_MAX {
+                Err(io::Error::other(Unrepresentable))
+            } else {
+                write!(out, "{i}")
+            }
         }
-        View::List(elements) => {
-            out.push('[');
-            for (i, element) in elements.enumerate() {
-                out.push_str(if i > 0 { "," } else { "" });
+        RawView::Double(d) => out.write_all(double(d).write().as_bytes()),
+        RawView::String(text) => write_string(text, out),
+        RawView::Bytes(bytes) => {
+            write!(out, r#"{{"type":"as_bin","value":"{}"}}"#, Base64Display::new(bytes, &BASE64))
+        }
+        RawView::List(mut elements) => {
+            out.push(b'[');
+            let mut is_first = true;
+            while let Some(element) = elements.next_raw() {
+                if !core::mem::take(&mut is_first) {
+                    out.push(b',');
+                }
                 write_view(out, element, false)?;
             }
-            out.push(']');
+            out.write_all(b"]")
         }
-        View::Object(members) => {
-            let is_wrapped = looks_tagged(members.clone(), is_outermost);
-            out.push_str(if is_wrapped { AS_IS } else { "" });
-            out.push('{');
-            for (i, (name, member)) in members.enumerate() {
-                out.push_str(if i > 0 { "," } else { "" });
-                write_string(out, name);
-                out.push(':');
-                write_view(out, member, false)?;
-            }
-            out.push_str(if is_wrapped { "}}" } else { "}" });
+        RawView::Object(members) if looks_tagged(members.clone(), is_outermost) => {
+            out.extend_from_slice(AS_IS.as_bytes());
+            write_object(out, members)?;
+            out.write_all(b"}")
         }
+        RawView::Object(members) => write_object(out, members),
     }
-    Ok(())
+}
+
+fn write_object(out: &mut Vec<u8>, mut members: ObjectMembers<'_>) -> io::Result<()> {
+    out.push(b'{');
+    let mut is_first = true;
+    while let Some((name, member)) = members.next_raw() {
+        if !core::mem::take(&mut is_first) {
+            out.push(b',');
+        }
+        write_string(name, out)?;
+        out.push(b':');
+        write_view(out, member, false)?;
+    }
+    out.write_all(b"}")
 }
 
 /// Whether the JSON of these members would be parsed as a tagged object.
 fn looks_tagged(mut members: ObjectMembers<'_>, is_outermost: bool) -> bool {
+    // Most objects can be told by their first name, without decoding a member.
+    if members.clone().next_raw().is_none_or(|(name, _)| name != b"type") {
+        return false;
+    }
     let (Some(("type", View::String(name))), Some(("value", inner)), None) =
         (members.next(), members.next(), members.next())
     else {
@@ -407,6 +448,14 @@ mod tests {
         assert!(value_of_json(&long).is_err());
         let huge = Value::encode(&Data::List(vec![Data::Int(BigInt::from(1) << 218_000)]));
         assert_eq!(typed_of_value(&huge), Err(Unrepresentable));
+    }
+
+    #[test]
+    fn the_estimate_of_the_text_counts_each_escape() {
+        for (unit, escape_bytes) in [("a", 0), ("\"", 1), ("\\", 1), ("\n", 1), ("\t", 1), ("\u{1}", 5)] {
+            // The string's tag counts as a control character.
+            assert_eq!(json_bytes(&Value::string(&unit.repeat(100))), 6 + 100 * (1 + escape_bytes));
+        }
     }
 
     #[test]

@@ -1,9 +1,11 @@
-//! Reads and builds lists and objects without a [`Data`] tree.
+//! Reads and builds lists and objects without a [`super::Data`] tree.
 //!
 //! A tree takes up to 200 times the bytes of the encoding (an object with one member is a whole B-tree node), so code that
 //! handles clients' values walks the encoding instead.
 
-use super::{BYTES, DEPTH_MAX, Data, LIST, OBJECT, STRING, Value, ValueError, decode, put_len, take_slice};
+use super::{
+    BYTES, DEPTH_MAX, DOUBLE, FALSE, INT, LIST, OBJECT, STRING, TRUE, Value, ValueError, put_len, take_slice,
+};
 use num_bigint::BigInt;
 use std::collections::BTreeMap;
 
@@ -20,6 +22,29 @@ pub enum View<'a> {
     Double(f64),
     /// A string.
     String(&'a str),
+    /// Bytes.
+    Bytes(&'a [u8]),
+    /// A list.
+    List(Elements<'a>),
+    /// An object.
+    Object(ObjectMembers<'a>),
+}
+
+/// Like [`View`], for code that only copies strings and prints numbers. It checks no UTF-8 and allocates nothing.
+#[derive(Clone, Debug)]
+pub enum RawView<'a> {
+    /// JSON null.
+    Null,
+    /// A boolean.
+    Bool(bool),
+    /// An integer that fits into 64 bits.
+    Int(i64),
+    /// Any other integer, in big-endian two's complement.
+    LargeInt(&'a [u8]),
+    /// A double.
+    Double(f64),
+    /// The UTF-8 of a string.
+    String(&'a [u8]),
     /// Bytes.
     Bytes(&'a [u8]),
     /// A list.
@@ -49,22 +74,50 @@ pub struct Shape {
     pub depth: usize,
 }
 
+impl<'a> RawView<'a> {
+    /// `encoding` is a [`Value`] or a part of one, so it is known to be valid.
+    #[inline]
+    fn of(encoding: &'a [u8]) -> RawView<'a> {
+        let Some((&kind, rest)) = encoding.split_first() else { return RawView::Null };
+        match kind {
+            FALSE | TRUE => RawView::Bool(kind == TRUE),
+            INT if rest.len() > size_of::<i64>() => RawView::LargeInt(rest),
+            INT => {
+                let sign: i64 = if matches!(rest, [0x80..=0xff, ..]) { -1 } else { 0 };
+                RawView::Int(rest.iter().fold(sign, |high, &byte| (high << 8) | i64::from(byte)))
+            }
+            DOUBLE => RawView::Double(f64::from_be_bytes(rest.try_into().unwrap_or([0; 8]))),
+            STRING => RawView::String(rest),
+            BYTES => RawView::Bytes(rest),
+            LIST => RawView::List(Elements(rest)),
+            OBJECT => RawView::Object(ObjectMembers(rest)),
+            _ => RawView::Null,
+        }
+    }
+}
+
 impl<'a> View<'a> {
     /// `encoding` is a [`Value`] or a part of one, so it is known to be valid.
     pub(crate) fn of(encoding: &'a [u8]) -> View<'a> {
-        match encoding.split_first() {
-            Some((&STRING, rest)) => View::String(core::str::from_utf8(rest).unwrap_or_default()),
-            Some((&BYTES, rest)) => View::Bytes(rest),
-            Some((&LIST, rest)) => View::List(Elements(rest)),
-            Some((&OBJECT, rest)) => View::Object(ObjectMembers(rest)),
-            // The remaining types are scalars that borrow nothing.
-            _ => match decode(encoding) {
-                Ok(Data::Bool(b)) => View::Bool(b),
-                Ok(Data::Int(i)) => View::Int(i),
-                Ok(Data::Double(d)) => View::Double(d),
-                _ => View::Null,
-            },
+        match RawView::of(encoding) {
+            RawView::Null => View::Null,
+            RawView::Bool(b) => View::Bool(b),
+            RawView::Int(i) => View::Int(BigInt::from(i)),
+            RawView::LargeInt(bytes) => View::Int(BigInt::from_signed_bytes_be(bytes)),
+            RawView::Double(d) => View::Double(d),
+            RawView::String(text) => View::String(core::str::from_utf8(text).unwrap_or_default()),
+            RawView::Bytes(bytes) => View::Bytes(bytes),
+            RawView::List(elements) => View::List(elements),
+            RawView::Object(members) => View::Object(members),
         }
+    }
+}
+
+impl<'a> Elements<'a> {
+    /// Takes the next element.
+    #[inline]
+    pub fn next_raw(&mut self) -> Option<RawView<'a>> {
+        take_slice(&mut self.0).ok().map(RawView::of)
     }
 }
 
@@ -91,6 +144,13 @@ impl<'a> Iterator for ObjectMembers<'a> {
 }
 
 impl<'a> ObjectMembers<'a> {
+    /// Takes the next member, with the UTF-8 of its name.
+    #[inline]
+    pub fn next_raw(&mut self) -> Option<(&'a [u8], RawView<'a>)> {
+        let name = take_slice(&mut self.0).ok()?;
+        Some((name, RawView::of(take_slice(&mut self.0).ok()?)))
+    }
+
     /// The member with this name. The others are skipped without being decoded.
     pub fn get(&self, name: &str) -> Option<View<'a>> {
         let mut rest = self.0;
@@ -132,6 +192,11 @@ impl Value {
     /// The top level of the value.
     pub fn view(&self) -> View<'_> {
         View::of(self.as_bytes())
+    }
+
+    /// The same as a [`RawView`].
+    pub fn raw_view(&self) -> RawView<'_> {
+        RawView::of(self.as_bytes())
     }
 
     /// Counts the parts of the value without allocating.
@@ -189,6 +254,7 @@ fn put_child(out: &mut Vec<u8>, child: &Value) -> Result<(), ValueError> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Data;
     use super::super::tests::data;
     use super::*;
     use proptest::prelude::*;
