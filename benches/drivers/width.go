@@ -47,6 +47,17 @@ func call(ctx context.Context, kv *kvnode.Client, operation, key string, items i
 			}
 		}
 		return found, err
+	case "ReadEach":
+		found := 0
+		err := kv.Transact(ctx, func(tx *kvnode.Tx) error {
+			for found = 0; found < items; found++ {
+				if err := tx.Get(fmt.Sprintf("%s%06d", key, found), new(string)); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		return found, err
 	case "WriteMany":
 		puts := make([]kvnode.Op, items)
 		for i := range puts {

@@ -25,6 +25,9 @@ def call(kv: kvnode.Client, operation: str, key: str, items: int) -> int:
         return kv.count(key)
     if operation == "ReadMany":
         return sum(value is not None for value in kv.get_many(keys))
+    if operation == "ReadEach":
+        names = list(keys)
+        return kv.transaction(lambda tx: sum(tx.get(name) is not None for name in names))
     if operation == "DeletePrefix":
         return kv.delete_prefix(key)
     if operation == "Put":

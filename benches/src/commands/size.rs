@@ -3,8 +3,8 @@
 //! Each run loads values that do not compress, and overwrites them all, which causes checkpoints. One member is down during the
 //! last tenth of that. All members are then killed and started, and a backup is restored into a new cluster.
 
-mod cluster;
-mod writes;
+pub(super) mod cluster;
+pub(super) mod writes;
 
 use benches::usage::{CpuClock, megabytes};
 use clap::{ValueEnum, value_parser};

@@ -1,31 +1,41 @@
 //! The servers' CPU time for each kind of operation, through each interface and with a small and a large input, beside etcd's or Consul's.
 //!
-//! One call is in flight, and each row makes a fixed number of them. The servers' idle use is subtracted. So the figures do not depend on
-//! the speed of this program. The interfaces of a row take turns in each round, and the table has the medians.
+//! One call is in flight, except in the rows that grant or renew many leases. Each row makes a fixed number of calls, and the servers' idle
+//! use is subtracted. So the figures do not depend on the speed of this program.
+//! The interfaces of a row take turns in each round, and the table has the medians.
 
 mod clusters;
 mod etcd;
 mod http;
+mod leases;
+mod locks;
+mod meter;
 mod programs;
+mod recovery;
+mod rings;
 mod rows;
 mod rust;
 mod watchers;
 
 use benches::report::{median, rounded};
-use benches::runtime;
+use benches::{installed_etcd, runtime};
 use clap::value_parser;
 use clusters::Clusters;
 use harness::Res;
 use harness::poll::ensure;
-use rows::{Call, Interface, KEYS, ROWS, Row};
+use meter::Round;
+use recovery::Recovery;
+use rings::Rings;
+use rows::{Call, Interface, KEYS, Operation, ROWS, Row, Stage};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
-use tokio::time::sleep;
+use std::path::{Path, PathBuf};
+use tokio::runtime::Runtime;
 
-/// The time for the work that servers do after they have answered.
-const SETTLING: Duration = Duration::from_millis(120);
 /// Starting a program takes far longer than a call, so the command lines make fewer.
 const PROGRAM_RUNS_MAX: u32 = 15;
+/// A profile has calls for so much CPU time, but at most so many times the calls of a round.
+const PROFILE_MS: f64 = 1500.0;
+const PROFILE_ROUNDS_MAX: u32 = 100;
 /// The largest input of `--small`.
 const SMALL_MAX: usize = 1000;
 /// A higher ratio is printed in bold.
@@ -45,6 +55,9 @@ pub(crate) struct Settings {
     /// Rounds of each row
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
+    /// Repeat each line under `perf record`, and save a profile of the nodes in this directory. Restarts and restores get none
+    #[arg(long, value_name = "DIR")]
+    profile: Option<PathBuf>,
 }
 
 impl Settings {
@@ -60,44 +73,42 @@ impl Settings {
     }
 }
 
-/// The servers' CPU time for one call, in ms.
-async fn measure(clusters: &mut Clusters, via: Interface, call: &Call, mut runs: u32) -> Res<f64> {
-    if matches!(via, Interface::CommandLine | Interface::Etcdctl) {
-        runs = runs.min(PROGRAM_RUNS_MAX);
-    }
-    let mut watchers = clusters.prepare(via, call, runs).await?;
-    sleep(SETTLING).await;
-    let (before, began) = (clusters.servers(via).times()?, Instant::now());
-    for run in 0..runs {
-        let handled = clusters.call(via, call, run).await?;
-        ensure(handled == call.items, || {
-            format!("it has handled {handled} items instead of {}", call.items)
-        })?;
-        watchers.receive(call.events).await?;
-    }
-    sleep(SETTLING).await;
-    Ok(clusters.servers(via).busy_ms_since(&before, began)? / f64::from(runs))
+/// Runs one round, and returns the CPU time for one call in ms.
+type Measure<'a> = dyn FnMut(&Row, Interface, &Call, &Round) -> Res<f64> + 'a;
+
+/// The round that records the profile of a line, if a call takes `ms`.
+fn profile_round(folder: &Path, line: &str, runs: u32, ms: f64) -> Round {
+    let words = line.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let file = folder.join(format!("{}.data", Vec::from_iter(words).join("-").to_lowercase()));
+    let rounds = (1..PROFILE_ROUNDS_MAX).find(|rounds| f64::from(rounds * runs) * ms >= PROFILE_MS);
+    Round { runs: runs * rounds.unwrap_or(PROFILE_ROUNDS_MAX), profile: Some(file) }
 }
 
 /// Prints the lines of one input of a row. Returns how many of them have failed.
-async fn print_lines(
+fn print_lines(
     settings: &Settings,
-    clusters: &mut Clusters,
+    measure: &mut Measure<'_>,
     row: &Row,
     (size, runs): (usize, u32),
 ) -> usize {
     let (pairs, call) = (settings.pairs(row), Call::new(row.operation, size));
+    let runs_of = |via: Interface| {
+        let is_program = matches!(via, Interface::CommandLine | Interface::Etcdctl);
+        // A command's own time is counted in the kernel's ticks, so it needs all runs.
+        if is_program && !row.is_of_client { runs.min(PROGRAM_RUNS_MAX) } else { runs }
+    };
     let mut all: BTreeMap<Interface, Res<Vec<f64>>> =
         pairs.iter().flatten().map(|via| (*via, Ok(Vec::new()))).collect();
     for _ in 0..settings.rounds {
         for (via, result) in &mut all {
             let Ok(rounds) = result else { continue };
-            match measure(clusters, *via, &call, runs).await {
+            match measure(row, *via, &call, &Round { runs: runs_of(*via), profile: None }) {
                 Ok(ms) => rounds.push(ms),
                 Err(reason) => *result = Err(reason),
             }
         }
     }
+    let has_profile = !row.is_of_client && !matches!(row.operation, Operation::Restart | Operation::Restore);
     let mut failed = 0;
     for [via, peer] in pairs {
         let figures = match (&all[&via], &all[&peer]) {
@@ -124,23 +135,73 @@ async fn print_lines(
             }
         };
         println!("| {} | {size} | {} | {figures} |", row.name, via.name());
+        if has_profile && let (Some(folder), Ok(rounds)) = (&settings.profile, &all[&via]) {
+            let line = format!("{} {size} {via:?}", row.name);
+            let round = profile_round(folder, &line, runs_of(via), median(rounds.clone()));
+            if let Err(reason) = measure(row, via, &call, &round) {
+                eprintln!("the profile of {line}: {reason}");
+                failed += 1;
+            }
+        }
     }
     failed
 }
 
-pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let used: Vec<Interface> = ROWS.iter().flat_map(|row| settings.pairs(row)).flatten().collect();
-    ensure(!used.is_empty(), || "no row matches --only and --through".to_owned())?;
-    let processes = clusters::Processes::start(&used)?;
-    runtime()?.block_on(async {
-        let (mut clusters, mut failed) = (Clusters::load(&processes, &used, settings.keys()).await?, 0);
-        println!("CPU time of three durable servers for one call, less their idle use. Values have 110 bytes, and records 50.\n");
-        println!("| operation | N | through | kvnode, ms | compared with | ms | ratio |\n|---|--:|---|--:|---|--:|--:|");
-        for row in ROWS.iter().filter(|row| !settings.pairs(row).is_empty()) {
-            for input in row.inputs.iter().filter(|(size, _)| *size <= settings.keys()) {
-                failed += print_lines(settings, &mut clusters, row, *input).await;
-            }
+/// Prints the selected rows of a stage. Returns how many lines have failed.
+fn print_stage(settings: &Settings, stage: Stage, measure: &mut Measure<'_>) -> usize {
+    let mut failed = 0;
+    for row in ROWS.iter().filter(|row| row.stage == stage && !settings.pairs(row).is_empty()) {
+        for input in row.inputs.iter().filter(|(size, _)| *size <= settings.keys()) {
+            failed += print_lines(settings, measure, row, *input);
         }
-        ensure(failed == 0, || format!("{failed} rows have failed"))
-    })
+    }
+    failed
+}
+
+fn print_header() {
+    println!(
+        "CPU time of three durable servers for one call, less their idle use. Values have 110 bytes, and records 50."
+    );
+    println!("A backup, a restart and a restore include the idle use and the commands.\n");
+    println!(
+        "| operation | N | through | kvnode, ms | compared with | ms | ratio |\n|---|--:|---|--:|---|--:|--:|"
+    );
+}
+
+fn print_shared(settings: &Settings, runtime: &Runtime) -> Res<usize> {
+    let rows = ROWS.iter().filter(|row| row.stage == Stage::Shared);
+    let used: Vec<Interface> = rows.flat_map(|row| settings.pairs(row)).flatten().collect();
+    if used.is_empty() {
+        return Ok(0);
+    }
+    let processes = clusters::Processes::start(&used)?;
+    let mut clusters = runtime.block_on(Clusters::load(&processes, &used, settings.keys()))?;
+    Ok(print_stage(settings, Stage::Shared, &mut |row, via, call, round| {
+        runtime.block_on(clusters.measure(via, call, round, row.is_of_client))
+    }))
+}
+
+pub(crate) fn run(settings: &Settings) -> Res<()> {
+    let has_rows = ROWS.iter().any(|row| !settings.pairs(row).is_empty());
+    ensure(has_rows, || "no row matches --only and --through".to_owned())?;
+    if let Some(folder) = &settings.profile {
+        std::fs::create_dir_all(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
+    }
+    // It prints its version, which must not be inside the table.
+    installed_etcd::find()?;
+    print_header();
+    let runtime = runtime()?;
+    let mut failed = print_shared(settings, &runtime)?;
+
+    let mut recovery = Recovery::default();
+    failed += print_stage(settings, Stage::Recovery, &mut |_, via, call, round| {
+        recovery.measure(via, call.operation, call.items, round)
+    });
+    drop(recovery);
+
+    let mut rings = Rings::default();
+    failed += print_stage(settings, Stage::Rings, &mut |_, via, call, round| {
+        runtime.block_on(rings.measure(via, call, round))
+    });
+    ensure(failed == 0, || format!("{failed} rows have failed"))
 }

@@ -19,13 +19,13 @@ const RECOVERS_WITHIN: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum System {
+pub(crate) enum System {
     Etcd,
     Collection,
     Plain,
 }
 
-pub(super) enum Cluster {
+pub(crate) enum Cluster {
     Etcd(Etcd),
     Ring(Ring),
 }
@@ -36,7 +36,7 @@ fn run_with_file(ring: &Ring, verb: &str, file: &Path) -> Res<()> {
 }
 
 impl Cluster {
-    pub(super) fn start(system: System, disk: &Path) -> Res<Cluster> {
+    pub(crate) fn start(system: System, disk: &Path) -> Res<Cluster> {
         let cluster = match system {
             System::Etcd => Cluster::Etcd(etcd_cluster(disk)?),
             System::Collection | System::Plain => {
@@ -47,14 +47,14 @@ impl Cluster {
         cluster.wait_for_keys(0).map(|()| cluster)
     }
 
-    pub(super) fn addrs(&self) -> Vec<SocketAddr> {
+    pub(crate) fn addrs(&self) -> Vec<SocketAddr> {
         match self {
             Cluster::Etcd(etcd) => etcd.client_addrs(),
             Cluster::Ring(ring) => ring.client_addrs(),
         }
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         match self {
             Cluster::Etcd(etcd) => etcd.pids(),
             Cluster::Ring(ring) => ring.pids(),
@@ -69,7 +69,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) fn kill_all(&mut self) -> Res<()> {
+    pub(crate) fn kill_all(&mut self) -> Res<()> {
         match self {
             Cluster::Etcd(etcd) => etcd.kill_all(),
             Cluster::Ring(ring) => ring.kill_all()?,
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     /// Starts the members that do not run, and waits until all have so many keys.
-    pub(super) fn start_missing(&mut self, keys: u32) -> Res<()> {
+    pub(crate) fn start_missing(&mut self, keys: u32) -> Res<()> {
         match self {
             Cluster::Etcd(etcd) => etcd.spawn_missing()?,
             Cluster::Ring(ring) => ring.spawn_missing()?,
@@ -87,7 +87,7 @@ impl Cluster {
     }
 
     /// Waits until each member is ready, has caught up and holds so many keys.
-    pub(super) fn wait_for_keys(&self, keys: u32) -> Res<()> {
+    pub(crate) fn wait_for_keys(&self, keys: u32) -> Res<()> {
         let (health, count, backlog) = match self {
             Cluster::Etcd(_) => {
                 ("/health", "etcd_debugging_mvcc_keys_total", "etcd_server_proposals_pending")
@@ -108,7 +108,7 @@ impl Cluster {
         })
     }
 
-    pub(super) fn back_up(&self, file: &Path) -> Res<()> {
+    pub(crate) fn back_up(&self, file: &Path) -> Res<()> {
         match self {
             Cluster::Etcd(etcd) => {
                 let args = ["--endpoints", &etcd.endpoint(0), "snapshot", "save"];
@@ -120,7 +120,7 @@ impl Cluster {
     }
 
     /// Replaces the members, which do not run, by new ones with the keys of a backup.
-    pub(super) fn restore(&mut self, file: &Path, keys: u32) -> Res<()> {
+    pub(crate) fn restore(&mut self, file: &Path, keys: u32) -> Res<()> {
         match self {
             Cluster::Etcd(etcd) => {
                 let commands =

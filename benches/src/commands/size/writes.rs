@@ -101,14 +101,14 @@ async fn repeat<F: Future<Output = Res<()>>>(call: impl Fn() -> F) -> Res<()> {
     }
 }
 
-pub(super) struct Writer {
+pub(crate) struct Writer {
     reader: Connection,
     writers: Vec<Connection>,
     runtime: Runtime,
 }
 
 impl Writer {
-    pub(super) fn connect(system: System, addrs: &[SocketAddr]) -> Res<Writer> {
+    pub(crate) fn connect(system: System, addrs: &[SocketAddr]) -> Res<Writer> {
         let runtime = benches::runtime()?;
         let open = |addr: &SocketAddr| runtime.block_on(Connection::open(system, *addr));
         let writers = addrs.iter().cycle().take(CLIENTS).map(open).collect::<Res<_>>()?;
@@ -116,7 +116,7 @@ impl Writer {
     }
 
     /// Writes these keys, and returns the time of the slowest read meanwhile.
-    pub(super) fn write(&self, keys: Range<u32>, value_bytes: usize) -> Res<Duration> {
+    pub(crate) fn write(&self, keys: Range<u32>, value_bytes: usize) -> Res<Duration> {
         self.runtime.block_on(async {
             let (mut clients, mut slowest) = (JoinSet::<Res<()>>::new(), Duration::ZERO);
             for (number, connection) in self.writers.iter().cloned().enumerate() {

@@ -1,24 +1,25 @@
 //! The servers, their data and the connections to them.
 
+use super::locks::LockQueue;
+use super::meter::{IDLE_TIME, Meter, Round};
 use super::programs::{self, Driver};
 use super::rows::{COLLECTION, CONSUL_KEYS, Call, INDEXED, Interface, LOADED, Operation};
 use super::watchers::Watchers;
-use super::{etcd, http, rust};
+use super::{etcd, http, leases, rust};
 use benches::closed_loop::Servers;
 use benches::consul_cluster::ConsulCluster;
 use benches::http1::Connection;
-use benches::usage::ThreadTimes;
+use benches::usage::CpuClock;
 use benches::{durable_ring, etcd_cluster_with};
 use client::{Client, v1};
 use harness::binary::scratch;
+use harness::poll::ensure;
 use harness::{Etcd, Res, Ring};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::path::Path;
 use tokio::time::sleep;
 use tonic::transport::Channel;
-
-const IDLE_TIME: Duration = Duration::from_secs(3);
 
 /// The servers' processes. Dropping it ends them.
 pub(super) struct Processes {
@@ -27,43 +28,36 @@ pub(super) struct Processes {
     consul: Option<ConsulCluster>,
 }
 
+/// Without Consul, only the rows that need it fail.
+fn start_consul(disk: &Path) -> Option<ConsulCluster> {
+    let started = ConsulCluster::start(disk).and_then(|consul| consul.wait_for_leader().map(|()| consul));
+    started.inspect_err(|reason| eprintln!("{reason}")).ok()
+}
+
 impl Processes {
     pub(super) fn start(used: &[Interface]) -> Res<Processes> {
         let disk = scratch("width")?;
         let etcd = etcd_cluster_with(&disk, &["--max-txn-ops", "1000"])?;
-        let consul = used.contains(&Interface::Consul).then(|| ConsulCluster::start(&disk)).transpose()?;
+        let consul = if used.contains(&Interface::Consul) { start_consul(&disk) } else { None };
         let ring = durable_ring(&disk, &[])?;
         etcd.wait_healthy()?;
-        consul.iter().try_for_each(ConsulCluster::wait_for_leader)?;
         Ok(Processes { ring, etcd, consul })
     }
 }
 
 /// The three servers of one system.
 #[derive(Default)]
-pub(super) struct System {
+struct System {
     addrs: Vec<SocketAddr>,
-    pids: Vec<u32>,
     /// For etcd's API.
     channels: Vec<Channel>,
-    /// The share of a core that they use without any calls.
-    idle_share: f64,
+    meter: Meter,
 }
 
 impl System {
     async fn with_grpc(addrs: Vec<SocketAddr>, pids: Vec<u32>) -> Res<System> {
         let channels = Servers::connect(addrs.clone(), addrs.len(), None).await?.channels().to_vec();
-        Ok(System { addrs, pids, channels, idle_share: 0.0 })
-    }
-
-    pub(super) fn times(&self) -> Res<ThreadTimes> {
-        ThreadTimes::read(&self.pids)
-    }
-
-    /// Their CPU time beyond the idle use.
-    pub(super) fn busy_ms_since(&self, before: &ThreadTimes, began: Instant) -> Res<f64> {
-        let used: Duration = self.times()?.since(before).sum();
-        Ok((used.as_secs_f64() - self.idle_share * began.elapsed().as_secs_f64()).max(0.0) * 1e3)
+        Ok(System { addrs, channels, meter: Meter::new(pids) })
     }
 }
 
@@ -73,17 +67,22 @@ pub(super) struct Clusters {
     etcd: System,
     consul: System,
     client: Client,
-    drivers: BTreeMap<Interface, Driver>,
+    drivers: BTreeMap<Interface, Res<Driver>>,
     /// The HTTP connections of the current measurement.
     connections: Vec<Connection>,
+    /// The lock of the current measurement.
+    lock: Option<LockQueue>,
 }
 
 impl Clusters {
     /// Connects, writes the keys and services that the used interfaces read, and measures the idle use.
     pub(super) async fn load(processes: &Processes, used: &[Interface], keys: usize) -> Res<Clusters> {
         let Processes { ring, etcd, consul } = processes;
-        let consul =
-            consul.as_ref().map(|c| System { addrs: c.client_addrs(), pids: c.pids(), ..System::default() });
+        let consul = consul.as_ref().map(|c| System {
+            addrs: c.client_addrs(),
+            channels: Vec::new(),
+            meter: Meter::new(c.pids()),
+        });
         let mut clusters = Clusters {
             ring: System::with_grpc(ring.client_addrs(), ring.pids()).await?,
             etcd: System::with_grpc(etcd.client_addrs(), etcd.pids()).await?,
@@ -91,11 +90,15 @@ impl Clusters {
             client: ring.client(0..ring.size()).connect().await.map_err(|e| e.to_string())?,
             drivers: BTreeMap::new(),
             connections: Vec::new(),
+            lock: None,
         };
         for via in [Interface::Python, Interface::Go].into_iter().filter(|via| used.contains(via)) {
-            clusters.drivers.insert(via, Driver::start(via, &ring.endpoints().join(","))?);
+            clusters.drivers.insert(via, Driver::start(via, &ring.endpoints().join(",")));
         }
         for via in BTreeSet::from_iter(used.iter().map(|via| via.loader())) {
+            if clusters.servers(via).addrs.is_empty() {
+                continue;
+            }
             let is_consul = matches!(via, Interface::ConsulApi | Interface::Consul);
             clusters.reconnect(via).await?;
             clusters.fill(via, LOADED, if is_consul { CONSUL_KEYS } else { keys }).await?;
@@ -113,14 +116,12 @@ impl Clusters {
         }
         sleep(IDLE_TIME).await;
         for system in [&mut clusters.ring, &mut clusters.etcd, &mut clusters.consul] {
-            let (before, began) = (system.times()?, Instant::now());
-            sleep(IDLE_TIME).await;
-            system.idle_share = system.busy_ms_since(&before, began)? / 1e3 / began.elapsed().as_secs_f64();
+            system.meter.measure_idle_use().await?;
         }
         Ok(clusters)
     }
 
-    pub(super) fn servers(&self, via: Interface) -> &System {
+    fn servers(&self, via: Interface) -> &System {
         if via.loader() == Interface::Etcd {
             &self.etcd
         } else if via == Interface::Consul {
@@ -152,8 +153,47 @@ impl Clusters {
         }
     }
 
+    /// The CPU time of the servers, or else of the command, for one call in ms.
+    pub(super) async fn measure(
+        &mut self,
+        via: Interface,
+        call: &Call,
+        round: &Round,
+        is_of_client: bool,
+    ) -> Res<f64> {
+        let result = self.run_round(via, call, round, is_of_client).await;
+        if let Some(lock) = self.lock.take() {
+            lock.stop().await;
+        }
+        // Their leases would be in the later lists.
+        if matches!(call.operation, Operation::Handover | Operation::Grant) {
+            leases::revoke_all(&self.servers(via).channels[0]).await?;
+        }
+        result
+    }
+
+    async fn run_round(
+        &mut self,
+        via: Interface,
+        call: &Call,
+        round: &Round,
+        is_of_client: bool,
+    ) -> Res<f64> {
+        let mut watchers = self.prepare(via, call, round.runs).await?;
+        let (meter, clock) = (self.servers(via).meter.clone(), CpuClock::new()?);
+        let (commands_before, start) = (clock.ended_children_time()?, meter.start(round).await?);
+        for run in 0..round.runs {
+            call.check(self.call(via, call, run).await?)?;
+            watchers.receive(call.events).await?;
+        }
+        let commands = clock.ended_children_time()?.saturating_sub(commands_before);
+        let servers_ms = meter.finish(start, round).await?;
+        Ok(if is_of_client { commands.as_secs_f64() * 1e3 / f64::from(round.runs) } else { servers_ms })
+    }
+
     /// Creates what the calls of one round need.
-    pub(super) async fn prepare(&mut self, via: Interface, call: &Call, runs: u32) -> Res<Watchers> {
+    async fn prepare(&mut self, via: Interface, call: &Call, runs: u32) -> Res<Watchers> {
+        ensure(!self.servers(via).addrs.is_empty(), || format!("{} has not started", via.name()))?;
         self.reconnect(via).await?;
         if call.operation == Operation::Get {
             let writer = if via == Interface::Collection { via } else { via.loader() };
@@ -164,10 +204,11 @@ impl Clusters {
             }
         } else if call.operation == Operation::Export {
             self.fill(via.loader(), &call.key(0), call.items).await?;
-        } else if call.operation == Operation::ListLeases {
-            etcd::grant_leases(&self.servers(via).channels[0], call.items)
-                .await
-                .map_err(|e| e.to_string())?;
+        } else if matches!(call.operation, Operation::ListLeases | Operation::Renew) {
+            leases::provide(&self.servers(via).channels[0], call.items).await?;
+        } else if call.operation == Operation::Handover {
+            let lock = LockQueue::start(&self.client, &self.servers(via).channels, via, call.items).await?;
+            self.lock = Some(lock);
         }
         let mut watchers = Watchers::new();
         for (prefix, channel) in call.watched.iter().zip(self.servers(via).channels.iter().cycle()) {
@@ -181,10 +222,22 @@ impl Clusters {
     }
 
     /// Makes one call. Returns how many items its response has shown. Clients without routing ask each server in turn.
-    pub(super) async fn call(&mut self, via: Interface, call: &Call, run: u32) -> Res<usize> {
+    async fn call(&mut self, via: Interface, call: &Call, run: u32) -> Res<usize> {
         let (key, server) = (call.key(run), usize::try_from(run % 3).unwrap_or(0));
+        if let Some(lock) = &mut self.lock {
+            return lock.hand_over().await.map(|()| call.items);
+        }
         match via {
-            Interface::Rust | Interface::Collection => {
+            Interface::Collection if call.operation == Operation::Grant => {
+                leases::grant_natively(&self.client, call.items).await
+            }
+            Interface::Collection if call.operation == Operation::Renew => {
+                leases::renew_natively(&self.client, call.items).await
+            }
+            Interface::EtcdApi | Interface::Etcd if call.operation == Operation::Grant => {
+                leases::grant(&self.servers(via).channels[server], &vec![0; call.items]).await
+            }
+            Interface::Rust | Interface::Collection | Interface::LargeRing | Interface::SmallRing => {
                 rust::call(&self.client, via, call, &key).await.map_err(|e| e.to_string())
             }
             Interface::EtcdApi | Interface::Etcd => {
@@ -198,7 +251,8 @@ impl Clusters {
                 programs::run(via, self.servers(via).addrs[server], call, &key)
             }
             Interface::Python | Interface::Go => {
-                self.drivers.get_mut(&via).ok_or("it has no driver")?.call(call, &key)
+                let driver = self.drivers.get_mut(&via).ok_or("it has no driver")?;
+                driver.as_mut().map_err(|reason| reason.clone())?.call(call, &key)
             }
         }
     }

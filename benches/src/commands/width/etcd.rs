@@ -1,5 +1,6 @@
 //! The operations through etcd's API, which both etcd and kvnode answer.
 
+use super::leases::{self, LEASE_SECONDS};
 use super::rows::{self, Call, Operation, small_value};
 use super::watchers::Watchers;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
@@ -9,18 +10,12 @@ use proto::etcd::etcdserverpb::response_op::Response;
 use proto::etcd::etcdserverpb::watch_client::WatchClient;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
-    RequestOp, ResponseOp, TxnRequest, WatchCreateRequest, WatchRequest,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    ResponseOp, TxnRequest, WatchCreateRequest, WatchRequest,
 };
-use tokio::task::JoinSet;
 use tokio_stream::StreamExt;
 use tonic::Status;
 use tonic::transport::Channel;
-
-/// The IDs of the listed leases start with these digits.
-pub(super) const LEASE_MARK: &str = "5eed";
-const FIRST_LEASE: i64 = 0x5eed_0000_0000_0000;
-const LEASE_SECONDS: i64 = 3600;
 
 /// Keys are ASCII.
 fn end_of(prefix: &str) -> String {
@@ -49,31 +44,6 @@ fn puts(prefix: &str, numbers: impl Iterator<Item = usize>) -> TxnRequest {
 pub(super) async fn fill(channel: &Channel, prefix: &str, keys: usize) -> Result<(), Status> {
     for first in (0..keys).step_by(125) {
         KvClient::new(channel.clone()).txn(puts(prefix, first..keys.min(first + 125))).await?;
-    }
-    Ok(())
-}
-
-async fn count_leases(channel: &Channel) -> Result<usize, Status> {
-    Ok(LeaseClient::new(channel.clone())
-        .lease_leases(LeaseLeasesRequest::default())
-        .await?
-        .into_inner()
-        .leases
-        .len())
-}
-
-/// Grants leases until there are so many.
-pub(super) async fn grant_leases(channel: &Channel, leases: usize) -> Result<(), Status> {
-    let missing: Vec<i64> = (FIRST_LEASE..).take(leases).skip(count_leases(channel).await?).collect();
-    for part in missing.chunks(100) {
-        let mut grants = JoinSet::new();
-        for &id in part {
-            let mut client = LeaseClient::new(channel.clone());
-            grants.spawn(async move {
-                client.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id }).await.map(drop)
-            });
-        }
-        grants.join_all().await.into_iter().collect::<Result<(), Status>>()?;
     }
     Ok(())
 }
@@ -119,22 +89,38 @@ pub(super) async fn call(channel: &Channel, call: &Call, key: &str) -> Result<us
                 |op: &&ResponseOp| matches!(&op.response, Some(Response::ResponseRange(r)) if r.count == 1);
             kv.txn(gets).await?.into_inner().responses.iter().filter(is_found).count()
         }
+        Operation::ReadEach => {
+            let mut found = 0;
+            for n in 0..call.items {
+                found += kv.range(get(&rows::key(key, n))).await?.into_inner().kvs.len();
+            }
+            found
+        }
+        Operation::Import | Operation::ImportCollection => {
+            fill(channel, key, call.items).await.map(|()| call.items)?
+        }
         Operation::WriteMany => kv.txn(puts(key, 0..call.items)).await?.into_inner().responses.len(),
         Operation::DeletePrefix => {
             let request = DeleteRangeRequest { key: range.key, range_end: range.range_end, prev_kv: false };
             usize::try_from(kv.delete_range(request).await?.into_inner().deleted).unwrap_or(0)
         }
         Operation::GrantAndRevoke => {
-            let mut leases = LeaseClient::new(channel.clone());
+            let mut client = LeaseClient::new(channel.clone());
             let id =
-                leases.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }).await?.into_inner().id;
-            leases.lease_revoke(LeaseRevokeRequest { id }).await.map(|_| 1)?
+                client.lease_grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 }).await?.into_inner().id;
+            client.lease_revoke(LeaseRevokeRequest { id }).await.map(|_| 1)?
         }
-        Operation::ListLeases => count_leases(channel).await?,
+        Operation::ListLeases => leases::list(channel).await?.len(),
+        Operation::Renew => leases::renew(channel, call.items).await?,
         Operation::Find
         | Operation::Export
         | Operation::Event
         | Operation::UnwatchedPut
-        | Operation::Catalog(_) => 0,
+        | Operation::Catalog(_)
+        | Operation::Handover
+        | Operation::Grant
+        | Operation::Backup
+        | Operation::Restart
+        | Operation::Restore => 0,
     })
 }

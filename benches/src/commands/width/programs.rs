@@ -1,6 +1,6 @@
 //! The operations through other programs: the two command lines, and the drivers of the Python and Go clients.
 
-use super::etcd::LEASE_MARK;
+use super::leases::LEASE_MARK;
 use super::rows::{self, COLLECTION, Call, Interface, MARK, Operation};
 use harness::Res;
 use harness::binary::{scratch, workspace};
@@ -13,6 +13,11 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 /// Where Debian installs the sources of Go's libraries.
 const GO_LIBRARIES: &str = "/usr/share/gocode";
+
+/// A line of a file to import.
+fn record(key: String) -> String {
+    format!("{}\n", serde_json::json!({ "key": key, "value": "v".repeat(110) }))
+}
 
 /// Runs `kvnode` or `etcdctl`.
 pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) -> Res<usize> {
@@ -33,6 +38,8 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
             ("ls KEY --count", "get KEY --prefix --count-only -w fields", String::new(), None)
         }
         Operation::Export => ("export --prefix KEY", "get KEY --prefix", String::new(), Some(MARK)),
+        Operation::Import => ("import -", "", lines(record), None),
+        Operation::ImportCollection => ("import - --collection COLLECTION", "", lines(record), None),
         Operation::ReadMany => ("txn --file -", "txn", lines(|key| format!("get {key}\n")), Some(MARK)),
         Operation::WriteMany => {
             ("txn --file -", "txn", lines(|key| format!("put {key} {}\n", "v".repeat(110))), None)
@@ -45,7 +52,14 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
         | Operation::Event
         | Operation::UnwatchedPut
         | Operation::Catalog(_)
-        | Operation::GrantAndRevoke => {
+        | Operation::GrantAndRevoke
+        | Operation::ReadEach
+        | Operation::Handover
+        | Operation::Grant
+        | Operation::Renew
+        | Operation::Backup
+        | Operation::Restart
+        | Operation::Restore => {
             return Ok(0);
         }
     };

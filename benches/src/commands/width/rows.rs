@@ -1,16 +1,20 @@
 //! The table: what is measured, with which inputs and through which interfaces.
 
 use Interface::{
-    Collection, CommandLine, Consul, ConsulApi, Etcd, EtcdApi, Etcdctl, Go, JsonRpc, Python, Rust,
+    Collection, CommandLine, Consul, ConsulApi, Etcd, EtcdApi, Etcdctl, Go, JsonRpc, LargeRing, Python, Rust,
+    SmallRing,
 };
 use client::Value;
+use harness::Res;
+use harness::poll::ensure;
 
 /// The collection that a node serves through etcd's API.
 pub(super) const COLLECTION: &str = "etcd";
-/// The prefix of the keys that are loaded at the start, and their number. Consul's API gets fewer.
+/// The prefix of the keys that are loaded at the start, and their number. Consul's API and the memory-only rings get fewer.
 pub(super) const LOADED: &str = "k/";
 pub(super) const KEYS: usize = 100_000;
 pub(super) const CONSUL_KEYS: usize = 1000;
+pub(super) const RING_KEYS: usize = 1000;
 /// The prefix of the loaded keys that have an index.
 pub(super) const INDEXED: &str = "k/000";
 /// Each value and each record of a document has this text once, so that a response can be checked in any format.
@@ -18,7 +22,7 @@ pub(super) const MARK: &str = "user";
 /// The prefix of the key whose changes all watchers get.
 pub(super) const WATCHED: &str = "watched/";
 
-/// A way to reach servers. The last three reach the peers.
+/// A way to reach servers. The last four reach the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub(super) enum Interface {
     Rust,
@@ -30,6 +34,10 @@ pub(super) enum Interface {
     JsonRpc,
     EtcdApi,
     ConsulApi,
+    /// The Rust client on 12 memory-only nodes
+    LargeRing,
+    #[value(skip)]
+    SmallRing,
     #[value(skip)]
     Etcd,
     #[value(skip)]
@@ -49,6 +57,8 @@ impl Interface {
             JsonRpc => "JSON-RPC",
             EtcdApi => "etcd's API",
             ConsulApi => "Consul's API",
+            LargeRing => "Rust, 12 memory-only nodes",
+            SmallRing => "3 memory-only nodes",
             Etcd => "etcd",
             Etcdctl => "etcdctl",
             Consul => "Consul",
@@ -56,9 +66,12 @@ impl Interface {
     }
 
     /// What it is compared with. etcd has no finds, so that of plain keys is compared with a collection's.
+    /// etcd has no import either, so it gets the keys in transactions.
     pub(super) fn peer(self, operation: Operation) -> Interface {
         match (self, operation) {
             (_, Operation::Find) => Collection,
+            (_, Operation::Import | Operation::ImportCollection) => Etcd,
+            (LargeRing, _) => SmallRing,
             (CommandLine, _) => Etcdctl,
             (ConsulApi, _) => Consul,
             _ => Etcd,
@@ -68,7 +81,7 @@ impl Interface {
     /// The interface that prepares its keys.
     pub(super) fn loader(self) -> Interface {
         match self {
-            Rust | CommandLine | Python | Go | JsonRpc => Rust,
+            Rust | CommandLine | Python | Go | JsonRpc | LargeRing | SmallRing => Rust,
             Collection | EtcdApi => EtcdApi,
             Etcd | Etcdctl => Etcd,
             ConsulApi | Consul => self,
@@ -87,7 +100,11 @@ pub(super) enum Operation {
     Count,
     Find,
     Export,
+    Import,
+    ImportCollection,
     ReadMany,
+    /// A transaction that reads its keys one after another. etcd gets as many single reads.
+    ReadEach,
     WriteMany,
     DeletePrefix,
     /// A put that all watchers get, and one that none of them gets.
@@ -96,7 +113,25 @@ pub(super) enum Operation {
     /// A read of Consul's catalog at this path. `{}` is the service with N instances.
     Catalog(&'static str),
     GrantAndRevoke,
+    /// The holder of a lock unlocks and waits again, and the next waiter gets the lock.
+    Handover,
+    Grant,
     ListLeases,
+    Renew,
+    Backup,
+    Restart,
+    Restore,
+}
+
+/// The servers of a row. Those of each stage end before the next stage starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Three durable servers of each system.
+    Shared,
+    /// Three durable servers of each system, which are killed.
+    Recovery,
+    /// A large and a small memory-only ring.
+    Rings,
 }
 
 pub(super) struct Row {
@@ -105,6 +140,9 @@ pub(super) struct Row {
     /// Each N, with the number of calls in a round.
     pub(super) inputs: &'static [(usize, u32)],
     pub(super) interfaces: &'static [Interface],
+    pub(super) stage: Stage,
+    /// Whether it measures the command's own CPU time instead of the servers'.
+    pub(super) is_of_client: bool,
 }
 
 const fn row(
@@ -113,7 +151,15 @@ const fn row(
     inputs: &'static [(usize, u32)],
     interfaces: &'static [Interface],
 ) -> Row {
-    Row { name, operation, inputs, interfaces }
+    Row { name, operation, inputs, interfaces, stage: Stage::Shared, is_of_client: false }
+}
+
+const fn client_row(name: &'static str, operation: Operation, inputs: &'static [(usize, u32)]) -> Row {
+    Row { is_of_client: true, ..row(name, operation, inputs, &[CommandLine]) }
+}
+
+const fn recovery_row(name: &'static str, operation: Operation, inputs: &'static [(usize, u32)]) -> Row {
+    Row { stage: Stage::Recovery, ..row(name, operation, inputs, &[CommandLine]) }
 }
 
 const ALL: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, JsonRpc, EtcdApi];
@@ -121,9 +167,11 @@ const LISTING: &[Interface] = &[Rust, Collection, CommandLine, Python, Go, EtcdA
 /// etcd's API takes only 128 operations in a transaction, and JSON-RPC only 999 beside the commit.
 const LONG: &[Interface] = &[Rust, Collection, CommandLine, Python, Go];
 const WATCHING: &[Interface] = &[Rust, Collection, EtcdApi];
+/// Python and Go make the same calls for locks and leases as the Rust client.
+const LEASING: &[Interface] = &[Collection, EtcdApi];
 const CONSUL: &[Interface] = &[ConsulApi];
 
-/// The leases come last, because they stay.
+/// Imported keys and listed leases stay, so they come late. The keys of [`Stage::Recovery`] stay too, so its small inputs come first.
 pub(super) const ROWS: &[Row] = &[
     row("get N records", Operation::Get, &[(2, 90), (20_000, 3)], ALL),
     row("get N records", Operation::Get, &[(2, 90), (10_000, 6)], CONSUL),
@@ -145,6 +193,12 @@ pub(super) const ROWS: &[Row] = &[
     row("transaction of N reads", Operation::ReadMany, &[(1000, 3)], LONG),
     row("transaction of N reads", Operation::ReadMany, &[(999, 3)], &[JsonRpc]),
     row("transaction of N reads", Operation::ReadMany, &[(2, 60), (64, 30)], CONSUL),
+    row(
+        "transaction of N single reads",
+        Operation::ReadEach,
+        &[(2, 45), (4000, 1)],
+        &[Rust, Collection, Python, Go],
+    ),
     row("transaction of N writes", Operation::WriteMany, &[(2, 45), (100, 9)], ALL),
     row("transaction of N writes", Operation::WriteMany, &[(1000, 3)], LONG),
     row("transaction of N writes", Operation::WriteMany, &[(999, 3)], &[JsonRpc]),
@@ -163,8 +217,30 @@ pub(super) const ROWS: &[Row] = &[
     row("catalog/services", Operation::Catalog("catalog/services"), &[(200, 90)], CONSUL),
     row("catalog/nodes", Operation::Catalog("catalog/nodes"), &[(200, 30)], CONSUL),
     row("catalog/node", Operation::Catalog("catalog/node/{}-0"), &[(200, 90)], CONSUL),
+    client_row("client's time: get N records", Operation::Get, &[(2, 60)]),
+    client_row("client's time: list N values", Operation::List, &[(10, 60), (KEYS, 1)]),
+    row("import N keys", Operation::Import, &[(10, 15), (20_000, 1)], &[CommandLine]),
+    row(
+        "import N keys into a collection",
+        Operation::ImportCollection,
+        &[(10, 15), (20_000, 1)],
+        &[CommandLine],
+    ),
+    row("lock handover with N waiters", Operation::Handover, &[(30, 45), (1000, 30)], LEASING),
     row("grant and revoke a lease", Operation::GrantAndRevoke, &[(1, 45)], &[EtcdApi]),
+    row("grant N leases", Operation::Grant, &[(10, 15), (10_000, 1)], LEASING),
     row("list N leases", Operation::ListLeases, &[(10, 15), (10_000, 3)], &[CommandLine, EtcdApi]),
+    row("renew N leases", Operation::Renew, &[(10, 15), (10_000, 3)], LEASING),
+    recovery_row("backup of N keys", Operation::Backup, &[(1000, 15)]),
+    recovery_row("restart with N keys", Operation::Restart, &[(1000, 1)]),
+    recovery_row("restore of N keys", Operation::Restore, &[(1000, 1)]),
+    recovery_row("backup of N keys", Operation::Backup, &[(KEYS, 3)]),
+    recovery_row("restart with N keys", Operation::Restart, &[(KEYS, 1)]),
+    recovery_row("restore of N keys", Operation::Restore, &[(KEYS, 1)]),
+    Row {
+        stage: Stage::Rings,
+        ..row("list N values", Operation::List, &[(10, 150), (RING_KEYS, 30)], &[LargeRing])
+    },
 ];
 
 pub(super) fn key(prefix: &str, number: usize) -> String {
@@ -180,7 +256,7 @@ pub(super) fn small_value(number: usize) -> String {
 pub(super) struct Call {
     /// What an interface does. For the rows with watchers, that is a put.
     pub(super) operation: Operation,
-    /// The records, keys or leases that it handles.
+    /// The records, keys, leases or waiters that it handles.
     pub(super) items: usize,
     /// The prefix of each watcher, and how many events a call causes.
     pub(super) watched: Vec<String>,
@@ -212,14 +288,22 @@ impl Call {
             Operation::List | Operation::StaleList | Operation::Count => {
                 format!("{LOADED}{}", "0".repeat(7 - items.to_string().len()))
             }
-            Operation::Page | Operation::ReadMany => LOADED.to_owned(),
+            Operation::Page | Operation::ReadMany | Operation::ReadEach => LOADED.to_owned(),
             // An export has the keys of all collections too, so it needs a prefix that only plain keys have.
             Operation::Export => format!("exported/{items}/"),
+            Operation::Import | Operation::ImportCollection => "imported/".to_owned(),
             Operation::Find => INDEXED.to_owned(),
             Operation::WriteMany => "written/".to_owned(),
             Operation::DeletePrefix => "deleted/".to_owned(),
             Operation::Catalog(path) => path.replace("{}", &service(items)),
-            Operation::GrantAndRevoke | Operation::ListLeases => String::new(),
+            Operation::GrantAndRevoke
+            | Operation::ListLeases
+            | Operation::Handover
+            | Operation::Grant
+            | Operation::Renew
+            | Operation::Backup
+            | Operation::Restart
+            | Operation::Restore => String::new(),
         };
         Call { operation, items, watched, events, text, value, key }
     }
@@ -228,9 +312,17 @@ impl Call {
     pub(super) fn key(&self, run: u32) -> String {
         if self.operation == Operation::DeletePrefix {
             format!("{}{run}/", self.key)
+        } else if matches!(self.operation, Operation::Import | Operation::ImportCollection) {
+            // An import would skip the keys of an earlier round.
+            format!("{}{:08x}/", self.key, rand::random::<u32>())
         } else {
             self.key.clone()
         }
+    }
+
+    /// Fails unless a response has shown all items.
+    pub(super) fn check(&self, handled: usize) -> Res<()> {
+        ensure(handled == self.items, || format!("it has handled {handled} items instead of {}", self.items))
     }
 }
 

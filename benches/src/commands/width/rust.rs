@@ -2,7 +2,7 @@
 
 use super::rows::{self, COLLECTION, Call, Interface, Operation, small_value};
 use super::watchers::Watchers;
-use client::{Client, Condition, Data, Error, Filter, Listing, Span, Start, Value};
+use client::{Client, Condition, Data, Error, Filter, Listing, Span, Start, Transaction, Value};
 use std::ops::Range;
 
 fn puts(prefix: &str, numbers: Range<usize>) -> Vec<client::Operation> {
@@ -45,6 +45,14 @@ pub(super) async fn watch(
     Ok(())
 }
 
+async fn read_each(tx: Transaction, prefix: &str, keys: usize) -> Result<usize, Error> {
+    let mut found = 0;
+    for n in 0..keys {
+        found += usize::from(tx.get(&rows::key(prefix, n)).await?.is_some());
+    }
+    Ok(found)
+}
+
 pub(super) async fn call(kv: &Client, via: Interface, call: &Call, key: &str) -> Result<usize, Error> {
     let keys = kv.keys((via == Interface::Collection).then_some(COLLECTION));
     let filter = Filter::new("n < $n").bind("n", &Value::encode(&Data::Int(call.items.into())));
@@ -82,6 +90,7 @@ pub(super) async fn call(kv: &Client, via: Interface, call: &Call, key: &str) ->
                 .flatten()
                 .count());
         }
+        Operation::ReadEach => return keys.transaction(|tx| read_each(tx, key, call.items)).await,
         Operation::WriteMany => return keys.commit(&puts(key, 0..call.items)).await.map(|_| call.items),
         Operation::Count => count = keys.count(listing).await?,
         Operation::DeletePrefix => _ = keys.delete_prefix(key, &mut count).await?,
@@ -90,7 +99,15 @@ pub(super) async fn call(kv: &Client, via: Interface, call: &Call, key: &str) ->
         | Operation::UnwatchedPut
         | Operation::Catalog(_)
         | Operation::GrantAndRevoke
-        | Operation::ListLeases => {}
+        | Operation::ListLeases
+        | Operation::Import
+        | Operation::ImportCollection
+        | Operation::Handover
+        | Operation::Grant
+        | Operation::Renew
+        | Operation::Backup
+        | Operation::Restart
+        | Operation::Restore => {}
     }
     Ok(usize::try_from(count).unwrap_or(0))
 }
