@@ -40,11 +40,12 @@ impl Records {
                 self.log_replacement(name);
             }
             AdminStep::Delete => {
-                let is_event = self.collections.get(name).has_anything_to_lose();
-                if !self.replace_collection(name, None) {
+                let loses_anything = self.collections.get(name).has_anything_to_lose();
+                let existed = self.replace_collection(name, None);
+                if !existed {
                     return CommandResult::Aborted;
                 }
-                if is_event {
+                if loses_anything {
                     self.record_collection(name, version, Cause::CollectionDeleted);
                 }
                 // A collection that is created with this name again starts above all earlier revisions
@@ -106,11 +107,11 @@ impl Records {
             self.replace_collection(&staged_name(name), None);
             return CommandResult::Conflict(vec![name.clone()]);
         }
-        let quota = former.quota;
+        let current_quota = former.quota;
         let mut restored = self.collections.replace(&staged_name(name), None).unwrap_or_default();
         self.resend_collection(&staged_name(name), &restored);
         // A quota that is set now takes precedence over the one in the backup.
-        restored.quota = quota.or(restored.quota);
+        restored.quota = current_quota.or(restored.quota);
         // The keys take this entry's version as their modification revision (invariant 3). They have no events, so the
         // collection's first readable revision must be a later one.
         let revision = self.raise_version(version, version.saturating_add(1));
@@ -131,10 +132,10 @@ impl Records {
         if let Some(new) = &new {
             self.resend_collection(name, new);
         }
-        let exists = new.is_some();
+        let will_exist = new.is_some();
         let former = self.collections.replace(name, new);
         let existed = former.is_some();
-        if existed || exists {
+        if existed || will_exist {
             self.log_replacement(name);
         }
         self.retire(name, former.unwrap_or_default());

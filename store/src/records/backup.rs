@@ -7,6 +7,9 @@
 //! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its former state, so the
 //! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
 //!
+//! For example, the keys `a` and `b` exist at the pin. Then `a` is overwritten and `c` is created, so the pin saves the former `a`
+//! and "absent" for `c`. A page takes `a` from the pin, takes `b` from the current state, and leaves `c` out.
+//!
 //! Invariants:
 //! 1. The pages of a pin hold each key and lease of the pinned state exactly once.
 //! 2. A locked key has the lock's write and version if the caller names its transaction as committed.
@@ -31,6 +34,8 @@ use std::sync::Arc;
 
 /// Approximate memory of a saved key, apart from its entry.
 const SAVED_KEY_BYTES: usize = 100;
+/// What a page counts for a key that is absent, which bounds the work for one page.
+const ABSENT_KEY_BYTES: usize = 24;
 /// The most concurrent backups.
 const PINS_MAX: usize = 8;
 
@@ -70,10 +75,11 @@ impl Pin {
 
     /// Records which version had started a key's TTL, if a later write has kept that TTL and the pin can contain that write.
     fn save_ttl_start(&mut self, key: &Key, version: Index, started: Index) {
-        if started < version
-            && version <= self.summary.version_max
-            && self.ttl_starts.insert((key.clone(), version), started).is_none()
-        {
+        if started >= version || version > self.summary.version_max {
+            return;
+        }
+        let is_new = self.ttl_starts.insert((key.clone(), version), started).is_none();
+        if is_new {
             self.saved_bytes += SAVED_KEY_BYTES;
         }
     }
@@ -146,7 +152,8 @@ impl Records {
     /// Pins the current state, whose last log entry is `index`. A repeated call keeps the first pin. Returns `None`
     /// if the backup has a pin of a later round, or there are too many backups.
     pub fn pin(&mut self, id: PinId, index: Index) -> Option<PinSummary> {
-        if let Some(pin) = self.pins.iter().find(|p| p.id.backup == id.backup && p.id.round >= id.round) {
+        if let Some(pin) = self.pins.iter().find(|pin| pin.id.backup == id.backup && pin.id.round >= id.round)
+        {
             // A late request of an earlier round must not replace the pin of a later one.
             return if pin.id == id { Some(pin.summary.clone()) } else { None };
         }
@@ -177,12 +184,14 @@ impl Records {
     fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
         let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
         let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
-        let commits = self.decisions.iter().filter(|(_, d)| matches!(d, Decision::Committed(_)));
+        let commits =
+            self.decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Committed(_)));
+        let writers: BTreeSet<TxId> = locks.values().map(|lock| lock.tx).collect();
         let summary = PinSummary {
             index,
             version_max: self.version_at(index),
             entries: ring::to_u64(self.records.len()),
-            locked_by: locks.values().map(|lock| lock.tx).collect::<BTreeSet<_>>().into_iter().collect(),
+            locked_by: writers.into_iter().collect(),
             commits: commits.map(|(name, _)| *name).collect(),
         };
         let mut pin = Pin {
@@ -241,20 +250,21 @@ impl Records {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let mut saved = pin.saved.range((from, Bound::Unbounded)).map(|(position, _)| position).peekable();
         let mut current = self.current_entries(pin, after).peekable();
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         loop {
-            let is_first = |s: &&BackupPosition| current.peek().is_none_or(|(c, _)| *s <= c);
-            let (position, entry) = if let Some(position) = saved.next_if(is_first) {
+            let comes_first =
+                |position: &&BackupPosition| current.peek().is_none_or(|(next, _)| *position <= next);
+            let (position, entry) = if let Some(position) = saved.next_if(comes_first) {
                 // The saved state takes the place of the current one (invariant 1).
-                current.next_if(|(c, _)| c == position);
+                current.next_if(|(next, _)| next == position);
                 (position.clone(), pin.resolve(position, committed))
             } else if let Some(next) = current.next() {
                 next
             } else {
                 return Some(BackupPage { entries, next: None });
             };
-            // Absent keys count too, which bounds the work for one page.
-            bytes += entry.as_ref().map_or(24, BackupEntry::size_bytes);
+            bytes += entry.as_ref().map_or(ABSENT_KEY_BYTES, BackupEntry::size_bytes);
             entries.extend(entry);
             if bytes >= bytes_max {
                 return Some(BackupPage { entries, next: Some(position) });
@@ -262,7 +272,8 @@ impl Records {
         }
     }
 
-    /// The leases and keys after a position that a pin has unless it has saved them, in order. Deleted keys with history are included.
+    /// The current leases and keys after a position, in order. They are a pin's state wherever it has saved none. A deleted key
+    /// that still has a history is listed without an entry.
     fn current_entries<'a>(
         &'a self,
         pin: &'a Pin,
@@ -312,9 +323,9 @@ impl Records {
         mut start: Option<Bound<&'a Key>>,
     ) -> impl Iterator<Item = (&'a Key, &'a Collection)> {
         core::iter::from_fn(move || {
-            let next = self.next_pinned_collection(pin, start?)?;
-            start = Some(Bound::Excluded(next.0));
-            Some(next)
+            let (name, collection) = self.next_pinned_collection(pin, start?)?;
+            start = Some(Bound::Excluded(name));
+            Some((name, collection))
         })
     }
 
@@ -350,14 +361,17 @@ impl Records {
         let started = self.expiring.get(key).map(|(started, _)| *started);
         for pin in &mut self.pins {
             pin.save(BackupPosition::Key(key.clone()), entry.clone());
-            if let (true, Some(entry), Some(started)) = (pin.is_of_backup, &entry, started) {
+            if pin.is_of_backup
+                && let Some(entry) = &entry
+                && let Some(started) = started
+            {
                 pin.save_ttl_start(key, entry.version(), started);
             }
         }
     }
 
-    /// The version that started the TTL which a key has in a backup's pin, where it has this version. It is an earlier one if
-    /// later writes have kept the TTL.
+    /// The version that started the TTL of a key which has `version` in a backup's pin. That is `version` itself, unless the
+    /// write with that version has kept an earlier TTL.
     pub fn pinned_ttl_start(&self, key: &Key, version: Index) -> Index {
         let is_unchanged = self.record(key).is_some_and(|record| record.version == version);
         let started = if is_unchanged {

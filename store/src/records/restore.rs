@@ -91,7 +91,7 @@ impl Records {
 
     /// Applies one step of a restore. A step that does not fit the partition's state is refused as aborted.
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
-        let is_own = self.versioning.restore == RestoreState::Loading(id);
+        let is_loading_this = self.versioning.restore == RestoreState::Loading(id);
         let was_open = !self.is_restoring();
         match step {
             RestoreStep::Standby(step) => {
@@ -113,14 +113,18 @@ impl Records {
                 self.clear(version);
                 self.versioning.restore = RestoreState::Loading(id);
             }
-            RestoreStep::Load(entries) if is_own => {
-                entries.iter().for_each(|entry| self.load(entry.routing_key(), entry))
+            RestoreStep::Load(entries) if is_loading_this => {
+                for entry in entries {
+                    self.load(entry.routing_key(), entry);
+                }
             }
             // A repeated `Finish` succeeds too, because the result of the first may have been lost.
-            RestoreStep::Finish if is_own || self.versioning.restore == RestoreState::Finished(id) => {
+            RestoreStep::Finish
+                if is_loading_this || self.versioning.restore == RestoreState::Finished(id) =>
+            {
                 self.versioning.restore = RestoreState::Finished(id);
             }
-            RestoreStep::Cancel if is_own => {
+            RestoreStep::Cancel if is_loading_this => {
                 self.clear(version);
                 self.versioning.restore = RestoreState::None;
             }
@@ -133,7 +137,8 @@ impl Records {
             }
         }
         // A `Finish` that is repeated late must not discard the events of the open partition.
-        if !was_open || self.is_restoring() {
+        let stays_open = was_open && !self.is_restoring();
+        if !stays_open {
             self.history.restart(self.applied, &mut self.garbage);
         }
         // A restore does not report each key that it changes. An empty change log makes watchers list the keys again.
@@ -167,7 +172,9 @@ impl Records {
         match entry {
             BackupEntry::Key { value, version, ttl_ms, .. } => {
                 self.write(*version, name, Some(value.clone()));
-                self.expiring.extend(ttl_ms.map(|ttl_ms| (name.clone(), (*version, ttl_ms))));
+                if let Some(ttl_ms) = ttl_ms {
+                    self.expiring.insert(name.clone(), (*version, *ttl_ms));
+                }
             }
             BackupEntry::Lease { lease, ttl_s, .. } => {
                 self.change_collection(name, |c, _| c.load_lease(*lease, *ttl_s));

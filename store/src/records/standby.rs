@@ -5,6 +5,17 @@
 //! installs them in slices. A *point* is the state of one backup, and is named by the stage that led to it. Point 0 means that
 //! there is none yet.
 //!
+//! For example, a partition loads a full backup in stage 1, and the changes up to the next backup in stage 2:
+//!
+//! | stage | step | point afterwards | phase | data |
+//! |---|---|---|---|---|
+//! | 1 | `Reset` | 0 | `Loading` | empty |
+//! | 1 | `Stage` | 0 | `Loading` | grows at once |
+//! | 1 | `Apply` | 1 | `Committed` | the first backup |
+//! | 2 | `Begin`, `Stage` | 1 | `Staging` | still the first backup |
+//! | 2 | `Apply`, with changes left | 1 | `Committed` | between the two backups |
+//! | 2 | the last `Apply` | 2 | `Committed` | the second backup |
+//!
 //! The changes of a stage wait in a collection under a reserved name, so snapshots, digests and the memory limit cover them.
 //!
 //! Invariants:
@@ -34,6 +45,10 @@ use crate::value::Value;
 /// One `Apply` ends after so many changes or bytes. Both limits are part of its effect. Unit tests get beyond the first with few keys.
 const SLICE_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 const SLICE_BYTES_MAX: usize = 1 << 20;
+/// Applying a staged change takes about as long as visiting this many keys.
+const VISITS_PER_CHANGE: usize = 4;
+/// The point of a partition that holds no backup completely.
+const NO_POINT: u64 = 0;
 
 /// No restore of a collection can have this name, because the ring's own collection is never restored.
 fn stage_name() -> Key {
@@ -43,10 +58,12 @@ fn stage_name() -> Key {
 /// A change as a key of the stage's collection. Leases sort last, so that their keys have left them before they are deleted.
 fn staged_item(change: &StagedChange) -> Option<CollectionItem> {
     let position = change.position();
-    let rank = u8::from(matches!(position, BackupPosition::Lease(..)));
+    let sort_prefix = u8::from(matches!(position, BackupPosition::Lease(..)));
+    let key = postcard::to_extend(&position, vec![sort_prefix]).ok()?;
+    let value = postcard::to_allocvec(change).ok()?;
     Some(CollectionItem {
-        key: Key::new(&postcard::to_extend(&position, vec![rank]).ok()?),
-        value: Some(Value::bytes(&postcard::to_allocvec(change).ok()?)),
+        key: Key::new(&key),
+        value: Some(Value::bytes(&value)),
         create_revision: 1,
         mod_revision: 1,
         version: 1,
@@ -81,7 +98,9 @@ impl Records {
         match step {
             StandbyStep::Reset { .. } => self.len(),
             StandbyStep::Begin { .. } | StandbyStep::Stage(_) => 0,
-            StandbyStep::Apply => 4 * self.collections.get(&stage_name()).len().min(SLICE_CHANGES_MAX),
+            StandbyStep::Apply => {
+                VISITS_PER_CHANGE * self.collections.get(&stage_name()).len().min(SLICE_CHANGES_MAX)
+            }
             StandbyStep::Promote { .. } => self.expiring.len() + self.collections.lease_count(),
         }
     }
@@ -92,7 +111,7 @@ impl Records {
             (RestoreState::Standby(state), _) => state,
             // Only a partition without clients' data can become a standby's, because the first stage clears it.
             (RestoreState::None, StandbyStep::Reset { first_version }) if !self.is_in_use() => {
-                return done(self.begin_stage(version, (0, stage), *first_version));
+                return done(self.begin_stage(version, NO_POINT, stage, *first_version));
             }
             // These steps are repeated after the promotion, and have succeeded before.
             (RestoreState::Finished(id), StandbyStep::Apply | StandbyStep::Promote { .. })
@@ -106,19 +125,21 @@ impl Records {
         };
         // A forced recovery since the stage began may have lost some of its changes (invariant 3).
         let is_current = stage == state.stage && state.recovery_id == recovery_id(self.applied);
-        // The partition is idle unless it has applied only a part of a stage, which leaves its data between two points.
-        let is_idle = state.phase != StagePhase::Committed || state.point == state.stage;
+        let is_partly_applied = state.phase == StagePhase::Committed && state.point != state.stage;
         match step {
             // A repeated start must not discard the changes that the stage has collected.
             StandbyStep::Reset { .. } | StandbyStep::Begin { .. } if is_current => done(version),
             StandbyStep::Reset { first_version } if stage > state.stage => {
-                done(self.begin_stage(version, (0, stage), *first_version))
+                done(self.begin_stage(version, NO_POINT, stage, *first_version))
             }
             // The changes of a stage are relative to a point, so the partition must hold exactly that point.
             StandbyStep::Begin { point, first_version }
-                if stage > state.stage && *point == state.point && *point > 0 && is_idle =>
+                if stage > state.stage
+                    && *point == state.point
+                    && *point != NO_POINT
+                    && !is_partly_applied =>
             {
-                done(self.begin_stage(version, (*point, stage), *first_version))
+                done(self.begin_stage(version, *point, stage, *first_version))
             }
             // The first load has no point to preserve, so its changes take effect at once.
             StandbyStep::Stage(changes) if is_current && state.phase == StagePhase::Loading => {
@@ -132,7 +153,7 @@ impl Records {
             StandbyStep::Apply if stage == state.point => done(version),
             // A stage that is partly applied continues even after a forced recovery, because all its changes precede its first
             // `Apply` in the log.
-            StandbyStep::Apply if is_current || stage == state.stage && !is_idle => {
+            StandbyStep::Apply if is_current || (stage == state.stage && is_partly_applied) => {
                 let is_complete = self.apply_slice(version);
                 let point = if is_complete { stage } else { state.point };
                 self.versioning.restore =
@@ -141,7 +162,7 @@ impl Records {
                 if is_complete { done(version) } else { CommandResult::Committed }
             }
             StandbyStep::Promote { first_version, now_ms }
-                if stage == state.point && stage > 0 && is_idle =>
+                if stage == state.point && stage != NO_POINT && !is_partly_applied =>
             {
                 let version = self.promote(version, *first_version, *now_ms);
                 self.versioning.restore = RestoreState::Finished(stage_id(stage));
@@ -155,10 +176,10 @@ impl Records {
         }
     }
 
-    /// Returns the entry's new version.
-    fn begin_stage(&mut self, version: Index, (point, stage): (u64, u64), first_version: Index) -> Index {
+    /// Begins a stage whose changes are relative to `point`. Returns the entry's new version.
+    fn begin_stage(&mut self, version: Index, point: u64, stage: u64, first_version: Index) -> Index {
         let version = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
-        let phase = if point == 0 {
+        let phase = if point == NO_POINT {
             self.clear(version);
             StagePhase::Loading
         } else {
@@ -184,9 +205,10 @@ impl Records {
         self.resend_history(&name, &item.key);
     }
 
-    /// Returns whether no change is left.
+    /// Moves a slice of the staged changes into the data. Returns whether no change is left.
     fn apply_slice(&mut self, version: Index) -> bool {
-        let (name, mut bytes) = (stage_name(), 0);
+        let name = stage_name();
+        let mut bytes = 0;
         for _ in 0..SLICE_CHANGES_MAX {
             let Some(key) = self.collections.get(&name).history_keys(None).next().cloned() else { break };
             let value = self.rewrite(version, &name, |staged| staged.unload_item(&key)?.value);
@@ -216,6 +238,11 @@ impl Records {
         })
     }
 
+    /// Moves a collection's revision to this entry, without changing its keys or leases.
+    fn move_revision(&mut self, version: Index, name: &Key) {
+        self.rewrite(version, name, |_| ());
+    }
+
     fn apply_change(&mut self, version: Index, change: &StagedChange) {
         match change {
             StagedChange::Put(BackupEntry::Item { collection, item }) => {
@@ -231,7 +258,7 @@ impl Records {
             StagedChange::Put(entry @ BackupEntry::Key { key, .. }) => self.load(key, entry),
             StagedChange::Put(quota) => {
                 self.load(quota.routing_key(), quota);
-                self.rewrite(version, quota.routing_key(), |_| ());
+                self.move_revision(version, quota.routing_key());
             }
             StagedChange::Delete(BackupPosition::Key(key)) => self.write(version, key, None),
             StagedChange::Delete(BackupPosition::Item(name, key)) => {
@@ -266,24 +293,38 @@ impl Records {
         }
     }
 
-    /// Returns the entry's new version.
+    /// Prepares the data for clients (invariant 4). Returns the entry's new version.
     fn promote(&mut self, version: Index, first_version: Index, now_ms: u64) -> Index {
         self.discard_stage();
-        let first = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
+        let first_token = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
+        let version = self.renew_lock_tokens(first_token);
+        self.start_ttls(version, now_ms);
+        self.collections.record_drop(version);
+        self.forget_past(version);
+        version
+    }
+
+    /// Gives each key of a lock a new fencing token from `first` on, which is the entry's version. Returns its new version.
+    fn renew_lock_tokens(&mut self, first: Index) -> Index {
         let locks: Vec<_> =
             self.collections.of_clients().map(|(name, c)| (name.clone(), c.lock_items())).collect();
-        // Each key of a lock gets a new fencing token from `first` on, so as many versions are skipped as one collection needs.
+        // Each collection counts its tokens from `first`, so as many versions are skipped as one collection needs.
         let tokens = locks.iter().map(|(_, items)| ring::to_u64(items.len())).max().unwrap_or(0);
         let version = self.raise_version(first, first.saturating_add(tokens));
         for (name, items) in locks {
-            self.rewrite(version, &name, |_| ());
+            self.move_revision(version, &name);
             // A lock stays taken until its lease ends, but with a new token, because the source may have passed it on.
             for (token, item) in (first..).zip(items) {
                 let item = CollectionItem { create_revision: token, mod_revision: token, ..item };
                 self.replace_item(version, &name, &item.key, Some(&item));
             }
         }
-        // A standby stores each key's Unix time of expiry in place of its TTL. This turns it into the remaining TTL.
+        version
+    }
+
+    /// A standby stores each key's Unix time of expiry in place of its TTL. This turns it into the remaining TTL, and deletes
+    /// the keys that have none left.
+    fn start_ttls(&mut self, version: Index, now_ms: u64) {
         let mut expired = Vec::new();
         for (key, (_, time_ms)) in &mut self.expiring {
             *time_ms = time_ms.saturating_sub(now_ms);
@@ -291,9 +332,8 @@ impl Records {
                 expired.push(key.clone());
             }
         }
-        expired.iter().for_each(|key| self.write(version, key, None));
-        self.collections.record_drop(version);
-        self.forget_past(version);
-        version
+        for key in &expired {
+            self.write(version, key, None);
+        }
     }
 }

@@ -43,9 +43,13 @@ impl Records {
     /// Gives the keys that were locked at the cut the writes of the transactions in `committed`, which must be sorted. `id`
     /// names the cut of a client's snapshot, or the pins of one backup in a chain (`backup::delta`).
     pub fn resolve_cut(&mut self, id: u64, committed: &[TxId]) {
-        let is_meant = |pin: &Pin| pin.is_of_cut(id) || pin.link.is_some() && pin.id.backup == id;
-        let Some(pin) = self.pins.iter_mut().find(|pin| is_meant(pin)) else { return };
-        for (key, lock) in pin.locks.iter().filter(|(_, lock)| committed.binary_search(&lock.tx).is_ok()) {
+        let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(id) || pin.is_of_link(id)) else {
+            return;
+        };
+        for (key, lock) in &pin.locks {
+            if committed.binary_search(&lock.tx).is_err() {
+                continue;
+            }
             let position = BackupPosition::Key(key.clone());
             let entry = pin.resolve(&position, &[lock.tx]);
             pin.saved_bytes += entry.as_ref().map_or(0, BackupEntry::size_bytes);
@@ -77,6 +81,11 @@ impl Records {
 impl Pin {
     fn is_of_cut(&self, cut: u64) -> bool {
         !self.is_of_backup && self.id.backup == cut
+    }
+
+    /// Whether it is the pin of this backup, and that backup is part of a chain.
+    fn is_of_link(&self, backup: u64) -> bool {
+        self.link.is_some() && self.id.backup == backup
     }
 }
 
@@ -123,12 +132,12 @@ impl<'a> CutView<'a> {
         let mut current = self.records.records_from(Bound::Included(start)).peekable();
         // This merges two ordered lists. If a key is in both, its saved state counts.
         core::iter::from_fn(move || {
-            let Some(saved) = changed.next_if(|(key, _)| current.peek().is_none_or(|(next, _)| key <= next))
-            else {
+            let next_saved = changed.next_if(|(key, _)| current.peek().is_none_or(|(next, _)| key <= next));
+            let Some((saved_key, saved_state)) = next_saved else {
                 return current.next().map(|(key, record)| (key, Some(record)));
             };
-            current.next_if(|(key, _)| *key == saved.0);
-            Some(saved)
+            current.next_if(|(key, _)| *key == saved_key);
+            Some((saved_key, saved_state))
         })
     }
 
@@ -138,15 +147,16 @@ impl<'a> CutView<'a> {
         self,
         start: &Key,
     ) -> Option<impl Iterator<Item = (&'a Key, Option<Index>)> + use<'a>> {
-        let (collections, pinned) = (&self.records.collections, self.pin.summary.version_max);
+        let collections = &self.records.collections;
+        let cut_revision = self.pin.summary.version_max;
         let of_clients = collections.all.range(start.clone()..).filter(|(name, _)| is_of_clients(name));
         // A dropped collection leaves no name behind, so the list could lack one that existed at the cut.
-        if collections.dropped > pinned {
+        if collections.dropped > cut_revision {
             return None;
         }
         Some(of_clients.map(move |(name, collection)| {
-            let was_empty = collection.is_empty() && collection.revision() <= pinned;
-            (name, if was_empty { None } else { Some(collection.revision().min(pinned)) })
+            let was_empty = collection.is_empty() && collection.revision() <= cut_revision;
+            (name, if was_empty { None } else { Some(collection.revision().min(cut_revision)) })
         }))
     }
 }

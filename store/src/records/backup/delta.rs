@@ -9,6 +9,9 @@
 //! from the change log: before the first change is read, the pin saves the deleted plain keys and the changed leases that the log
 //! names. It has saved the locked keys from the start. Where the log or a history has a gap, the delta lists all that exists.
 //!
+//! For example, `a`, `b` and `c` existed at the earlier cut. Since then, `a` was overwritten and `b` was deleted. The delta is
+//! `Put(a)`, `Delete(b)`. If the change log no longer reaches back to that cut, it is `List`, `Put(a)`, `Keep(c)`.
+//!
 //! Invariants:
 //! 1. The pages of a delta name each key, lease and quota at most once, with its pinned state.
 //! 2. A page depends only on its cursor, so it can be read again.
@@ -106,12 +109,12 @@ impl Records {
         cursor: &DeltaCursor,
         page: &mut DeltaPageBuilder,
     ) -> Option<DeltaCursor> {
-        let place = self.pins.iter().position(|pin| pin.is_readable(id, index))?;
+        let pin_position = self.pins.iter().position(|pin| pin.is_readable(id, index))?;
         page.count_work(SEARCH_BYTES);
-        if self.plan_delta(place, since, page)?.is_break() {
+        if self.plan_delta(pin_position, since, page)?.is_break() {
             return Some(DeltaCursor::Start);
         }
-        let pin = &self.pins[place];
+        let pin = &self.pins[pin_position];
         let plan = pin.link.as_ref()?.plan.as_ref()?;
         let mut reader = DeltaReader { records: self, pin, plan, since, page };
         // The earlier pages relied on tombstones that may have been compacted since, so deletions could be
@@ -141,9 +144,11 @@ struct DeltaReader<'a> {
 impl<'a> DeltaReader<'a> {
     fn read(&mut self, partition: PartitionId, cursor: &DeltaCursor) -> ControlFlow<DeltaCursor> {
         let missing = Collection::default();
-        let (records, pin) = (self.records, self.pin);
+        let records = self.records;
+        let pin = self.pin;
         let collection = |name: &Key| records.pinned_collection(pin, name).unwrap_or(&missing);
-        let mut done = match cursor {
+        // First finish the scope in which the last page ended, then read the collections after it.
+        let mut last_done = match cursor {
             DeltaCursor::Start => {
                 if self.plan.lists_keys() {
                     self.page.push(BackupChange::List(ListedScope::Keys(partition.0)));
@@ -170,28 +175,33 @@ impl<'a> DeltaReader<'a> {
             DeltaCursor::Collection(name) => Some(name),
             DeltaCursor::End => return ControlFlow::Continue(()),
         };
-        while let Some(name) = self.collection_after(done) {
+        while let Some(name) = self.collection_after(last_done) {
             self.read_collection(name, collection(name))?;
             self.page.count_work(SEARCH_BYTES);
             if self.page.is_full() {
                 return ControlFlow::Break(DeltaCursor::Collection(name.clone()));
             }
-            done = Some(name);
+            last_done = Some(name);
         }
         ControlFlow::Continue(())
     }
 
     /// The next collection that the pin has, or that was removed before it.
-    fn collection_after(&self, done: Option<&Key>) -> Option<&'a Key> {
-        let from = done.map_or(Bound::Unbounded, Bound::Excluded);
+    fn collection_after(&self, last_done: Option<&Key>) -> Option<&'a Key> {
+        let from = last_done.map_or(Bound::Unbounded, Bound::Excluded);
         let pinned = self.records.next_pinned_collection(self.pin, from).map(|(name, _)| name);
         pinned.into_iter().chain(self.plan.next_replaced(from)).min()
     }
 
     fn read_keys(&mut self, after: Option<&Key>) -> ControlFlow<DeltaCursor> {
-        let (records, watermark, is_listed) = (self.records, self.since.watermark, self.plan.lists_keys());
-        let first = BackupPosition::Key(after.cloned().unwrap_or_else(|| Key::new(b"")));
-        let saved = self.saved_from(first, after.is_none()).map_while(|(position, entry)| {
+        let records = self.records;
+        let watermark = self.since.watermark;
+        let is_listed = self.plan.lists_keys();
+        let start = match after {
+            Some(key) => Bound::Excluded(BackupPosition::Key(key.clone())),
+            None => Bound::Included(BackupPosition::Key(Key::new(b""))),
+        };
+        let saved = self.saved_from(start).map_while(|(position, entry)| {
             let BackupPosition::Key(key) = position else { return None };
             Some((key, EntryState::of_saved_key(entry.as_ref(), watermark)))
         });
@@ -202,7 +212,7 @@ impl<'a> DeltaReader<'a> {
             let is_written = record.version > watermark;
             (key, if is_written { EntryState::of(records.entry(key, record)) } else { EntryState::Unchanged })
         });
-        self.add(overlay(saved, current), is_listed, |key| BackupPosition::Key(key.clone()))
+        self.add_changes(overlay(saved, current), is_listed, |key| BackupPosition::Key(key.clone()))
             .map_break(|key| DeltaCursor::Key(key.clone()))
     }
 
@@ -227,15 +237,21 @@ impl<'a> DeltaReader<'a> {
         after: Option<LeaseId>,
     ) -> ControlFlow<DeltaCursor> {
         let is_listed = self.plan.restates(name);
-        let first = BackupPosition::Lease(name.clone(), after.unwrap_or(LeaseId(i64::MIN)));
-        let saved = self.saved_from(first, after.is_none()).map_while(|(position, entry)| {
+        let start = match after {
+            Some(id) => Bound::Excluded(BackupPosition::Lease(name.clone(), id)),
+            None => Bound::Included(BackupPosition::Lease(name.clone(), LeaseId(i64::MIN))),
+        };
+        let saved = self.saved_from(start).map_while(|(position, entry)| {
             let BackupPosition::Lease(owner, id) = position else { return None };
             (owner == name).then(|| (*id, EntryState::of(entry.clone())))
         });
         // The pin has saved every lease that has changed, so only a list needs the current ones.
         let current = is_listed.then(|| collection.leases_after(after)).into_iter().flatten();
-        let current = current.map(|(id, lease)| (id, EntryState::of(lease_entry(name, id, Some(lease)).1)));
-        self.add(overlay(saved, current), is_listed, |id| BackupPosition::Lease(name.clone(), id))
+        let current = current.map(|(id, lease)| {
+            let (_, entry) = lease_entry(name, id, Some(lease));
+            (id, EntryState::of(entry))
+        });
+        self.add_changes(overlay(saved, current), is_listed, |id| BackupPosition::Lease(name.clone(), id))
             .map_break(|id| DeltaCursor::Lease(name.clone(), id))
     }
 
@@ -244,7 +260,7 @@ impl<'a> DeltaReader<'a> {
         // A compaction since the earlier cut may have removed tombstones. And an empty collection may be only the stand-in for
         // one that was removed as a whole, which leaves no tombstones.
         collection.compacted() > self.since.version.saturating_add(1)
-            || self.plan.restates(name) && collection.item_count() == 0
+            || (self.plan.restates(name) && collection.item_count() == 0)
     }
 
     fn begin_items(&mut self, name: &Key, collection: &Collection) -> ControlFlow<DeltaCursor> {
@@ -264,9 +280,13 @@ impl<'a> DeltaReader<'a> {
         after: Option<&Key>,
         is_listed: bool,
     ) -> ControlFlow<DeltaCursor> {
-        let (since, pinned) = (self.since.version, self.pin.summary.version_max);
-        let first = BackupPosition::Item(name.clone(), after.cloned().unwrap_or_else(|| Key::new(b"")));
-        let saved = self.saved_from(first, after.is_none()).map_while(|(position, entry)| {
+        let since = self.since.version;
+        let pinned = self.pin.summary.version_max;
+        let start = match after {
+            Some(key) => Bound::Excluded(BackupPosition::Item(name.clone(), key.clone())),
+            None => Bound::Included(BackupPosition::Item(name.clone(), Key::new(b""))),
+        };
+        let saved = self.saved_from(start).map_while(|(position, entry)| {
             let BackupPosition::Item(owner, key) = position else { return None };
             (owner == name).then(|| (key, EntryState::of_saved_key(entry.as_ref(), since)))
         });
@@ -274,31 +294,37 @@ impl<'a> DeltaReader<'a> {
         let versions = collection.versions_newer(after, floor, pinned);
         let current = versions.map(|(key, version)| {
             let state = match version {
-                Some(version) if version.mod_revision > since => EntryState::of(
-                    version
-                        .value()
-                        .map(|_| BackupEntry::Item { collection: name.clone(), item: version.item(key) }),
-                ),
+                Some(version) if version.mod_revision > since => match version.value() {
+                    Some(_) => {
+                        let entry = BackupEntry::Item { collection: name.clone(), item: version.item(key) };
+                        EntryState::Written(Box::new(entry))
+                    }
+                    None => EntryState::Deleted,
+                },
                 Some(version) if version.value().is_some() => EntryState::Unchanged,
                 Some(_) | None => EntryState::Absent,
             };
             (key, state)
         });
-        self.add(overlay(saved, current), is_listed, |key| BackupPosition::Item(name.clone(), key.clone()))
-            .map_break(|key| DeltaCursor::Item { collection: name.clone(), key: key.clone(), is_listed })
+        self.add_changes(overlay(saved, current), is_listed, |key| {
+            BackupPosition::Item(name.clone(), key.clone())
+        })
+        .map_break(|key| DeltaCursor::Item {
+            collection: name.clone(),
+            key: key.clone(),
+            is_listed,
+        })
     }
 
     fn saved_from(
         &self,
-        first: BackupPosition,
-        is_included: bool,
+        start: Bound<BackupPosition>,
     ) -> impl Iterator<Item = (&'a BackupPosition, &'a Option<BackupEntry>)> + use<'a> {
-        let from = if is_included { Bound::Included(first) } else { Bound::Excluded(first) };
-        self.pin.saved.range((from, Bound::Unbounded))
+        self.pin.saved.range((start, Bound::Unbounded))
     }
 
     /// Adds the changes of one scope, and breaks with the name at which the page has become full.
-    fn add<N: Copy>(
+    fn add_changes<N: Copy>(
         &mut self,
         states: impl Iterator<Item = (N, EntryState)>,
         is_listed: bool,
@@ -328,13 +354,12 @@ fn overlay<N: Ord>(
     saved: impl Iterator<Item = (N, EntryState)>,
     current: impl Iterator<Item = (N, EntryState)>,
 ) -> impl Iterator<Item = (N, EntryState)> {
-    let (mut saved, mut current) = (saved.peekable(), current.peekable());
+    let mut saved = saved.peekable();
+    let mut current = current.peekable();
     core::iter::from_fn(move || {
-        let Some(first) = saved.next_if(|(name, _)| current.peek().is_none_or(|(next, _)| name <= next))
-        else {
-            return current.next();
-        };
-        current.next_if(|(name, _)| *name == first.0);
-        Some(first)
+        let next_saved = saved.next_if(|(name, _)| current.peek().is_none_or(|(next, _)| name <= next));
+        let Some((saved_name, state)) = next_saved else { return current.next() };
+        current.next_if(|(name, _)| *name == saved_name);
+        Some((saved_name, state))
     })
 }

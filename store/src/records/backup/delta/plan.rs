@@ -43,7 +43,8 @@ impl LogProgress {
         for (index, change) in log.after(start).take_while(|(index, _)| *index <= end) {
             // Progress is kept as a log index, so a page can end only between two entries. It takes at least one entry, so that
             // the delta advances.
-            if page.is_full() && start < reached && reached < *index {
+            let is_between_entries = start < reached && reached < *index;
+            if page.is_full() && is_between_entries {
                 *self = LogProgress::After(reached);
                 return ControlFlow::Break(());
             }
@@ -87,17 +88,19 @@ impl DeltaPlan {
 }
 
 impl Records {
-    /// Continues to read the change log for the pin at this place, and breaks if the page is full before that is done. Returns
-    /// `None` unless the pin is a link's, and has served no delta since another mark.
+    /// Continues to read the change log for a pin, and breaks if the page is full before that is done. Returns `None` if the
+    /// pin is not that of a backup in a chain, or if it already serves a delta from another mark.
     pub(super) fn plan_delta(
         &mut self,
-        place: usize,
+        pin_position: usize,
         since: PartitionMark,
         page: &mut DeltaPageBuilder,
     ) -> Option<ControlFlow<()>> {
         let Records { pins, change_log, records, collections, .. } = self;
-        let pin = &mut pins[place];
-        let (link, start, end) = (pin.link.as_mut()?, LogProgress::After(since.index), pin.summary.index);
+        let pin = &mut pins[pin_position];
+        let link = pin.link.as_mut()?;
+        let start = LogProgress::After(since.index);
+        let end = pin.summary.index;
         if link.plan.as_ref().is_some_and(|plan| plan.since != since) {
             return None;
         }
