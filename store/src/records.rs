@@ -89,7 +89,7 @@ pub struct Records {
     /// The recent commit IDs, by which a client's retry is recognised. The IDs of commits that also carry a log position
     /// (`records::once`) are in `tx_state` instead.
     pub(crate) commits: CommitIds,
-    /// The last entry that removed a key.
+    /// The version of the last entry that removed a plain key.
     pub(crate) removed: Index,
     /// Keys with a TTL: the version that started it, and the TTL in milliseconds.
     pub(crate) expiring: BTreeMap<Key, (Index, u64)>,
@@ -120,7 +120,7 @@ pub struct KeyView<'a> {
     pub record: Option<RecordRef<'a>>,
     /// A transaction's exclusive lock on the key. If that transaction has committed, `record` is stale.
     pub lock: Option<&'a Lock>,
-    /// The index of the last removal in this partition.
+    /// The version of the last removal in this partition.
     pub removed: Index,
 }
 
@@ -157,7 +157,7 @@ impl Records {
         self.records.prefetch();
     }
 
-    /// The same for a write.
+    /// Begins to load what a write of a plain key needs into the CPU's cache.
     #[inline]
     pub fn prefetch_for_write(&self) {
         self.prefetch_for_read();
@@ -189,7 +189,7 @@ impl Records {
             Some(Decision::Committed(_)) => TxStatus::Committed,
             Some(Decision::Aborted) => TxStatus::Aborted,
             None => match self.sessions.get(tx.session) {
-                Some(t) if tx.seq > t.acked_up_to => TxStatus::Pending,
+                Some(session) if tx.seq > session.acked_up_to => TxStatus::Pending,
                 // The session applies this sequence number no more, so the transaction cannot commit now. A
                 // finished commit whose decision was dropped gets the same answer.
                 Some(_) | None => TxStatus::Aborted,
@@ -330,18 +330,26 @@ impl Records {
         locked: impl Iterator<Item = (&'a Key, &'a Lock)>,
         later: Ordering,
     ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> {
-        let (mut stored, mut locked) = (stored.peekable(), locked.peekable());
+        let mut stored = stored.peekable();
+        let mut locked = locked.peekable();
         let merged = core::iter::from_fn(move || {
-            let lock =
-                locked.next_if(|(key, _)| stored.peek().is_none_or(|(next, _)| key.cmp(next) != later));
-            let (stored_key, record) =
-                stored.next_if(|(key, _)| lock.is_none_or(|(locked, _)| locked == *key)).unzip();
-            let (locked_key, lock) = lock.unzip();
-            Some((stored_key.or(locked_key)?, KeyView { record, lock, removed: self.removed }))
+            // The next lock has its turn unless a record comes before it.
+            let due_lock = locked.next_if(|(locked_key, _)| {
+                stored.peek().is_none_or(|(stored_key, _)| locked_key.cmp(stored_key) != later)
+            });
+            let Some((locked_key, lock)) = due_lock else {
+                let (key, record) = stored.next()?;
+                return Some((key, KeyView { record: Some(record), lock: None, removed: self.removed }));
+            };
+            let (key, record) = match stored.next_if(|(stored_key, _)| *stored_key == locked_key) {
+                Some((stored_key, record)) => (stored_key, Some(record)),
+                None => (locked_key, None),
+            };
+            Some((key, KeyView { record, lock: Some(lock), removed: self.removed }))
         });
         // A lock on a missing key is listed only if its transaction would create that key.
         merged.filter(|(_, view)| {
-            view.record.is_some() || view.lock.is_some_and(|l| l.intent.value().is_some())
+            view.record.is_some() || view.lock.is_some_and(|lock| lock.intent.value().is_some())
         })
     }
 
@@ -360,21 +368,23 @@ impl Records {
         &self.placement_override
     }
 
-    /// The decisions whose coordinator's session is closed. Transaction recovery must deliver them.
+    /// The decisions whose coordinator's session is closed, each after its session and sequence number. Transaction recovery
+    /// must deliver them.
     pub fn orphaned_decisions(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
-        let is_orphan = |t: Index| self.sessions.get(t).is_none();
-        self.decisions.iter().filter(move |((t, _), _)| is_orphan(*t)).map(|((t, n), d)| (*t, *n, d))
+        let decisions = self.decisions.iter().map(|((session, seq), decision)| (*session, *seq, decision));
+        decisions.filter(move |(session, _, _)| self.sessions.get(*session).is_none())
     }
 
     /// Applies the command of the entry at `index`.
     pub fn apply(&mut self, index: Index, command: &Command) -> CommandResult {
-        if index <= core::mem::replace(&mut self.applied, index) {
+        let previous = core::mem::replace(&mut self.applied, index);
+        if index <= previous {
             self.violate("an entry was applied twice or out of order");
         } else if index.checked_add_signed(self.versioning.version_offset.cast_signed()).is_none() {
             self.violate("the versions are exhausted");
             return CommandResult::Aborted;
         }
-        let index = self.version_at(index);
+        let version = self.version_at(index);
         match command {
             // Nothing expires or is compacted while a restore has closed the partition. TTLs start to run when it opens.
             Command::Expire { .. }
@@ -384,89 +394,80 @@ impl Records {
             | Command::CheckpointLeases { .. }
                 if self.is_restoring() =>
             {
-                CommandResult::Aborted
+                return CommandResult::Aborted;
             }
-            Command::Execute { seq, action } => self.apply_once(index, seq, action),
+            Command::Execute { seq, action } => return self.apply_once(version, seq, action),
             Command::OpenSession { gateway, nonce } => {
-                CommandResult::Done { version: self.sessions.open(index, *gateway, *nonce), value: None }
+                let session = self.sessions.open(version, *gateway, *nonce);
+                return CommandResult::Done { version: session, value: None };
             }
-            Command::OpenNamedSession { gateway, name } => self.sessions.open_named(*gateway, *name),
+            Command::OpenNamedSession { gateway, name } => return self.sessions.open_named(*gateway, *name),
             Command::CloseSession { session } => {
-                self.sessions.close(*session);
-                // A missing decision now counts as an abort. Commits stay until recovery has delivered them.
-                let is_kept = |t: Index, d: &Decision| t != *session || matches!(d, Decision::Committed(_));
-                self.decisions.retain(|(t, _), d| is_kept(*t, d));
-                CommandResult::Closed
-            }
-            Command::FinishTx { tx, commits } => {
-                self.finish_tx(index, tx, *commits);
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::ForgetDecision { tx } => {
-                self.decisions.remove(&(tx.session, tx.seq));
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::ForgetCommits { up_to } => {
-                self.forget_commits(*up_to);
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::Expire { keys } => {
-                for (key, version) in keys {
-                    // A write since the proposal may have restarted or removed the TTL.
-                    if self.expiring.get(key).is_some_and(|(v, _)| v == version) {
-                        self.expire(index, key);
-                    }
-                }
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::ExpireLease { collection, lease, granted } => {
-                self.change_collection(collection, |c, observer| c.expire(index, *lease, *granted, observer));
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::CheckpointKeyAges { ages } => {
-                // Ages are logged for versions that exist already. Without a key that has a TTL, there is nothing to keep them
-                // for.
-                if !KeyAge::are_ordered(ages) || ages.last().is_some_and(|age| age.up_to >= index) {
-                    self.violate("the ages of keys are out of order, or cover later versions");
-                } else if !self.expiring.is_empty() {
-                    self.key_ages.clone_from(ages);
-                }
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::CheckpointLeases { collection, leases } => {
-                self.collections.checkpoint_leases(collection, leases);
-                leases.iter().for_each(|checkpoint| self.resend_lease(collection, checkpoint.lease));
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::ExpireRestore { collection, restore } => {
-                self.cancel_restore(collection, *restore);
-                CommandResult::Done { version: index, value: None }
-            }
-            Command::KeepFirstRevision => {
-                self.collections.keep_first_revision();
-                CommandResult::Done { version: index, value: None }
+                self.close_session(*session);
+                return CommandResult::Closed;
             }
             Command::RaiseVersions { first } => {
-                let version = self.raise_version(index, FIRST_VERSION_MAX.min(*first));
-                CommandResult::Done { version, value: None }
+                let raised = self.raise_version(version, FIRST_VERSION_MAX.min(*first));
+                return CommandResult::Done { version: raised, value: None };
             }
-            Command::History(step) => {
-                self.history.apply(self.applied, step, &mut self.garbage);
-                CommandResult::Done { version: index, value: None }
+            Command::FinishTx { tx, commits } => self.finish_tx(version, tx, *commits),
+            Command::ForgetDecision { tx } => {
+                self.decisions.remove(&(tx.session, tx.seq));
             }
-            Command::OverridePlacement { members } => {
-                self.placement_override.clone_from(members);
-                CommandResult::Done { version: index, value: None }
+            Command::ForgetCommits { up_to } => self.forget_commits(*up_to),
+            Command::Expire { keys } => self.expire_keys(version, keys),
+            Command::ExpireLease { collection, lease, granted } => {
+                self.change_collection(collection, |c, observer| {
+                    c.expire(version, *lease, *granted, observer)
+                });
             }
+            Command::CheckpointKeyAges { ages } => self.checkpoint_key_ages(version, ages),
+            Command::CheckpointLeases { collection, leases } => {
+                self.collections.checkpoint_leases(collection, leases);
+                for checkpoint in leases {
+                    self.resend_lease(collection, checkpoint.lease);
+                }
+            }
+            Command::ExpireRestore { collection, restore } => self.cancel_restore(collection, *restore),
+            Command::KeepFirstRevision => self.collections.keep_first_revision(),
+            Command::History(step) => self.history.apply(index, step, &mut self.garbage),
+            Command::OverridePlacement { members } => self.placement_override.clone_from(members),
             Command::Compact { collection, first } => {
                 self.change_collection(collection, |c, _| c.compact(*first));
-                CommandResult::Done { version: index, value: None }
+            }
+        }
+        CommandResult::Done { version, value: None }
+    }
+
+    fn close_session(&mut self, closed: Index) {
+        self.sessions.close(closed);
+        // A missing decision now counts as an abort. Commits stay until recovery has delivered them.
+        self.decisions.retain(|(session, _), decision| {
+            *session != closed || matches!(decision, Decision::Committed(_))
+        });
+    }
+
+    /// Deletes keys whose TTL has run out. Each comes with the version that had started that TTL.
+    fn expire_keys(&mut self, version: Index, keys: &[(Key, Index)]) {
+        for (key, expired_start) in keys {
+            // A write since the proposal may have restarted or removed the TTL.
+            if self.expiring.get(key).is_some_and(|(start, _)| start == expired_start) {
+                self.expire(version, key);
             }
         }
     }
 
+    fn checkpoint_key_ages(&mut self, version: Index, ages: &[KeyAge]) {
+        // Ages are logged for versions that exist already. Without a key that has a TTL, there is nothing to keep them for.
+        if !KeyAge::are_ordered(ages) || ages.last().is_some_and(|age| age.up_to >= version) {
+            self.violate("the ages of keys are out of order, or cover later versions");
+        } else if !self.expiring.is_empty() {
+            ages.clone_into(&mut self.key_ages);
+        }
+    }
+
     /// Applies an action unless its session is closed or has applied it already (invariant 3).
-    fn apply_once(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
+    fn apply_once(&mut self, version: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match self.sessions.lookup(seq) {
             SeqStatus::Stale => return CommandResult::Closed,
             SeqStatus::Done(answer) => return answer,
@@ -474,56 +475,40 @@ impl Records {
         }
         if !self.decisions.is_empty() {
             // A coordinator acknowledges a decision only after every participant has applied it.
-            let acked_up_to = self.sessions.get(seq.session).map_or(0, |t| t.acked_up_to);
-            self.decisions
-                .extract_if((seq.session, 0)..=(seq.session, acked_up_to), |_, _| true)
-                .for_each(drop);
+            let acked_up_to = self.sessions.get(seq.session).map_or(0, |session| session.acked_up_to);
+            let acknowledged = (seq.session, 0)..=(seq.session, acked_up_to);
+            self.decisions.extract_if(acknowledged, |_, _| true).for_each(drop);
         }
-        let answer = self.execute(index, seq, action);
+        let answer = self.execute(version, seq, action);
         // An action that met a lock has changed nothing, and is retried with the same sequence number.
-        if !matches!(answer, CommandResult::Locked(_)) && !self.sessions.record_result(seq, &answer) {
+        if matches!(answer, CommandResult::Locked(_)) {
+            return answer;
+        }
+        if !self.sessions.record_result(seq, &answer) {
             self.violate("a sequence number was applied twice");
         }
         answer
     }
 
     /// Runs an action whose sequence number is new. One that needs a locked key has no effect (invariant 4).
-    fn execute(&mut self, index: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
+    fn execute(&mut self, version: Index, seq: &SessionSeq, action: &Action) -> CommandResult {
         match action {
-            Action::Restore { id, step } => self.restore(index, *id, step),
+            Action::Restore { id, step } => self.restore(version, *id, step),
             // The action was proposed before the restore closed the partition, and the gateway retries it in a new session. The
             // ring's own collection, which has its users and settings, is not restored and stays open.
             _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
-            Action::RaiseRevision { collection, above } => self.raise_revision(index, collection, *above),
-            Action::Administer { collection, step } => self.administer(index, collection, step),
+            Action::RaiseRevision { collection, above } => self.raise_revision(version, collection, *above),
+            Action::Administer { collection, step } => self.administer(version, collection, step),
             Action::Change { key, change, value_bytes_max } => {
                 if let Some(locked) = self.find_lock(action) {
                     return locked;
                 }
                 let limit = usize::try_from(*value_bytes_max).unwrap_or(usize::MAX);
-                // An unconditional put does not depend on the stored record, so it saves the lookup.
-                if let Some(value) = change.blind_write(limit) {
-                    self.with_event(key, Cause::Write, |r| r.write(index, key, Some(value.clone())));
-                    return CommandResult::Done { version: index, value: None };
-                }
-                let record = self.record(key).map_or_else(Record::default, RecordRef::to_record);
-                match change.apply(&record, limit) {
-                    ChangeOutcome::Write(new) => {
-                        let value = if change.returns_value() { new.clone() } else { None };
-                        self.with_event(key, Cause::of(change), |r| r.write_changed(index, key, new, change));
-                        CommandResult::Done { version: index, value }
-                    }
-                    ChangeOutcome::Unchanged => {
-                        let value = if change.returns_value() { record.value } else { None };
-                        CommandResult::Done { version: record.version, value }
-                    }
-                    ChangeOutcome::Refused(refusal) => {
-                        CommandResult::Refused { refusal, version: record.version, value: record.value }
-                    }
-                }
+                self.change_key(version, key, change, limit)
             }
             Action::Edit { collection, edit } => {
-                let edited = self.change_collection(collection, |c, observer| c.edit(index, edit, observer));
+                let edited =
+                    self.change_collection(collection, |c, observer| c.edit(version, edit, observer));
                 CommandResult::Edited(Box::new(edited))
             }
             // Here and in the two kinds of conclusion below, a recorded outcome is answered first. A retry of a finished commit
@@ -531,25 +516,25 @@ impl Records {
             Action::Commit { keys, op } => self
                 .recorded_outcome(*op)
                 .or_else(|| self.find_lock(action))
-                .unwrap_or_else(|| self.commit(index, keys, *op)),
+                .unwrap_or_else(|| self.commit(version, keys, *op)),
             Action::Lock { tx, keys } => {
-                self.find_lock(action).unwrap_or_else(|| self.lock(index, *tx, keys))
+                self.find_lock(action).unwrap_or_else(|| self.lock(version, *tx, keys))
             }
-            Action::Decide { participants, op } => self.decide(index, seq, participants, *op),
-            Action::Resolve { op } => self.resolve(index, *op),
+            Action::Decide { participants, op } => self.decide(version, seq, participants, *op),
+            Action::Resolve { op } => self.resolve(version, *op),
             Action::Prepare { tx, accesses } => {
-                self.find_lock(action).unwrap_or_else(|| self.prepare(index, *tx, accesses))
+                self.find_lock(action).unwrap_or_else(|| self.prepare(version, *tx, accesses))
             }
             Action::Conclude(conclusion) => self
                 .find_prior_outcome(conclusion)
                 .or_else(|| self.find_lock(action))
-                .unwrap_or_else(|| self.conclude(index, conclusion)),
-            Action::Fence { id, read } => self.fence(index, *id, *read),
+                .unwrap_or_else(|| self.conclude(version, conclusion)),
+            Action::Fence { id, read } => self.fence(version, *id, *read),
             Action::ConcludeOnce(conclusion) => self
                 .find_prior_verdict(conclusion)
                 .or_else(|| self.find_lock(action))
-                .unwrap_or_else(|| self.conclude_once(index, conclusion)),
-            Action::FenceOnce(ticket) => self.fence_once(index, ticket),
+                .unwrap_or_else(|| self.conclude_once(version, conclusion)),
+            Action::FenceOnce(ticket) => self.fence_once(version, ticket),
             Action::Abort { tx } => match self.tx_status(tx) {
                 TxStatus::Committed => CommandResult::Committed,
                 TxStatus::Aborted => CommandResult::Aborted,
@@ -559,6 +544,33 @@ impl Records {
                     CommandResult::Aborted
                 }
             },
+        }
+    }
+
+    /// Applies a change to a plain key that is not locked. The new value may have up to `limit` bytes.
+    #[inline]
+    fn change_key(&mut self, version: Index, key: &Key, change: &Change, limit: usize) -> CommandResult {
+        // An unconditional put does not depend on the stored record, so it saves the lookup.
+        if let Some(value) = change.blind_write(limit) {
+            self.with_event(key, Cause::Write, |records| records.write(version, key, Some(value.clone())));
+            return CommandResult::Done { version, value: None };
+        }
+        let record = self.record(key).map_or_else(Record::default, RecordRef::to_record);
+        match change.apply(&record, limit) {
+            ChangeOutcome::Write(new) => {
+                let value = if change.returns_value() { new.clone() } else { None };
+                self.with_event(key, Cause::of(change), |records| {
+                    records.write_changed(version, key, new, change)
+                });
+                CommandResult::Done { version, value }
+            }
+            ChangeOutcome::Unchanged => {
+                let value = if change.returns_value() { record.value } else { None };
+                CommandResult::Done { version: record.version, value }
+            }
+            ChangeOutcome::Refused(refusal) => {
+                CommandResult::Refused { refusal, version: record.version, value: record.value }
+            }
         }
     }
 
@@ -589,8 +601,9 @@ impl Records {
     /// Writes or deletes a plain key, and removes its TTL.
     pub(crate) fn write(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
         self.write_keeping_ttl(version, key, value);
+        let had_ttl = !self.expiring.is_empty() && self.expiring.remove(key).is_some();
         // The logged ages describe only keys with a TTL, so they go with the last of those keys.
-        if !self.expiring.is_empty() && self.expiring.remove(key).is_some() && self.expiring.is_empty() {
+        if had_ttl && self.expiring.is_empty() {
             self.key_ages = Vec::new();
         }
     }
@@ -601,8 +614,8 @@ impl Records {
         if !self.pins.is_empty() {
             self.save_key(key);
         }
-        for o in &mut self.outgoing {
-            o.mark_changed(SnapshotCursor::Key(key.clone()), version);
+        for snapshot in &mut self.outgoing {
+            snapshot.mark_changed(SnapshotCursor::Key(key.clone()), version);
         }
         if self.is_locked(key) {
             self.violate("a locked key was written");

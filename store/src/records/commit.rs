@@ -19,7 +19,9 @@ use crate::history::Cause;
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
 use crate::recovery::recovery_id;
-use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
+use crate::transaction::access::{
+    Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation, KeyAccess,
+};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
 use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
@@ -28,6 +30,14 @@ use smallvec::SmallVec;
 
 /// A transaction usually has one key in a partition.
 pub(super) type PerKey<T> = SmallVec<[T; 1]>;
+
+/// The evaluation of keys that are all in their expected states.
+pub(super) struct Validated {
+    /// The answer to the coordinator.
+    pub(super) evaluated: Box<Evaluated>,
+    /// The write intent of each key, in the order of the keys.
+    pub(super) intents: PerKey<Intent>,
+}
 
 impl Records {
     /// The read point of this state, whose last log entry is `index`.
@@ -59,7 +69,8 @@ impl Records {
             return Vec::new();
         }
         let keys = action.accesses().into_iter().flat_map(|accesses| &accesses.keys);
-        keys.filter(|k| self.is_overwritten(&k.key, k.seen)).map(|k| k.key.clone()).collect()
+        let overwritten = keys.filter(|accessed| self.is_overwritten(&accessed.key, accessed.seen));
+        overwritten.map(|accessed| accessed.key.clone()).collect()
     }
 
     /// Whether a commit with this ID was applied, and is not forgotten yet.
@@ -73,18 +84,18 @@ impl Records {
     }
 
     /// Validates a participant's keys, and locks them with their write intents. A conflict locks nothing.
-    pub(super) fn prepare(&mut self, index: Index, tx: TxId, accesses: &Accesses) -> CommandResult {
-        let (evaluated, intents) = match self.evaluate(accesses) {
-            Ok(evaluated) => evaluated,
+    pub(super) fn prepare(&mut self, version: Index, tx: TxId, accesses: &Accesses) -> CommandResult {
+        let Validated { evaluated, intents } = match self.evaluate(accesses) {
+            Ok(validated) => validated,
             Err(changed) => return CommandResult::Conflict(changed),
         };
-        for (k, intent) in accesses.keys.iter().zip(intents) {
-            self.tx_state.get_or_insert_default().holders.entry(tx).or_default().started_us =
-                accesses.started_us;
-            if k.access == Access::Read {
-                self.lock_shared(&k.key, tx);
+        for (accessed, intent) in accesses.keys.iter().zip(intents) {
+            let holder = self.tx_state.get_or_insert_default().holders.entry(tx).or_default();
+            holder.started_us = accesses.started_us;
+            if accessed.access == Access::Read {
+                self.lock_shared(&accessed.key, tx);
             } else {
-                self.lock_exclusively(&k.key, Lock { tx, version: index, intent });
+                self.lock_exclusively(&accessed.key, Lock { tx, version, intent });
             }
         }
         CommandResult::Evaluated(evaluated)
@@ -114,20 +125,20 @@ impl Records {
     }
 
     /// Validates the keys of the decision partition, and commits if all of them evaluate (invariant 1).
-    pub(super) fn conclude(&mut self, index: Index, conclusion: &Conclusion) -> CommandResult {
+    pub(super) fn conclude(&mut self, version: Index, conclusion: &Conclusion) -> CommandResult {
         let Conclusion { tx, participants, ticket, accesses } = conclusion;
-        let (evaluated, intents) = match self.evaluate(accesses) {
-            Ok(evaluated) => evaluated,
+        let Validated { evaluated, intents } = match self.evaluate(accesses) {
+            Ok(validated) => validated,
             Err(changed) => return CommandResult::Conflict(changed),
         };
         if evaluated.evaluation == Evaluation::Complete {
-            self.install_commit(index, *tx, participants, accesses, &intents);
+            self.install_commit(version, *tx, participants, accesses, &intents);
             if let Some(ticket) = ticket {
-                self.commits.record(index, ticket.id, true);
+                self.commits.record(version, ticket.id, true);
             }
             // The first sending may still be on its way, and must not count as new once this ID is forgotten.
             if ticket.is_some_and(|ticket| ticket.is_repeated) {
-                self.tx_state.get_or_insert_default().horizon.last_repetition = index;
+                self.tx_state.get_or_insert_default().horizon.last_repetition = version;
             }
         }
         CommandResult::Evaluated(evaluated)
@@ -136,7 +147,7 @@ impl Records {
     /// Records the decision to commit, and writes this partition's plain keys.
     pub(super) fn install_commit(
         &mut self,
-        index: Index,
+        version: Index,
         tx: Option<TxId>,
         participants: &[PartitionId],
         accesses: &Accesses,
@@ -147,61 +158,87 @@ impl Records {
             // The transaction has also locked keys here. The conclusion has their final writes, so the locks
             // are released without their intents.
             if self.started_us(&tx).is_some() {
-                self.finish_tx(index, &tx, false);
+                self.finish_tx(version, &tx, false);
             }
         }
-        for (k, intent) in accesses.keys.iter().zip(intents) {
-            self.install(index, index, &k.key, intent, Cause::Transaction(tx));
+        for (accessed, intent) in accesses.keys.iter().zip(intents) {
+            self.install(version, version, &accessed.key, intent, Cause::Transaction(tx));
         }
     }
 
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
-    pub(super) fn evaluate(
-        &mut self,
-        accesses: &Accesses,
-    ) -> Result<(Box<Evaluated>, PerKey<Intent>), Vec<Key>> {
+    pub(super) fn evaluate(&mut self, accesses: &Accesses) -> Result<Validated, Vec<Key>> {
         let clock_us = self.clock_us().max(accesses.clock_us);
         self.tx_state.get_or_insert_default().clock_us = clock_us;
-        let keys: PerKey<_> = accesses.keys.iter().map(|k| (k, self.record(&k.key))).collect();
-        let changed: Vec<Key> =
-            keys.iter().filter(|(k, record)| !k.seen.matches(*record)).map(|(k, _)| k.key.clone()).collect();
+
+        let keys: PerKey<_> =
+            accesses.keys.iter().map(|accessed| (accessed, self.record(&accessed.key))).collect();
+        let mut changed = Vec::new();
+        let mut wanted_bytes = 0;
+        for (accessed, record) in &keys {
+            if !accessed.seen.matches(*record) {
+                changed.push(accessed.key.clone());
+            }
+            if accessed.wants_value
+                && let Some(value) = record.and_then(|record| record.value)
+            {
+                wanted_bytes += value.as_bytes().len();
+            }
+        }
         if !changed.is_empty() {
             return Err(changed);
         }
-        let wanted =
-            keys.iter().filter(|(k, _)| k.wants_value).filter_map(|(_, record)| record.as_ref()?.value);
+
         // The result is cached whole in the session, so its values are limited.
-        let fits = wanted.map(|value| value.as_bytes().len()).sum::<usize>() <= EVALUATED_BYTES_MAX;
-        let mut evaluation = if fits { Evaluation::Complete } else { Evaluation::TooLarge };
-        let (mut reads, mut intents) = (Vec::new(), PerKey::with_capacity(keys.len()));
-        for (k, record) in keys {
-            let missing = Record { version: self.removed, value: None };
-            let read =
-                if fits && k.wants_value { Some(record.map_or(missing, RecordRef::to_record)) } else { None };
-            let intent = match (&k.access, &read) {
-                // If the values do not fit into the result, no update is evaluated.
-                (Access::Read | Access::Reserve, _) | (Access::Update(_), None) => Some(Intent::Keep),
-                (Access::Write(intent), _) => Some(intent.clone()),
-                (Access::Rewrite(value), _) => Some(Intent::put(value.clone(), self.full_ttl_ms(&k.key))),
-                (Access::Update(change), Some(read)) => {
-                    self.update(&k.key, read, change, accesses.value_bytes_max)
-                }
+        let values_fit = wanted_bytes <= EVALUATED_BYTES_MAX;
+        let mut evaluation = if values_fit { Evaluation::Complete } else { Evaluation::TooLarge };
+        let mut reads = Vec::new();
+        let mut intents = PerKey::with_capacity(keys.len());
+        for (accessed, record) in keys {
+            let read = if values_fit && accessed.wants_value {
+                let missing = Record { version: self.removed, value: None };
+                Some(record.map_or(missing, RecordRef::to_record))
+            } else {
+                None
             };
+            let intent = self.intent_of_access(accessed, read.as_ref(), accesses.value_bytes_max);
             if intent.is_none() {
                 evaluation = Evaluation::Refused;
             }
-            intents.push(self.unless_expired(&k.key, intent.unwrap_or(Intent::Keep)));
+            intents.push(self.unless_expired(&accessed.key, intent.unwrap_or(Intent::Keep)));
             reads.extend(read);
         }
         reads.shrink_to_fit();
-        Ok((
-            Box::new(Evaluated { point: self.read_point(self.applied), clock_us, evaluation, reads }),
-            intents,
-        ))
+        let evaluated = Evaluated { point: self.read_point(self.applied), clock_us, evaluation, reads };
+        Ok(Validated { evaluated: Box::new(evaluated), intents })
+    }
+
+    /// The write intent of one key, or `None` if it fails the transaction. `read` is the key's state, if the result has it.
+    fn intent_of_access(
+        &self,
+        accessed: &KeyAccess,
+        read: Option<&Record>,
+        value_bytes_max: u64,
+    ) -> Option<Intent> {
+        let key = &accessed.key;
+        match (&accessed.access, read) {
+            (Access::Read | Access::Reserve, _) => Some(Intent::Keep),
+            (Access::Write(intent), _) => Some(intent.clone()),
+            (Access::Rewrite(value), _) => Some(Intent::put(value.clone(), self.full_ttl_ms(key))),
+            (Access::Update(change), Some(read)) => self.intent_of_change(key, read, change, value_bytes_max),
+            // If the values do not fit into the result, no update is evaluated.
+            (Access::Update(_), None) => Some(Intent::Keep),
+        }
     }
 
     /// The write intent of a change, or `None` if it fails the transaction.
-    fn update(&self, key: &Key, record: &Record, change: &Change, value_bytes_max: u64) -> Option<Intent> {
+    fn intent_of_change(
+        &self,
+        key: &Key,
+        record: &Record,
+        change: &Change,
+        value_bytes_max: u64,
+    ) -> Option<Intent> {
         match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
             ChangeOutcome::Write(Some(value)) => Some(match change.ttl_effect() {
                 // No client can make `Change::AddOnNumberFor` a step of a transaction, and its effect here is frozen.
@@ -219,11 +256,12 @@ impl Records {
     }
 
     /// Makes sure that the commit with this ID is not applied from now on, and tells whether it was before.
-    pub(super) fn fence(&mut self, index: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
+    pub(super) fn fence(&mut self, version: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
         let horizon = &mut self.tx_state.get_or_insert_default().horizon;
-        horizon.last_repetition = index;
+        horizon.last_repetition = version;
         let forgotten = horizon.ids;
-        if self.commits.record(index, id, false) {
+        let was_committed = self.commits.record(version, id, false);
+        if was_committed {
             CommandResult::Committed
         } else if read.is_some_and(|read| self.was_read_after(read, forgotten)) {
             CommandResult::Aborted

@@ -9,7 +9,7 @@ use crate::record::Index;
 use crate::transaction::commit_ids::CommitIds;
 
 impl Records {
-    /// The IDs of commits that rely on timers, and those of commits with a point.
+    /// The two tables of IDs: that of commits without a point, and that of commits with one.
     fn id_tables(&self) -> impl Iterator<Item = &CommitIds> {
         core::iter::once(&self.commits).chain(self.tx_state.as_ref().map(|tx_state| &tx_state.once_ids))
     }
@@ -28,7 +28,8 @@ impl Records {
     /// The version up to which one step may forget, if the IDs up to `after` are forgotten already. `None` if all that are
     /// left fit into a slice of this length.
     pub fn next_slice_of_commits(&self, after: Index, len: usize) -> Option<Index> {
-        self.id_tables().filter_map(|ids| ids.recorded_at(ids.count_up_to(after) + len)).min()
+        let end_of_slice = |ids: &CommitIds| ids.recorded_at(ids.count_up_to(after) + len);
+        self.id_tables().filter_map(end_of_slice).min()
     }
 
     pub(super) fn count_commits_up_to(&self, up_to: Index) -> usize {
@@ -38,12 +39,13 @@ impl Records {
     /// Forgets the IDs that were recorded up to a version, and raises the horizon to the newest of them.
     pub(super) fn forget_commits(&mut self, up_to: Index) {
         let forget = |ids: &mut CommitIds| ids.forget_oldest(ids.count_up_to(up_to));
-        let forgotten = forget(&mut self.commits);
+        let newest_without_point = forget(&mut self.commits);
         // Below feature level 4 there is no horizon.
         let Some(tx_state) = &mut self.tx_state else { return };
-        if let Some(recorded) = forgotten.max(forget(&mut tx_state.once_ids)) {
+        let newest_with_point = forget(&mut tx_state.once_ids);
+        if let Some(newest_forgotten) = newest_without_point.max(newest_with_point) {
             let horizon = &mut tx_state.horizon;
-            horizon.ids = horizon.ids.max(recorded);
+            horizon.ids = horizon.ids.max(newest_forgotten);
             horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
         }
     }

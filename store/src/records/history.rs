@@ -73,7 +73,8 @@ impl Records {
     fn record_key(&mut self, place: usize, key: &Key, cause: Cause, existed: bool) {
         let record = self.record(key);
         // Deleting a missing key changes nothing, and a restore records nothing (invariant 2).
-        if record.is_none() && !existed || self.is_restoring() {
+        let deletes_missing_key = record.is_none() && !existed;
+        if deletes_missing_key || self.is_restoring() {
             return;
         }
         let event = Event {
@@ -92,8 +93,14 @@ impl Records {
     pub(super) fn record_collection(&mut self, name: &Key, revision: Index, cause: Cause) {
         let Some(place) = self.history.place(Scope::Collections, name) else { return };
         if is_of_clients(name) && !self.is_restoring() {
-            let (index, key) = (self.applied, name.clone());
-            let event = Event { index, key, version: revision, value: None, ttl_ms: None, cause };
+            let event = Event {
+                index: self.applied,
+                key: name.clone(),
+                version: revision,
+                value: None,
+                ttl_ms: None,
+                cause,
+            };
             self.history.record(place, event, &mut self.garbage);
         }
     }

@@ -58,24 +58,28 @@ impl Records {
     /// The locks that an action needs, and that its transaction does not hold yet.
     pub fn needed_locks<'a>(&self, action: &'a Action) -> impl Iterator<Item = (&'a Key, LockMode)> {
         let holds = |key: &Key, mode: LockMode, tx: TxId| {
+            if self.locks.get(key).is_some_and(|lock| lock.tx == tx) {
+                return true;
+            }
             let sharers = self.tx_state.as_ref().and_then(|tx_state| tx_state.shared.get(key));
-            self.locks.get(key).is_some_and(|lock| lock.tx == tx)
-                || mode == LockMode::Shared && sharers.is_some_and(|holders| holders.contains(&tx))
+            mode == LockMode::Shared && sharers.is_some_and(|holders| holders.contains(&tx))
         };
-        let own = action.lock_holder();
-        action.locks().filter(move |(key, mode)| !own.is_some_and(|tx| holds(key, *mode, tx)))
+        let own_tx = action.lock_holder();
+        action.locks().filter(move |(key, mode)| !own_tx.is_some_and(|tx| holds(key, *mode, tx)))
     }
 
     /// The transactions that keep another one from locking this key.
     pub fn blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> + use<'_> {
         // Shared locks block a writer. They block a reader only after the key has expired, because a stream
         // of readers could otherwise delay its deletion forever (invariant 3).
-        let tx_state = self
-            .tx_state
-            .as_ref()
-            .filter(|tx_state| mode == LockMode::Exclusive || tx_state.expired.contains(key));
-        let sharers = tx_state.and_then(|tx_state| tx_state.shared.get(key)).into_iter().flatten().copied();
-        self.locks.get(key).map(|lock| lock.tx).into_iter().chain(sharers)
+        let sharers = match &self.tx_state {
+            Some(tx_state) if mode == LockMode::Exclusive || tx_state.expired.contains(key) => {
+                tx_state.shared.get(key)
+            }
+            Some(_) | None => None,
+        };
+        let exclusive_holder = self.locks.get(key).map(|lock| lock.tx);
+        exclusive_holder.into_iter().chain(sharers.into_iter().flatten().copied())
     }
 
     /// The result of an action that another transaction's lock prevents.
@@ -111,34 +115,50 @@ impl Records {
     }
 
     /// Deletes a key whose TTL has expired. A locked key stays, because a transaction has validated it.
-    pub(super) fn expire(&mut self, index: Index, key: &Key) {
+    pub(super) fn expire(&mut self, version: Index, key: &Key) {
         if !self.is_locked(key) {
-            self.with_event(key, Cause::Expiry, |records| records.write(index, key, None));
+            self.delete_expired(version, key);
         } else if let Some(tx_state) = &mut self.tx_state {
             tx_state.expired.insert(key.clone());
         }
     }
 
+    fn delete_expired(&mut self, version: Index, key: &Key) {
+        self.with_event(key, Cause::Expiry, |records| records.write(version, key, None));
+    }
+
     /// Releases a transaction's locks, and installs its write intents if it `commits`.
-    pub(super) fn finish_tx(&mut self, index: Index, tx: &TxId, commits: bool) {
+    pub(super) fn finish_tx(&mut self, version: Index, tx: &TxId, commits: bool) {
         let exclusive: PerKey<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
             self.release_bytes(exclusive_bytes(&key, &lock));
             let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };
-            let is_expiry = intent == Intent::Delete && self.has_expired(&key);
+            let has_expired = self.take_deferred_expiry(&key);
             // If the key has expired under the lock and this transaction does not write it, it is deleted now.
-            self.on_unlocked(index, &key, intent == Intent::Keep);
+            if has_expired && intent == Intent::Keep {
+                self.delete_expired(version, &key);
+            }
+            let is_expiry = has_expired && intent == Intent::Delete;
             let cause = if is_expiry { Cause::Expiry } else { Cause::Transaction(Some(*tx)) };
-            self.install(index, lock.version, &key, &intent, cause);
+            self.install(version, lock.version, &key, &intent, cause);
         }
-        let holder = self.tx_state.as_mut().and_then(|tx_state| tx_state.holders.remove(tx));
-        for key in holder.into_iter().flat_map(|holder| holder.shared) {
+        self.release_shared_locks(version, tx);
+    }
+
+    fn release_shared_locks(&mut self, version: Index, tx: &TxId) {
+        let Some(tx_state) = &mut self.tx_state else { return };
+        let Some(holder) = tx_state.holders.remove(tx) else { return };
+        for key in holder.shared {
             self.release_bytes(shared_bytes(&key));
             let shared = &mut self.tx_state.get_or_insert_default().shared;
-            // The key stays locked until its last holder has finished.
-            if shared.get_mut(&key).is_some_and(|holders| holders.remove(tx) && holders.is_empty()) {
-                shared.remove(&key);
-                self.on_unlocked(index, &key, true);
+            let Some(holders) = shared.get_mut(&key) else { continue };
+            let was_last_holder = holders.remove(tx) && holders.is_empty();
+            if !was_last_holder {
+                continue;
+            }
+            shared.remove(&key);
+            if self.take_deferred_expiry(&key) {
+                self.delete_expired(version, &key);
             }
         }
     }
@@ -157,32 +177,38 @@ impl Records {
         self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }
 
-    /// Carries out an expiry that waited for the key's last lock, unless the holder writes the key (invariant
-    /// 3).
-    fn on_unlocked(&mut self, index: Index, key: &Key, is_unchanged: bool) {
-        if self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key)) && is_unchanged {
-            self.with_event(key, Cause::Expiry, |records| records.write(index, key, None));
-        }
+    /// Whether an expiry has waited for the key's last lock, which the caller has released (invariant 3). Forgets that expiry.
+    fn take_deferred_expiry(&mut self, key: &Key) -> bool {
+        self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key))
     }
 
-    /// Applies a write intent in the entry at `index`. A new value gets `version`, which is that of its lock
-    /// if it had one.
-    pub(super) fn install(&mut self, index: Index, version: Index, key: &Key, intent: &Intent, cause: Cause) {
+    /// Applies a write intent in the entry with `entry_version`. A new value gets `value_version`, which is that of its lock if
+    /// it had one.
+    pub(super) fn install(
+        &mut self,
+        entry_version: Index,
+        value_version: Index,
+        key: &Key,
+        intent: &Intent,
+        cause: Cause,
+    ) {
         if *intent != Intent::Keep {
-            self.with_event(key, cause, |records| records.write_intent(index, version, key, intent));
+            self.with_event(key, cause, |records| {
+                records.write_intent(entry_version, value_version, key, intent)
+            });
         }
     }
 
-    fn write_intent(&mut self, index: Index, version: Index, key: &Key, intent: &Intent) {
+    fn write_intent(&mut self, entry_version: Index, value_version: Index, key: &Key, intent: &Intent) {
         match intent {
             Intent::Keep => {}
             // A removal counts from this entry, not from the one that took the lock.
-            Intent::Delete => self.write(index, key, None),
-            Intent::Put(value) => self.write(version, key, Some(value.clone())),
-            Intent::PutKeepingTtl(value) => self.write_keeping_ttl(version, key, Some(value.clone())),
+            Intent::Delete => self.write(entry_version, key, None),
+            Intent::Put(value) => self.write(value_version, key, Some(value.clone())),
+            Intent::PutKeepingTtl(value) => self.write_keeping_ttl(value_version, key, Some(value.clone())),
             Intent::PutFor(value, ttl_ms) => {
-                self.write(version, key, Some(value.clone()));
-                self.expiring.insert(key.clone(), (version, *ttl_ms));
+                self.write(value_version, key, Some(value.clone()));
+                self.expiring.insert(key.clone(), (value_version, *ttl_ms));
             }
         }
     }
@@ -197,7 +223,8 @@ impl Records {
     /// Recomputes the byte count after a snapshot was installed.
     pub(crate) fn recount_bytes(&mut self) {
         let exclusive = self.locks().map(|(key, lock)| exclusive_bytes(key, lock));
-        self.locks_bytes = exclusive.chain(self.shared_locks().map(|(key, _)| shared_bytes(key))).sum();
+        let shared = self.shared_locks().map(|(key, _)| shared_bytes(key));
+        self.locks_bytes = exclusive.chain(shared).sum();
     }
 }
 

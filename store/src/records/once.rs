@@ -27,6 +27,7 @@
 mod tests;
 
 use super::Records;
+use super::commit::Validated;
 use crate::collection::EditResult;
 use crate::command::CommandResult;
 use crate::record::Index;
@@ -37,6 +38,13 @@ use crate::transaction::once::{
     CHANGED_KEYS_MAX, CollectionDenial, CollectionPart, Concluded, Guard, ONCE_IDS_MAX, OnceConclusion,
     OnceTicket,
 };
+
+/// The outcome of a commit, which all its sendings get.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Committed,
+    Denied,
+}
 
 impl Records {
     /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome.
@@ -58,11 +66,12 @@ impl Records {
     }
 
     /// Denies a commit, unless it has an outcome.
-    pub(super) fn fence_once(&mut self, index: Index, ticket: &OnceTicket) -> CommandResult {
-        self.find_verdict(ticket, self.applied.saturating_sub(1)).unwrap_or_else(|| {
-            self.record_verdict(index, ticket, false);
-            CommandResult::Conflict(Vec::new())
-        })
+    pub(super) fn fence_once(&mut self, version: Index, ticket: &OnceTicket) -> CommandResult {
+        if let Some(verdict) = self.find_verdict(ticket, self.applied.saturating_sub(1)) {
+            return verdict;
+        }
+        self.record_verdict(version, ticket, Verdict::Denied);
+        CommandResult::Conflict(Vec::new())
     }
 
     /// The result of a conclusion whose transaction is aborted, or whose commit must not run.
@@ -74,32 +83,33 @@ impl Records {
     }
 
     /// Runs a commit that has no outcome yet. Nothing is written until all checks have passed (invariant 3).
-    pub(super) fn conclude_once(&mut self, index: Index, conclusion: &OnceConclusion) -> CommandResult {
+    pub(super) fn conclude_once(&mut self, version: Index, conclusion: &OnceConclusion) -> CommandResult {
         let OnceConclusion { ticket, tx, participants, accesses, collection } = conclusion;
-        let (evaluated, intents) = match self.evaluate(accesses) {
-            Ok(evaluated) => evaluated,
+        let Validated { evaluated, intents } = match self.evaluate(accesses) {
+            Ok(validated) => validated,
             // A denial is recorded too, so that a later sending cannot commit (invariant 1).
             Err(changed) => {
-                self.record_verdict(index, ticket, false);
+                self.record_verdict(version, ticket, Verdict::Denied);
                 return CommandResult::Conflict(changed);
             }
         };
         // An update of a plain key may have been refused only because the transaction read outdated data in the collection. So
         // the collection is checked in any case, and its denial is reported first.
-        let in_collection = match collection.as_ref().map(|part| (part, self.check_collection(part))) {
-            Some((_, Err(denial))) => Some(Err(denial)),
-            // The edit cannot be undone, so it runs only when nothing else can deny the commit.
-            Some((part, Ok(()))) if evaluated.evaluation == Evaluation::Complete => {
-                Some(self.edit_collection(index, part))
+        let mut in_collection = None;
+        if let Some(part) = collection {
+            if let Err(denial) = self.check_collection(part) {
+                in_collection = Some(Err(denial));
+            } else if evaluated.evaluation == Evaluation::Complete {
+                // The edit cannot be undone, so it runs only when nothing else can deny the commit.
+                in_collection = Some(self.edit_collection(version, part));
             }
-            Some(_) | None => None,
-        };
+        }
         // `Evaluation::TooLarge` alone takes neither branch. Nothing was evaluated, so the commit has no outcome yet.
         if evaluated.evaluation == Evaluation::Refused || matches!(in_collection, Some(Err(_))) {
-            self.record_verdict(index, ticket, false);
+            self.record_verdict(version, ticket, Verdict::Denied);
         } else if evaluated.evaluation == Evaluation::Complete {
-            self.install_commit(index, *tx, participants, accesses, &intents);
-            self.record_verdict(index, ticket, true);
+            self.install_commit(version, *tx, participants, accesses, &intents);
+            self.record_verdict(version, ticket, Verdict::Committed);
         }
         match in_collection {
             Some(collection) => {
@@ -126,23 +136,24 @@ impl Records {
             return Err(CollectionDenial::GuardLost(lost.clone()));
         }
         let revision_of = |key| collection.live_version(key).map_or(0, |version| version.mod_revision);
-        let changed = part.reads.iter().filter(|(key, read)| revision_of(key) != *read);
-        let changed_ranges = part.ranges().filter(|read| !collection.is_unchanged(read));
-        let changed = changed.map(|(key, _)| key).chain(changed_ranges.map(|read| &read.span.from));
-        let changed: Vec<_> = changed.take(CHANGED_KEYS_MAX).cloned().collect();
+        let stale_reads = part.reads.iter().filter(|(key, read_revision)| revision_of(key) != *read_revision);
+        let stale_ranges = part.ranges().filter(|range| !collection.is_unchanged(range));
+        // A range is reported by its first bound.
+        let stale_keys = stale_reads.map(|(key, _)| key).chain(stale_ranges.map(|range| &range.span.from));
+        let changed: Vec<_> = stale_keys.take(CHANGED_KEYS_MAX).cloned().collect();
         if changed.is_empty() { Ok(()) } else { Err(CollectionDenial::Changed(changed)) }
     }
 
     /// Runs the commit's edit of the collection, if it has one. A failed comparison denies the commit.
     fn edit_collection(
         &mut self,
-        index: Index,
+        version: Index,
         part: &CollectionPart,
     ) -> Result<EditResult, CollectionDenial> {
         let Some(edit) = &part.edit else {
             return Ok(EditResult { revision: self.collections.get(&part.name).revision(), txn: None });
         };
-        match self.change_collection(&part.name, |c, observer| c.edit(index, edit, observer)) {
+        match self.change_collection(&part.name, |c, observer| c.edit(version, edit, observer)) {
             Ok(edited) if edited.txn.as_ref().is_none_or(|txn| txn.succeeded) => Ok(edited),
             Ok(edited) => Err(CollectionDenial::ConditionFailed(edited)),
             Err(error) => Err(CollectionDenial::Refused(error)),
@@ -150,9 +161,9 @@ impl Records {
     }
 
     /// Records the outcome of a commit for its later sendings.
-    fn record_verdict(&mut self, index: Index, ticket: &OnceTicket, is_committed: bool) {
+    fn record_verdict(&mut self, version: Index, ticket: &OnceTicket, verdict: Verdict) {
         let tx_state = self.tx_state.get_or_insert_default();
-        tx_state.once_ids.record(index, ticket.id, is_committed);
+        tx_state.once_ids.record(version, ticket.id, verdict == Verdict::Committed);
         if tx_state.once_ids.len() > ONCE_IDS_MAX {
             // The horizon must pass the displaced ID, or its commit would count as new (invariant 2).
             let displaced = tx_state.once_ids.forget_oldest(1);

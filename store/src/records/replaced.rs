@@ -18,7 +18,7 @@ pub struct Replaced {
 impl Records {
     /// Starts or stops collecting the keys that are written.
     pub fn report_replaced(&mut self, is_wanted: bool) {
-        self.replaced = is_wanted.then(|| self.take_replaced());
+        self.replaced = if is_wanted { Some(self.take_replaced()) } else { None };
     }
 
     /// The keys that were written since the last call. Those of a large deletion are reported as it settles, and those of a collection

@@ -45,7 +45,9 @@ impl Observer for Dependents<'_> {
     fn on_key_written(&mut self, key: &Key, revision: Index, before: Option<VersionRef<'_>>) {
         self.resend(key, revision);
         self.pins.iter_mut().for_each(|pin| pin.save_item(self.name, key, revision, before));
-        self.change_log.iter_mut().for_each(|log| log.record_item(self.applied));
+        if let Some(log) = &mut self.change_log {
+            log.record_item(self.applied);
+        }
         if let Some(replaced) = &mut self.replaced {
             let previous = before.and_then(VersionRef::value).map(ValueRef::to_value);
             replaced.push(Replaced { collection: Some(self.name.clone()), key: key.clone(), previous });
@@ -59,7 +61,9 @@ impl Observer for Dependents<'_> {
     fn on_lease_changed(&mut self, id: LeaseId, before: Option<&Lease>) {
         self.outgoing.iter_mut().for_each(|snapshot| snapshot.mark_lease(self.name, id));
         self.pins.iter_mut().for_each(|pin| pin.save_lease(self.name, id, before));
-        self.change_log.iter_mut().for_each(|log| log.record_collection(self.applied, self.name, Some(id)));
+        if let Some(log) = &mut self.change_log {
+            log.record_collection(self.applied, self.name, Some(id));
+        }
     }
 }
 
@@ -92,9 +96,15 @@ impl Records {
 
     /// Borrows the collections together with the local state that follows one of them.
     fn with_dependents<'a>(&'a mut self, name: &'a Key) -> (&'a mut Collections, Dependents<'a>) {
-        let (outgoing, pins, replaced) = (&mut self.outgoing, &mut self.pins, self.replaced.as_mut());
-        let (change_log, applied) = (is_of_clients(name).then_some(&mut self.change_log), self.applied);
-        (&mut self.collections, Dependents { name, outgoing, pins, replaced, change_log, applied })
+        let dependents = Dependents {
+            name,
+            outgoing: &mut self.outgoing,
+            pins: &mut self.pins,
+            replaced: self.replaced.as_mut(),
+            change_log: if is_of_clients(name) { Some(&mut self.change_log) } else { None },
+            applied: self.applied,
+        };
+        (&mut self.collections, dependents)
     }
 
     /// Applies a log entry to a collection, which is created or dropped as needed.
@@ -105,20 +115,21 @@ impl Records {
     ) -> T {
         let version = self.version_at(self.applied);
         let (collections, mut dependents) = self.with_dependents(name);
-        let ((done, has_events), dropped) =
-            collections.change(name, &mut dependents, |collection, observer| {
-                let before = collection.revision();
-                let done = change(collection, observer);
-                // A collection that is only raised to this revision has no events.
-                (done, before < version && collection.ends_with(version))
-            });
+        let mut has_events = false;
+        let (result, dropped) = collections.change(name, &mut dependents, |collection, observer| {
+            let revision_before = collection.revision();
+            let result = change(collection, observer);
+            // A collection that is only raised to this revision has no events.
+            has_events = revision_before < version && collection.ends_with(version);
+            result
+        });
         if has_events {
             self.record_collection(name, version, Cause::CollectionChanged);
         }
         if let Some(dropped) = dropped {
             self.on_dropped(name, dropped);
         }
-        done
+        result
     }
 
     /// Takes a collection that a log entry has left empty, and that was therefore dropped.
@@ -157,7 +168,8 @@ impl Records {
     /// Makes the outgoing snapshots send a collection again that is added or removed as a whole. If the collection is too large
     /// for that, a snapshot that may have sent some of it is ended.
     pub(super) fn resend_collection(&mut self, name: &Key, collection: &Collection) {
-        for ended in self.outgoing.extract_if(.., |snapshot| !snapshot.mark_collection(name, collection)) {
+        let must_end = |snapshot: &mut OutgoingSnapshot| !snapshot.mark_collection(name, collection);
+        for ended in self.outgoing.extract_if(.., must_end) {
             ended.discard(&mut self.garbage);
         }
     }

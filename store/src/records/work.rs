@@ -93,6 +93,7 @@ impl Records {
         })
     }
 
+    /// The work of a commit in its collection: checking the ranges that it has read, and its edit.
     fn part_work_bytes(&self, part: &CollectionPart, pending_bytes: usize) -> usize {
         let of_ranges = part.ranges().map(|read| self.collections.get(&part.name).guard_work_bytes(read));
         let of_edit =
@@ -131,45 +132,47 @@ impl Records {
 impl Change {
     /// The work of changing the value `current`, if the entries before the change may write up to `pending_bytes`.
     pub(crate) fn work_bytes(&self, current: Option<ValueRef<'_>>, pending_bytes: usize) -> usize {
-        let stored = || current.map_or(0, |v| v.as_bytes().len());
-        let largest = || stored().saturating_add(pending_bytes).saturating_add(self.size_bytes());
+        let stored_bytes = || current.map_or(0, |v| v.as_bytes().len());
+        let input_bytes_max =
+            || stored_bytes().saturating_add(pending_bytes).saturating_add(self.size_bytes());
         match self {
             Change::Put { .. }
             | Change::PutFor { .. }
             | Change::Delete { .. }
             | Change::TestAndSet { .. } => 0,
             // The indexes read the value again.
-            Change::SetTtl { .. } => stored(),
+            Change::SetTtl { .. } => stored_bytes(),
             Change::KeepingTtl(change) => change.to_change().work_bytes(current, pending_bytes),
             // A sum is short unless a put has stored a long integer, so pending writes are left out.
             Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } | Change::Increment { .. } => {
-                2 * stored()
+                2 * stored_bytes()
             }
             Change::AddDelOnList { remove, .. } => {
                 // Each item is searched for among those to remove, which take at least two bytes each.
                 let search_steps = (remove.as_bytes().len() / 2 + 1).ilog2();
-                largest().saturating_mul(2 + usize::try_from(search_steps).unwrap_or(usize::MAX))
+                input_bytes_max().saturating_mul(2 + usize::try_from(search_steps).unwrap_or(usize::MAX))
             }
-            Change::Patch { patch, .. } => {
-                let (passes, budget) = match patch {
-                    // A `move` searches the document twice, but the patch's own budget counts only one search. So both numbers
-                    // are doubled.
-                    Patch::Operations(list) => {
-                        (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX)
-                    }
-                    Patch::Merge(value) => (value.shape().depth, WORK_BYTES_MAX),
-                };
-                let copied = if passes > 2 { patch.amplification_bytes() } else { 0 };
-                let document = largest().saturating_add(copied);
-                document
-                    .saturating_mul(passes)
-                    .min(budget)
-                    .saturating_add(document.saturating_mul(VALIDATION_PASSES))
-            }
+            Change::Patch { patch, .. } => patch_work_bytes(patch, input_bytes_max()),
         }
     }
 }
 
+/// The work of patching a document of this size, and of validating the result.
+fn patch_work_bytes(patch: &Patch, document_bytes: usize) -> usize {
+    let (passes, budget) = match patch {
+        // A `move` searches the document twice, but the patch's own budget counts only one search. So both numbers are doubled.
+        Patch::Operations(list) => (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX),
+        Patch::Merge(value) => (value.shape().depth, WORK_BYTES_MAX),
+    };
+    // One operation takes two passes. Any further one may also pass over what those before it have copied.
+    let copied_bytes = if passes > 2 { patch.amplification_bytes() } else { 0 };
+    let grown_bytes = document_bytes.saturating_add(copied_bytes);
+    let patching_bytes = grown_bytes.saturating_mul(passes).min(budget);
+    let validation_bytes = grown_bytes.saturating_mul(VALIDATION_PASSES);
+    patching_bytes.saturating_add(validation_bytes)
+}
+
+/// These bytes, or 0 if they are negligible.
 fn significant(bytes: usize) -> usize {
     if bytes < NEGLIGIBLE_BYTES { 0 } else { bytes }
 }
