@@ -17,7 +17,7 @@
 mod tests;
 
 use crate::collection::Collection;
-use crate::digest_writer::{DigestCursor, DigestWriter, ItemState, SliceEnd};
+use crate::digest_writer::{DigestCursor, DigestWriter, ItemState, NO_ID, NO_KEY, NO_VALUE, SliceEnd};
 use crate::key::Key;
 use crate::records::Records;
 use crate::transaction::commit_ids::CommitIds;
@@ -151,11 +151,11 @@ impl Records {
     }
 }
 
-fn numbers(tx: &TxId) -> [u64; 3] {
+fn tx_numbers(tx: &TxId) -> [u64; 3] {
     [tx.partition.0.into(), tx.session, tx.seq]
 }
 
-/// The numbers that a partition has once.
+/// Writes one item with the state that belongs to the partition as a whole.
 fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Written {
     let horizon = records.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
     let mut fields = vec![records.removed, records.versioning.version_offset, records.clock_us()];
@@ -165,14 +165,14 @@ fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Writ
     fields.extend(records.placement_override.iter().map(|node| node.0));
     fields.extend(records.key_ages.iter().flat_map(|age| [age.up_to, age.age_ms]));
     fields.extend(records.sessions.spent_names.iter().flat_map(|spent| spent.fields()));
-    to.item(b"", [0; 3], &fields, b"")
+    to.item(NO_KEY, NO_ID, &fields, NO_VALUE)
 }
 
 fn sessions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (index, session) in records.sessions.iter().filter(|(index, _)| *index >= from.id[0]) {
         let mut fields = vec![session.gateway.0, session.nonce, session.acked_up_to];
         fields.extend(session.results.iter().map(|(seq, _)| *seq));
-        to.item(b"", [index, 0, 0], &fields, b"")?;
+        to.item(NO_KEY, [index, 0, 0], &fields, NO_VALUE)?;
     }
     Ok(())
 }
@@ -187,13 +187,14 @@ fn locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Writt
             Intent::PutKeepingTtl(_) => (4, 0),
         };
         let value = lock.intent.value().map_or(&[][..], |value| value.as_bytes());
-        to.item(key.as_bytes(), numbers(&lock.tx), &[lock.version, kind, ttl_ms], value)?;
+        to.item(key.as_bytes(), tx_numbers(&lock.tx), &[lock.version, kind, ttl_ms], value)?;
     }
     Ok(())
 }
 
 fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
-    for ((session, seq), decision) in records.decisions.range((from.id[0], from.id[1])..) {
+    let [first_session, first_seq, _] = from.id;
+    for ((session, seq), decision) in records.decisions.range((first_session, first_seq)..) {
         let fields = match decision {
             // The last field tells a commit without participants from an abort.
             Decision::Committed(participants) => {
@@ -201,15 +202,16 @@ fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> W
             }
             Decision::Aborted => Vec::new(),
         };
-        to.item(b"", [*session, *seq, 0], &fields, b"")?;
+        to.item(NO_KEY, [*session, *seq, 0], &fields, NO_VALUE)?;
     }
     Ok(())
 }
 
 fn commits(ids: &CommitIds, from: &DigestCursor, to: &mut DigestWriter) -> Written {
-    let first = CommitId { session: CommitSessionId(from.id[0]), seq: from.id[1] };
+    let [session, seq, _] = from.id;
+    let first = CommitId { session: CommitSessionId(session), seq };
     for (id, (index, was_committed)) in ids.iter_from(first) {
-        to.item(b"", [id.session.0, id.seq, 0], &[index, u64::from(was_committed)], b"")?;
+        to.item(NO_KEY, [id.session.0, id.seq, 0], &[index, u64::from(was_committed)], NO_VALUE)?;
     }
     Ok(())
 }
@@ -221,16 +223,17 @@ fn commits_with_points(records: &Records, from: &DigestCursor, to: &mut DigestWr
 
 fn ttls(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (key, (version, ttl_ms)) in records.expiring.range::<Key, _>(&from.key..) {
-        to.item(key.as_bytes(), [0; 3], &[*version, *ttl_ms], b"")?;
+        to.item(key.as_bytes(), NO_ID, &[*version, *ttl_ms], NO_VALUE)?;
     }
     Ok(())
 }
 
 fn holders(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
-    let partition = PartitionId(u32::try_from(from.id[0]).unwrap_or(u32::MAX));
-    for (tx, holder) in tx_state.holders.range(TxId { partition, session: from.id[1], seq: from.id[2] }..) {
-        to.item(b"", numbers(tx), &[holder.started_us], b"")?;
+    let [partition, session, seq] = from.id;
+    let partition = PartitionId(u32::try_from(partition).unwrap_or(u32::MAX));
+    for (tx, holder) in tx_state.holders.range(TxId { partition, session, seq }..) {
+        to.item(NO_KEY, tx_numbers(tx), &[holder.started_us], NO_VALUE)?;
     }
     Ok(())
 }
@@ -238,7 +241,8 @@ fn holders(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Wri
 fn shared_locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
     for (key, holders) in tx_state.shared.range::<Key, _>(&from.key..) {
-        to.item(key.as_bytes(), [0; 3], &holders.iter().flat_map(numbers).collect::<Vec<_>>(), b"")?;
+        let fields: Vec<u64> = holders.iter().flat_map(tx_numbers).collect();
+        to.item(key.as_bytes(), NO_ID, &fields, NO_VALUE)?;
     }
     Ok(())
 }
@@ -246,7 +250,7 @@ fn shared_locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -
 fn expired_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
     for key in tx_state.expired.range::<Key, _>(&from.key..) {
-        to.item(key.as_bytes(), [0; 3], &[], b"")?;
+        to.item(key.as_bytes(), NO_ID, &[], NO_VALUE)?;
     }
     Ok(())
 }
@@ -254,7 +258,7 @@ fn expired_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -
 fn plain_keys(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (key, record) in records.records_from(Bound::Included(&from.key)) {
         let value = record.value.as_ref().map_or(&[][..], |value| value.as_bytes());
-        to.item(key.as_bytes(), [0; 3], &[record.version], value)?;
+        to.item(key.as_bytes(), NO_ID, &[record.version], value)?;
     }
     Ok(())
 }

@@ -14,6 +14,17 @@ const BUFFER_BYTES: usize = 4 << 10;
 const SKIPPED_MAX: usize = 500_000;
 /// A listing has only the size and the hash of a larger value.
 const LISTED_VALUE_BYTES_MAX: usize = 16 << 10;
+/// The most bytes that a cursor encodes to, without its names.
+const CURSOR_FIELDS_BYTES: usize = 40;
+/// The most bytes that the state of an item encodes to, without its value.
+const STATE_FIELDS_BYTES: usize = 32;
+
+/// The key of an item that numbers alone name.
+pub(crate) const NO_KEY: &[u8] = b"";
+/// The numbers of an item that its key alone names.
+pub(crate) const NO_ID: [u64; 3] = [0; 3];
+/// The value of an item that has only fields.
+pub(crate) const NO_VALUE: &[u8] = b"";
 
 /// The name of an item of a partition's state. A slice begins at the first item that is not before it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -37,7 +48,7 @@ impl Default for DigestCursor {
 impl DigestCursor {
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        40 + self.collection.as_bytes().len() + self.key.as_bytes().len()
+        CURSOR_FIELDS_BYTES + self.collection.as_bytes().len() + self.key.as_bytes().len()
     }
 }
 
@@ -70,7 +81,7 @@ impl ItemState {
 
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        32 + self.value.as_ref().map_or(0, |value| value.as_bytes().len())
+        STATE_FIELDS_BYTES + self.value.as_ref().map_or(0, |value| value.as_bytes().len())
     }
 }
 
@@ -96,19 +107,18 @@ pub(crate) struct DigestWriter {
 
 impl DigestWriter {
     pub(crate) fn new(bytes_max: usize) -> DigestWriter {
-        let (crc, buffer) = Default::default();
         DigestWriter {
             section: 0,
             collection: Key::new(b""),
             listed: None,
-            crc,
-            buffer,
+            crc: crc32fast::Hasher::new(),
+            buffer: Vec::new(),
             left_bytes: bytes_max.max(1),
             skipped: 0,
         }
     }
 
-    /// Adds an item, unless the slice is full.
+    /// Adds an item, unless the slice is full. `key` and `id` name it, and `fields` and `value` are its contents.
     pub(crate) fn item(
         &mut self,
         key: &[u8],
@@ -124,7 +134,8 @@ impl DigestWriter {
         if let Some(listed) = &mut self.listed {
             listed.push((cursor(), ItemState::new(fields, value)));
         }
-        let (name, before) = (self.collection.as_bytes(), self.buffer.len());
+        let name = self.collection.as_bytes();
+        let buffered_before = self.buffer.len();
         self.buffer.push(self.section);
         let lengths = [name.len(), key.len(), fields.len(), value.len()].map(to_u64);
         for number in lengths.iter().chain(&id).chain(fields) {
@@ -132,7 +143,8 @@ impl DigestWriter {
         }
         self.buffer.extend_from_slice(name);
         self.buffer.extend_from_slice(key);
-        self.left_bytes = self.left_bytes.saturating_sub(self.buffer.len() - before + value.len());
+        let item_bytes = self.buffer.len() - buffered_before + value.len();
+        self.left_bytes = self.left_bytes.saturating_sub(item_bytes);
         if self.buffer.len() + value.len() < BUFFER_BYTES {
             self.buffer.extend_from_slice(value);
         } else {

@@ -9,6 +9,14 @@
 //! in the same stream. The metadata follows the keys, and the snapshot equals the sender's state at the
 //! moment when the last chunk was built. The sender keeps no frozen copy of the keys, and no write waits.
 //!
+//! For example, the keys are `a`, `b`, `c` and `d`, and two of them fit into a chunk:
+//!
+//! | chunk | contents | written afterwards |
+//! |---|---|---|
+//! | 0 | `a`, `b` | `a`, which is marked as changed, and `d`, which was not sent yet |
+//! | 1 | `a` again, `c` | |
+//! | 2 | `d`, the metadata | |
+//!
 //! Invariants:
 //! 1. After the last chunk, the receiver has the sender's state at that moment. Only a cached result that is too large
 //!    for a chunk arrives truncated.
@@ -41,22 +49,28 @@ use std::collections::BTreeMap;
 /// In the first round, the last chunk may carry only an eighth of the limit on metadata: the limit divided by 2 to this power.
 /// The allowance doubles with each round, so that a snapshot ends although the metadata keeps changing.
 const ROUNDS_TO_LIMIT: u32 = 3;
+/// The most bytes that a record encodes to, without its key and value.
+const RECORD_FIELDS_BYTES: usize = 24;
+/// The most bytes that the number, lengths and tags of a chunk encode to.
+const CHUNK_FIELDS_BYTES: usize = 24;
 
 /// Approximate bytes that still fit into a chunk.
-struct ChunkBudget(usize);
+struct ChunkBudget {
+    bytes_left: usize,
+}
 
 impl ChunkBudget {
     fn has_space(&self) -> bool {
-        self.0 > 0
+        self.bytes_left > 0
     }
 
     fn spend(&mut self, bytes: usize) {
-        self.0 = self.0.saturating_sub(bytes);
+        self.bytes_left = self.bytes_left.saturating_sub(bytes);
     }
 }
 
 fn record_wire_bytes(key: &Key, value: Option<ValueRef<'_>>) -> usize {
-    24 + key.as_bytes().len() + value.map_or(0, |v| v.as_bytes().len())
+    RECORD_FIELDS_BYTES + key.as_bytes().len() + value.map_or(0, |v| v.as_bytes().len())
 }
 
 /// One chunk of a snapshot.
@@ -80,7 +94,8 @@ impl SnapshotChunk {
             record_wire_bytes(key, record.as_ref().and_then(|r| r.value.as_ref()).map(ValueRef::from))
         });
         let histories = self.histories.iter().map(KeyHistoryChunk::size_bytes);
-        24 + records.chain(histories).chain(self.metadata.iter().map(|m| m.size_bytes())).sum::<usize>()
+        let metadata_bytes = self.metadata.as_ref().map_or(0, |metadata| metadata.size_bytes());
+        CHUNK_FIELDS_BYTES + records.chain(histories).sum::<usize>() + metadata_bytes
     }
 
     /// Whether it completes its snapshot.
@@ -117,19 +132,19 @@ impl Records {
 
     /// Cancels an outgoing snapshot.
     pub fn end_snapshot(&mut self, id: u64) {
-        self.outgoing.extract_if(.., |o| o.id == id).for_each(|ended| ended.discard(&mut self.garbage));
+        self.outgoing.extract_if(.., |out| out.id == id).for_each(|ended| ended.discard(&mut self.garbage));
     }
 
     /// Builds the next chunk, of about `bytes_max`. The last one completes the snapshot at the current state.
     ///
     /// Returns `None` if the snapshot has ended, as it does when a large collection that it has begun to send is replaced.
     pub fn next_chunk(&mut self, id: u64, bytes_max: usize) -> Option<SnapshotChunk> {
-        let i = self.outgoing.iter().position(|o| o.id == id)?;
-        let mut out = self.outgoing.swap_remove(i);
+        let position = self.outgoing.iter().position(|out| out.id == id)?;
+        let mut out = self.outgoing.swap_remove(position);
         let mut chunk =
             SnapshotChunk { number: out.next, records: Vec::new(), histories: Vec::new(), metadata: None };
         out.next += 1;
-        let mut budget = ChunkBudget(bytes_max);
+        let mut budget = ChunkBudget { bytes_left: bytes_max };
         let has_all_keys = self.add_changed(&mut out, &mut chunk, &mut budget)
             && self.add_keys(&mut out, &mut chunk, &mut budget)
             && self.add_collections(&mut out, &mut chunk, &mut budget);
@@ -157,13 +172,13 @@ impl Records {
 
     /// The size of the events that were added to an outgoing snapshot's remainder since the last call.
     pub fn take_new_event_bytes(&mut self, id: u64) -> usize {
-        let Some(out) = self.outgoing.iter_mut().find(|o| o.id == id) else { return 0 };
+        let Some(out) = self.outgoing.iter_mut().find(|out| out.id == id) else { return 0 };
         out.events.take_new_bytes(&self.history)
     }
 
     /// The size of the keys and values that an outgoing snapshot has yet to send. `None` if there are more than `keys_max`.
     pub fn snapshot_remainder_bytes(&self, id: u64, keys_max: usize) -> Option<usize> {
-        let Some(out) = self.outgoing.iter().find(|o| o.id == id) else { return Some(0) };
+        let Some(out) = self.outgoing.iter().find(|out| out.id == id) else { return Some(0) };
         let changed = out.changed.iter().map(|(cursor, since)| match cursor {
             SnapshotCursor::Key(key) => record_wire_bytes(key, self.record(key).and_then(|r| r.value)),
             SnapshotCursor::CollectionKey(name, key) => {
@@ -177,24 +192,30 @@ impl Records {
             Some(SnapshotCursor::CollectionKey(name, key)) => (None, Some((name, key))),
         };
         let plain = plain_from.into_iter().flat_map(|from| self.records_from(from));
-        let collections =
-            self.collections.all.iter().filter(|(name, _)| resume_at.is_none_or(|at| at.0 <= *name));
+        let plain = plain.map(|(key, record)| record_wire_bytes(key, record.value));
+        let is_unfinished = |name: &Key| resume_at.is_none_or(|(last_name, _)| last_name <= name);
+        let collections = self.collections.all.iter().filter(|(name, _)| is_unfinished(name));
         let histories = collections.flat_map(|(name, collection)| {
-            let from =
-                resume_at.filter(|at| at.0 == name).map_or(Bound::Unbounded, |at| Bound::Excluded(at.1));
+            let from = match resume_at {
+                Some((last_name, last_key)) if last_name == name => Bound::Excluded(last_key),
+                Some(_) | None => Bound::Unbounded,
+            };
             collection.histories_wire_bytes(from)
         });
-        let mut sizes =
-            plain.map(|(key, record)| record_wire_bytes(key, record.value)).chain(changed).chain(histories);
+        let mut sizes = plain.chain(changed).chain(histories);
         let bytes = sizes.by_ref().take(keys_max).sum::<usize>() + self.history.unsent_bytes(&out.events);
-        if sizes.next().is_some() { None } else { Some(bytes) }
+        let has_more_keys = sizes.next().is_some();
+        if has_more_keys { None } else { Some(bytes) }
     }
 
     /// Announces a large collection, so that the receiver knows which of the versions that follow have events.
     fn announcement(&self, out: &mut OutgoingSnapshot, chunk: &SnapshotChunk) -> Option<Part> {
         let name = &chunk.histories.last()?.collection;
-        let large = self.collections.all.get(name).filter(|c| c.item_count() > IMMEDIATE_KEYS_MAX)?;
-        out.parts.announce(large.metadata(name, false))
+        let collection = self.collections.all.get(name)?;
+        if collection.item_count() <= IMMEDIATE_KEYS_MAX {
+            return None;
+        }
+        out.parts.announce(collection.metadata(name, false))
     }
 
     /// The metadata of a chunk after all keys are sent: first the events and the leases, then the rest.
@@ -205,15 +226,20 @@ impl Records {
             out.leases.get_or_insert_default();
         }
         let mut changes = Vec::new();
-        let has_all_events = self.history.send_events(&mut out.events, &mut budget.0, |queue, run| {
-            changes.push((ItemName::Events(queue), Some(Item::Events(Box::new(run)))));
-        });
-        if !has_all_events
-            || out.leases.as_mut().is_some_and(|progress| !self.add_leases(progress, &mut changes, budget))
-        {
+        let has_all_events =
+            self.history.send_events(&mut out.events, &mut budget.bytes_left, |queue, run| {
+                changes.push((ItemName::Events(queue), Some(Item::Events(Box::new(run)))));
+            });
+        if !has_all_events {
             return Form::Part(Part { changes, is_last: false });
         }
-        let mut form = self.next_metadata(out, budget.0);
+        if let Some(progress) = &mut out.leases {
+            let has_all_leases = self.add_leases(progress, &mut changes, budget);
+            if !has_all_leases {
+                return Form::Part(Part { changes, is_last: false });
+            }
+        }
+        let mut form = self.next_metadata(out, budget.bytes_left);
         if let Form::Part(part) = &mut form {
             part.changes.extend(changes);
         }
@@ -230,17 +256,17 @@ impl Records {
         while budget.has_space()
             && let Some((name, id)) = progress.changed.pop_first()
         {
-            budget.spend(change_bytes(changes.push_mut(lease_change(
-                &name,
-                id,
-                self.collections.get(&name).lease(id),
-            ))));
+            let change = lease_change(&name, id, self.collections.get(&name).lease(id));
+            budget.spend(change_bytes(&change));
+            changes.push(change);
         }
         for (name, id, lease) in self.collections.leases_after(progress.sent_up_to.clone()) {
             if !budget.has_space() {
                 return false;
             }
-            budget.spend(change_bytes(changes.push_mut(lease_change(name, id, Some(lease)))));
+            let change = lease_change(name, id, Some(lease));
+            budget.spend(change_bytes(&change));
+            changes.push(change);
             progress.sent_up_to = Some((name.clone(), id));
         }
         progress.changed.is_empty()
@@ -248,29 +274,31 @@ impl Records {
 
     /// The whole metadata if it fits into one chunk, and otherwise its next part.
     fn next_metadata(&self, out: &mut OutgoingSnapshot, bytes_max: usize) -> Form {
-        if !out.parts.has_unsent() {
-            let (mut whole, limit, rounds) =
-                (self.whole_metadata(out.leases.is_none()), out.metadata_bytes_max, out.parts.rounds);
-            let last_bytes_max = limit >> ROUNDS_TO_LIMIT.saturating_sub(rounds);
-            whole.truncate_results(limit);
-            // Only metadata of which no round was sent can travel whole. That form also has to list the leases itself, and
-            // cannot encode the state of later feature levels.
-            let fits = rounds == 0 && whole.size_bytes() <= last_bytes_max;
-            if fits && out.leases.is_none() && !whole.needs_parts() {
-                return Form::Whole(Box::new(whole));
-            } else if rounds > ROUNDS_TO_LIMIT {
-                // The rounds have not converged even at the full limit. Cached results that change faster than they can be sent
-                // are truncated, which makes the next difference small.
-                whole.truncate_results(SMALL_RESULT_BYTES);
-            }
-            if let Some(last) = out.parts.begin_round(whole, last_bytes_max) {
-                return Form::Part(last);
-            }
+        if out.parts.has_unsent() {
+            return Form::Part(out.parts.next_part(bytes_max));
         }
-        Form::Part(out.parts.next_part(bytes_max))
+        let rounds = out.parts.rounds;
+        let last_bytes_max = out.metadata_bytes_max >> ROUNDS_TO_LIMIT.saturating_sub(rounds);
+        let lists_leases = out.leases.is_none();
+        let mut whole = self.whole_metadata(lists_leases);
+        whole.truncate_results(out.metadata_bytes_max);
+        // Only metadata of which no round was sent can travel whole. That form also has to list the leases itself, and
+        // cannot encode the state of later feature levels.
+        if rounds == 0 && whole.size_bytes() <= last_bytes_max && lists_leases && !whole.needs_parts() {
+            return Form::Whole(Box::new(whole));
+        }
+        if rounds > ROUNDS_TO_LIMIT {
+            // The rounds have not converged even at the full limit. Cached results that change faster than they can be sent
+            // are truncated, which makes the next difference small.
+            whole.truncate_results(SMALL_RESULT_BYTES);
+        }
+        match out.parts.begin_round(whole, last_bytes_max) {
+            Some(last) => Form::Part(last),
+            None => Form::Part(out.parts.next_part(bytes_max)),
+        }
     }
 
-    /// Adds the keys that changed after they were sent. Like the next two, returns whether all of them fit.
+    /// Adds the keys that changed after they were sent. Returns whether all of them fit.
     fn add_changed(
         &self,
         out: &mut OutgoingSnapshot,
@@ -287,13 +315,14 @@ impl Records {
                     chunk.records.push((key, record.map(RecordRef::to_record)));
                 }
                 SnapshotCursor::CollectionKey(name, key) => {
-                    add_history(&self.collections.get(&name), (&name, &key), since, out, chunk, budget);
+                    add_history(&self.collections.get(&name), &name, &key, since, out, chunk, budget);
                 }
             }
         }
         out.changed.is_empty()
     }
 
+    /// Adds the plain keys that were not sent yet. Returns whether all of them fit.
     fn add_keys(
         &self,
         out: &mut OutgoingSnapshot,
@@ -317,6 +346,7 @@ impl Records {
         true
     }
 
+    /// Adds the keys of collections that were not sent yet. Returns whether all of them fit.
     fn add_collections(
         &self,
         out: &mut OutgoingSnapshot,
@@ -330,13 +360,16 @@ impl Records {
         };
         let from = resume_at.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
         for (name, collection) in self.collections.all.range((from, Bound::Unbounded)) {
-            let after = resume_at.as_ref().filter(|b| b.0 == *name).map(|b| &b.1);
+            let after = match &resume_at {
+                Some((last_name, last_key)) if last_name == name => Some(last_key),
+                Some(_) | None => None,
+            };
             for key in collection.history_keys(after) {
                 if !budget.has_space() {
                     return false;
                 }
                 out.sent_up_to = Some(SnapshotCursor::CollectionKey(name.clone(), key.clone()));
-                add_history(collection, (name, key), 0, out, chunk, budget);
+                add_history(collection, name, key, 0, out, chunk, budget);
             }
         }
         // The versions of the last key that did not fit were marked as changed.
@@ -345,12 +378,12 @@ impl Records {
 
     fn whole_metadata(&self, with_leases: bool) -> Whole {
         Whole {
-            sessions: self.sessions.iter().map(|(i, t)| (i, t.clone())).collect(),
-            locks: self.locks.iter().map(|(k, l)| (k.clone(), l.clone())).collect(),
-            decisions: self.decisions.iter().map(|(n, d)| (*n, d.clone())).collect(),
+            sessions: self.sessions.iter().map(|(id, session)| (id, session.clone())).collect(),
+            locks: self.locks.iter().map(|(key, lock)| (key.clone(), lock.clone())).collect(),
+            decisions: self.decisions.iter().map(|(tx, decision)| (*tx, decision.clone())).collect(),
             commits: self.commits.iter_from(CommitId::default()).collect(),
             removed: self.removed,
-            expiring: self.expiring.iter().map(|(k, m)| (k.clone(), *m)).collect(),
+            expiring: self.expiring.iter().map(|(key, ttl)| (key.clone(), *ttl)).collect(),
             collections: self.collections.metadata(with_leases),
             collections_dropped: self.collections.encoded_start(),
             versioning: self.versioning,
@@ -366,13 +399,14 @@ impl Records {
 /// Adds the versions of a key from revision `since` on. Those that do not fit are left for the next chunk.
 fn add_history(
     collection: &Collection,
-    (name, key): (&Key, &Key),
+    name: &Key,
+    key: &Key,
     since: Index,
     out: &mut OutgoingSnapshot,
     chunk: &mut SnapshotChunk,
     budget: &mut ChunkBudget,
 ) {
-    let (history, rest) = collection.history_chunk(name, key, since, budget.0);
+    let (history, rest) = collection.history_chunk(name, key, since, budget.bytes_left);
     budget.spend(history.size_bytes());
     chunk.histories.push(history);
     if let Some(revision) = rest {

@@ -29,10 +29,14 @@ use crate::transaction::{CommitId, Decision, KeyLock, Lock, TxId};
 use crate::ttl::KeyAge;
 use ring::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The most bytes that the fixed fields of an item and of its name encode to.
 const ITEM_BYTES: usize = 64;
+/// The most bytes that a node's ID encodes to.
+const NODE_ID_BYTES: usize = 10;
+/// The most bytes that a partition's ID encodes to.
+const PARTITION_ID_BYTES: usize = 5;
 
 /// The metadata in one chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq)]
@@ -179,7 +183,7 @@ impl Item {
 }
 
 fn decision_bytes(decision: &Decision) -> usize {
-    if let Decision::Committed(participants) = decision { 5 * participants.len() } else { 0 }
+    if let Decision::Committed(participants) = decision { PARTITION_ID_BYTES * participants.len() } else { 0 }
 }
 
 pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
@@ -205,7 +209,7 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
         | ItemName::KeyAge(_) => 0,
     };
     let of_item = item.as_ref().map_or(0, |item| match item {
-        Item::Partition { placement_override, .. } => 10 * placement_override.len(),
+        Item::Partition { placement_override, .. } => NODE_ID_BYTES * placement_override.len(),
         Item::Result(result) => result.size_bytes(),
         Item::Lock(lock) => lock.intent.size_bytes(),
         Item::Decision(decision) => decision_bytes(decision),
@@ -232,26 +236,50 @@ pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
 impl Whole {
     /// An upper bound of its encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
-        let len = |key: &Key| key.as_bytes().len();
-        let sessions = self.sessions.iter().map(|(_, s)| 48 + ITEM_BYTES * s.results.len() + s.size_bytes());
-        let locks = self.locks.iter().map(|(key, lock)| 48 + len(key) + lock.intent.size_bytes());
-        let decisions = self.decisions.iter().map(|(_, decision)| 32 + decision_bytes(decision));
-        let expiring = self.expiring.iter().map(|(key, _)| 24 + len(key));
-        let collections = self.collections.iter().map(|c| 32 + len(&c.name) + 30 * c.leases.len());
-        let lists: usize = sessions.chain(locks).chain(decisions).chain(expiring).chain(collections).sum();
-        96 + lists + 32 * self.commits.len() + 10 * self.placement_override.len()
+        // The most bytes that the numbers, tags and lengths of each kind of entry encode to.
+        const PARTITION_BYTES: usize = 96;
+        const SESSION_BYTES: usize = 48;
+        const LOCK_BYTES: usize = 48;
+        const DECISION_BYTES: usize = 32;
+        const COMMIT_BYTES: usize = 32;
+        const TTL_BYTES: usize = 24;
+        const COLLECTION_BYTES: usize = 32;
+        const LEASE_BYTES: usize = 30;
+
+        let mut bytes = PARTITION_BYTES
+            + NODE_ID_BYTES * self.placement_override.len()
+            + COMMIT_BYTES * self.commits.len();
+        for (_, session) in &self.sessions {
+            bytes += SESSION_BYTES + ITEM_BYTES * session.results.len() + session.size_bytes();
+        }
+        for (key, lock) in &self.locks {
+            bytes += LOCK_BYTES + key.as_bytes().len() + lock.intent.size_bytes();
+        }
+        for (_, decision) in &self.decisions {
+            bytes += DECISION_BYTES + decision_bytes(decision);
+        }
+        for (key, _) in &self.expiring {
+            bytes += TTL_BYTES + key.as_bytes().len();
+        }
+        for collection in &self.collections {
+            bytes +=
+                COLLECTION_BYTES + collection.name.as_bytes().len() + LEASE_BYTES * collection.leases.len();
+        }
+        bytes
     }
 
     /// Whether it has state that only parts can carry.
     pub(crate) fn needs_parts(&self) -> bool {
+        let has_newer_options = |collection: &CollectionMetadata| {
+            !collection.remaining_ms.is_empty()
+                || !collection.ending_with_keys.is_empty()
+                || collection.quota.is_set()
+        };
         !self.key_ages.is_empty()
             || self.tx_state.is_some()
             || self.spent_names.is_some()
             || self.history.is_some()
-            || self
-                .collections
-                .iter()
-                .any(|c| !c.remaining_ms.is_empty() || !c.ending_with_keys.is_empty() || c.quota.is_set())
+            || self.collections.iter().any(has_newer_options)
     }
 
     /// Truncates the cached results that are larger than `bytes_max`.
@@ -283,38 +311,13 @@ impl Whole {
         for (key, (version, ttl_ms)) in self.expiring {
             all.push((ItemName::Ttl(key), Item::Ttl { version, ttl_ms }));
         }
-        all.extend(
-            self.key_ages.iter().map(|a| (ItemName::KeyAge(a.up_to), Item::KeyAge { age_ms: a.age_ms })),
-        );
+        let age_item = |age: &KeyAge| (ItemName::KeyAge(age.up_to), Item::KeyAge { age_ms: age.age_ms });
+        all.extend(self.key_ages.iter().map(age_item));
         for collection in self.collections {
-            let CollectionMetadata { name, revision, compacted, quota, .. } = collection;
-            all.extend(Item::of_quota(quota).map(|item| (ItemName::Quota(name.clone()), item)));
-            for (id, granted, ttl_s) in collection.leases {
-                let remaining_ms = collection.remaining_ms.get(&id).copied();
-                let item =
-                    Item::of_lease(granted, ttl_s, remaining_ms, collection.ending_with_keys.contains(&id));
-                all.push((ItemName::Lease(name.clone(), id), item));
-            }
-            all.push((ItemName::Collection(name), Item::Collection { revision, compacted }));
+            push_collection_items(&mut all, collection);
         }
-        if let Some(TxState { holders, shared, expired, clock_us, horizon, once_ids }) =
-            self.tx_state.map(|tx_state| *tx_state)
-        {
-            all.push((ItemName::Transactions, Item::Transactions { clock_us, horizon }));
-            all.extend(
-                holders
-                    .into_iter()
-                    .map(|(tx, h)| (ItemName::Holder(tx), Item::Holder { started_us: h.started_us })),
-            );
-            for (key, holders) in shared {
-                all.extend(
-                    holders.into_iter().map(|tx| (ItemName::SharedLock(key.clone(), tx), Item::SharedLock)),
-                );
-            }
-            all.extend(expired.into_iter().map(|key| (ItemName::ExpiredKey(key), Item::ExpiredKey)));
-            for (id, (index, was_committed)) in once_ids.iter_from(CommitId::default()) {
-                all.push((ItemName::OnceCommit(id), Item::Commit { index, was_committed }));
-            }
+        if let Some(tx_state) = self.tx_state {
+            push_tx_items(&mut all, *tx_state);
         }
         all.into_iter().collect()
     }
@@ -334,17 +337,17 @@ impl Whole {
                     ItemName::Partition,
                     Item::Partition { removed, dropped, versioning, placement_override },
                 ) => {
-                    (whole.removed, whole.collections_dropped) = (removed, dropped);
-                    (whole.versioning, whole.placement_override) = (versioning, placement_override);
+                    whole.removed = removed;
+                    whole.collections_dropped = dropped;
+                    whole.versioning = versioning;
+                    whole.placement_override = placement_override;
                 }
                 (ItemName::Session(index), Item::Session { gateway, nonce, acked_up_to }) => {
-                    whole
-                        .sessions
-                        .push((index, ClientSession { gateway, nonce, acked_up_to, results: Vec::new() }));
+                    let session = ClientSession { gateway, nonce, acked_up_to, results: Vec::new() };
+                    whole.sessions.push((index, session));
                 }
                 (ItemName::Result(index, seq), Item::Result(result)) => {
-                    let i = whole.sessions.binary_search_by_key(&index, |(index, _)| *index).ok()?;
-                    whole.sessions.get_mut(i)?.1.results.push((seq, result));
+                    whole.session(index)?.results.push((seq, result));
                 }
                 (ItemName::SpentNames, Item::SpentNames(spent)) => whole.spent_names = Some(spent),
                 (ItemName::History, Item::History(outline)) => whole.history = Some(outline),
@@ -365,14 +368,13 @@ impl Whole {
                     whole.key_ages.push(KeyAge { up_to, age_ms })
                 }
                 (ItemName::Collection(name), Item::Collection { revision, compacted }) => {
-                    let (leases, remaining_ms, ending_with_keys) = Default::default();
                     whole.collections.push(CollectionMetadata {
                         name,
                         revision,
                         compacted,
-                        leases,
-                        remaining_ms,
-                        ending_with_keys,
+                        leases: Vec::new(),
+                        remaining_ms: BTreeMap::new(),
+                        ending_with_keys: BTreeSet::new(),
                         quota: CollectionQuota::NONE,
                     });
                 }
@@ -380,7 +382,7 @@ impl Whole {
                     whole.collection(&name)?.quota.bytes = Some(quota_bytes);
                 }
                 (ItemName::Quota(name), Item::KeyQuota(quota)) => whole.collection(&name)?.quota = quota,
-                other => whole.add_txn_item(other)?,
+                other => whole.add_tx_item(other)?,
             }
         }
         if !once_ids.is_empty() {
@@ -390,11 +392,12 @@ impl Whole {
     }
 
     /// Adds an item of `TxState`. Returns `None` for any other item, or if the name and the content are of different kinds.
-    fn add_txn_item(&mut self, named: (ItemName, Item)) -> Option<()> {
+    fn add_tx_item(&mut self, named: (ItemName, Item)) -> Option<()> {
         let tx_state = self.tx_state.get_or_insert_default();
         match named {
             (ItemName::Transactions, Item::Transactions { clock_us, horizon }) => {
-                (tx_state.clock_us, tx_state.horizon) = (clock_us, horizon)
+                tx_state.clock_us = clock_us;
+                tx_state.horizon = horizon;
             }
             (ItemName::Holder(tx), Item::Holder { started_us }) => {
                 tx_state.holders.entry(tx).or_default().started_us = started_us
@@ -406,9 +409,45 @@ impl Whole {
         Some(())
     }
 
+    fn session(&mut self, id: Index) -> Option<&mut ClientSession> {
+        let position = self.sessions.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        self.sessions.get_mut(position).map(|(_, session)| session)
+    }
+
     fn collection(&mut self, name: &Key) -> Option<&mut CollectionMetadata> {
         let i = self.collections.binary_search_by(|c| c.name.cmp(name)).ok()?;
         self.collections.get_mut(i)
+    }
+}
+
+fn push_collection_items(items: &mut Vec<(ItemName, Item)>, collection: CollectionMetadata) {
+    let CollectionMetadata { name, revision, compacted, quota, .. } = collection;
+    if let Some(item) = Item::of_quota(quota) {
+        items.push((ItemName::Quota(name.clone()), item));
+    }
+    for (id, granted, ttl_s) in collection.leases {
+        let remaining_ms = collection.remaining_ms.get(&id).copied();
+        let ends_with_keys = collection.ending_with_keys.contains(&id);
+        let item = Item::of_lease(granted, ttl_s, remaining_ms, ends_with_keys);
+        items.push((ItemName::Lease(name.clone(), id), item));
+    }
+    items.push((ItemName::Collection(name), Item::Collection { revision, compacted }));
+}
+
+fn push_tx_items(items: &mut Vec<(ItemName, Item)>, tx_state: TxState) {
+    let TxState { holders, shared, expired, clock_us, horizon, once_ids } = tx_state;
+    items.push((ItemName::Transactions, Item::Transactions { clock_us, horizon }));
+    items.extend(
+        holders
+            .into_iter()
+            .map(|(tx, holder)| (ItemName::Holder(tx), Item::Holder { started_us: holder.started_us })),
+    );
+    for (key, sharers) in shared {
+        items.extend(sharers.into_iter().map(|tx| (ItemName::SharedLock(key.clone(), tx), Item::SharedLock)));
+    }
+    items.extend(expired.into_iter().map(|key| (ItemName::ExpiredKey(key), Item::ExpiredKey)));
+    for (id, (index, was_committed)) in once_ids.iter_from(CommitId::default()) {
+        items.push((ItemName::OnceCommit(id), Item::Commit { index, was_committed }));
     }
 }
 
@@ -456,13 +495,15 @@ impl PartSender {
         if changes.iter().map(change_bytes).sum::<usize>() <= last_bytes_max {
             return Some(Part { changes, is_last: true });
         }
-        (self.unsent, self.rounds) = (changes.into(), self.rounds + 1);
+        self.unsent = changes.into();
+        self.rounds += 1;
         None
     }
 
     /// The next changes of the round, until they reach `bytes_max`.
     pub(crate) fn next_part(&mut self, bytes_max: usize) -> Part {
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max
             && let Some(change) = self.unsent.pop_front()
         {
@@ -495,11 +536,11 @@ pub(crate) mod encoding {
     ) -> Result<S::Ok, S::Error> {
         match metadata.as_ref().map(|metadata| &metadata.0) {
             None => Encoded::None,
-            Some(Form::Whole(m)) if !m.placement_override.is_empty() => {
-                Encoded::WithOverride(m, m.versioning, m.placement_override.clone())
+            Some(Form::Whole(whole)) if !whole.placement_override.is_empty() => {
+                Encoded::WithOverride(whole, whole.versioning, whole.placement_override.clone())
             }
-            Some(Form::Whole(m)) if m.versioning == Versioning::default() => Encoded::Some(m),
-            Some(Form::Whole(m)) => Encoded::WithVersioning(m, m.versioning),
+            Some(Form::Whole(whole)) if whole.versioning == Versioning::default() => Encoded::Some(whole),
+            Some(Form::Whole(whole)) => Encoded::WithVersioning(whole, whole.versioning),
             Some(Form::Part(part)) => Encoded::Part(part),
         }
         .serialize(to)
@@ -508,13 +549,13 @@ pub(crate) mod encoding {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         from: D,
     ) -> Result<Option<Box<SnapshotMetadata>>, D::Error> {
-        let whole = |whole| Form::Whole(Box::new(whole));
+        let as_form = |whole| Form::Whole(Box::new(whole));
         let form = match Encoded::<Whole, Part>::deserialize(from)? {
             Encoded::None => return Ok(None),
-            Encoded::Some(m) => whole(m),
-            Encoded::WithVersioning(m, versioning) => whole(Whole { versioning, ..m }),
-            Encoded::WithOverride(m, versioning, placement_override) => {
-                whole(Whole { versioning, placement_override, ..m })
+            Encoded::Some(whole) => as_form(whole),
+            Encoded::WithVersioning(whole, versioning) => as_form(Whole { versioning, ..whole }),
+            Encoded::WithOverride(whole, versioning, placement_override) => {
+                as_form(Whole { versioning, placement_override, ..whole })
             }
             Encoded::Part(part) => Form::Part(part),
         };

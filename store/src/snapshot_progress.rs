@@ -50,17 +50,22 @@ pub(crate) enum SnapshotCursor {
 }
 
 impl OutgoingSnapshot {
-    /// Records that the entry at `index` changed a key, which must be sent again if it was sent already.
-    pub(crate) fn mark_changed(&mut self, cursor: SnapshotCursor, index: Index) {
-        if self.sent_up_to.as_ref().is_some_and(|g| cursor <= *g) {
-            self.changed.entry(cursor).and_modify(|first| *first = index.min(*first)).or_insert(index);
+    /// Records that a key has changed from revision `since` on. It must be sent again if it was sent already.
+    pub(crate) fn mark_changed(&mut self, cursor: SnapshotCursor, since: Index) {
+        let was_sent = self.sent_up_to.as_ref().is_some_and(|last| cursor <= *last);
+        if was_sent {
+            let first = self.changed.entry(cursor).or_insert(since);
+            *first = since.min(*first);
         }
     }
 
     /// Records that a lease has changed. That matters only if leases are sent like keys, and this one was sent already.
     pub(crate) fn mark_lease(&mut self, name: &Key, id: LeaseId) {
         if let Some(leases) = &mut self.leases
-            && leases.sent_up_to.as_ref().is_some_and(|last| (name, id) <= (&last.0, last.1))
+            && leases
+                .sent_up_to
+                .as_ref()
+                .is_some_and(|(last_name, last_id)| (name, id) <= (last_name, *last_id))
         {
             leases.changed.insert((name.clone(), id));
         }
@@ -72,9 +77,9 @@ impl OutgoingSnapshot {
         let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
         if collection.item_count() > MARKED_ITEMS_MAX {
             // The snapshot can continue only if it has certainly sent nothing of this collection.
-            return self.sent_up_to < Some(cursor(&Key::new(b"")))
-                && self.leases.is_none()
-                && self.parts.rounds == 0;
+            let has_sent_no_key = self.sent_up_to < Some(cursor(&Key::new(b"")));
+            let has_sent_no_lease = self.leases.is_none() && self.parts.rounds == 0;
+            return has_sent_no_key && has_sent_no_lease;
         }
         collection.history_keys(None).for_each(|key| self.mark_changed(cursor(key), 0));
         collection.leases().for_each(|(id, _)| self.mark_lease(name, id));

@@ -22,6 +22,7 @@ pub struct IncomingSnapshot {
     history: IncomingHistory,
     /// The parts of the metadata so far, without the leases and the events.
     table: Table,
+    /// The number of the chunk that is expected next.
     next: u32,
     /// See [`IncomingSnapshot::take_replaced_bytes`].
     replaced_bytes: usize,
@@ -59,22 +60,29 @@ impl IncomingSnapshot {
             let collection = self.collections.entry(collection).or_default();
             self.replaced_bytes += collection.install_history(&key, since, versions);
         }
-        // A chunk without metadata is never the last one. From here on, `None` means that the table of parts is inconsistent.
-        let metadata = match chunk.metadata?.0 {
-            Form::Whole(whole) => Some(*whole),
+        // A chunk without metadata is never the last one.
+        match chunk.metadata?.0 {
+            Form::Whole(whole) => Some(self.finish(Some(*whole))),
             Form::Part(part) => {
-                part.changes.into_iter().for_each(|change| self.install_item(change));
+                for change in part.changes {
+                    self.install_item(change);
+                }
                 if !part.is_last {
                     return None;
                 }
-                Whole::from_table(core::mem::take(&mut self.table))
+                let metadata = Whole::from_table(core::mem::take(&mut self.table));
+                Some(self.finish(metadata))
             }
-        };
+        }
+    }
+
+    /// Builds the state after the last chunk. `metadata` is `None` if its parts did not fit together.
+    fn finish(&mut self, metadata: Option<Whole>) -> Records {
         let mut records = core::mem::take(&mut self.records);
         match metadata {
             Some(mut metadata) => {
-                match core::mem::take(&mut self.history).finish(metadata.history.take(), &mut records.garbage)
-                {
+                let events = core::mem::take(&mut self.history);
+                match events.finish(metadata.history.take(), &mut records.garbage) {
                     Some(history) => records.history = history,
                     None => records.violate("the events of a snapshot do not fit their rules"),
                 }
@@ -83,7 +91,11 @@ impl IncomingSnapshot {
             None => records.violate("the parts of a snapshot's metadata do not fit together"),
         }
         records.recount_bytes();
-        Some(records)
+        records
+    }
+
+    fn collection(&mut self, name: Key) -> &mut IncomingCollection {
+        self.collections.entry(name).or_default()
     }
 
     /// Applies one change of the metadata. Leases and events go to their owners at once, and the rest into
@@ -91,23 +103,18 @@ impl IncomingSnapshot {
     fn install_item(&mut self, change: ItemChange) {
         // The compaction revision tells the collection which of the versions that arrive later have events.
         if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
-            self.collections.entry(name.clone()).or_default().set_compacted(*compacted);
+            self.collection(name.clone()).set_compacted(*compacted);
         }
         match change {
             (ItemName::Lease(name, id), Some(Item::Lease { granted, ttl_s, remaining_ms })) => {
-                self.collections
-                    .entry(name)
-                    .or_default()
-                    .install_lease(id, Some(Lease::new(granted, ttl_s, remaining_ms)));
+                self.collection(name).install_lease(id, Some(Lease::new(granted, ttl_s, remaining_ms)));
             }
             (ItemName::Lease(name, id), Some(Item::LeaseForKeys { granted, ttl_s, remaining_ms })) => {
                 let mut lease = Lease::new(granted, ttl_s, remaining_ms);
                 lease.ends_with_keys = true;
-                self.collections.entry(name).or_default().install_lease(id, Some(lease));
+                self.collection(name).install_lease(id, Some(lease));
             }
-            (ItemName::Lease(name, id), None) => {
-                self.collections.entry(name).or_default().install_lease(id, None)
-            }
+            (ItemName::Lease(name, id), None) => self.collection(name).install_lease(id, None),
             (ItemName::Events(queue), Some(Item::Events(run))) => {
                 self.replaced_bytes += self.history.install(queue, *run);
             }
