@@ -101,17 +101,20 @@ impl History {
         self.queues.get(self.place(scope, name)?)
     }
 
+    /// The position in [`History::queues`] of the queue whose rule covers this key, name or prefix.
     #[inline]
     pub(crate) fn place(&self, scope: Scope, name: &Key) -> Option<usize> {
         // No rule covers another, so only the last one that is not after the name can cover it.
         let place = self.queues.partition_point(|queue| queue.rule.name() <= (scope, name)).checked_sub(1)?;
-        self.queues.get(place)?.rule.covers(scope, name).then_some(place)
+        if self.queues.get(place)?.rule.covers(scope, name) { Some(place) } else { None }
     }
 
     /// Appends an event to the queue at this [`History::place`].
     pub(crate) fn record(&mut self, place: usize, event: Event, garbage: &mut Garbage) {
         let Some(queue) = self.queues.get_mut(place) else { return };
-        (self.last_index, self.bytes) = (event.index, self.bytes - queue.bytes());
+        self.last_index = event.index;
+        // The push may also trim the queue, so its bytes are counted again.
+        self.bytes -= queue.bytes();
         queue.push(event, garbage);
         self.bytes += queue.bytes();
     }
@@ -167,6 +170,7 @@ impl History {
         self.recount();
     }
 
+    /// Recomputes `bytes` and `last_index` from the queues.
     pub(crate) fn recount(&mut self) {
         self.bytes = self.queues.iter().map(Queue::bytes).sum();
         let newest = self.queues.iter().filter_map(|queue| queue.back_from(Index::MAX).next());

@@ -13,6 +13,8 @@ use ring::Time;
 const RESOLUTION: Duration = Duration::from_millis(100);
 /// With this many, an age between a second and a day is too low by about a fifth at most.
 const SAMPLES_MAX: usize = 64;
+/// Fractions of an age are compared as integers with this many binary places.
+const FRACTION_BITS: u32 = 20;
 
 /// When the events of one partition were applied.
 #[derive(Debug, Default)]
@@ -20,7 +22,7 @@ pub struct EventAges {
     /// At each time, the entries up to its index had been applied. Both ascend.
     samples: Vec<(Time, Index)>,
     /// When the last sample was added.
-    opened: Time,
+    last_added: Time,
 }
 
 impl EventAges {
@@ -33,7 +35,7 @@ impl EventAges {
     }
 
     fn add(&mut self, now: Time, index: Index) {
-        if now.since(self.opened) < RESOLUTION
+        if now.since(self.last_added) < RESOLUTION
             && let Some(last) = self.samples.last_mut()
         {
             *last = (now, index);
@@ -43,17 +45,20 @@ impl EventAges {
             self.merge(now);
         }
         self.samples.push((now, index));
-        self.opened = now;
+        self.last_added = now;
     }
 
     /// Removes one sample, whose events get the time of the next. It chooses the sample whose events lose the smallest fraction
     /// of their age.
     fn merge(&mut self, now: Time) {
-        let loss = |place: &usize| {
-            let (before, next) = (self.samples[place - 1].0, self.samples[place + 1].0);
-            (next.since(before).as_micros() << 20) / (now.since(next) + RESOLUTION).as_micros()
+        let lost_fraction = |place: &usize| {
+            let (previous_time, _) = self.samples[place - 1];
+            let (next_time, _) = self.samples[place + 1];
+            let lost_us = next_time.since(previous_time).as_micros();
+            let age_us = (now.since(next_time) + RESOLUTION).as_micros();
+            (lost_us << FRACTION_BITS) / age_us
         };
-        if let Some(place) = (1..self.samples.len() - 1).min_by_key(loss) {
+        if let Some(place) = (1..self.samples.len() - 1).min_by_key(lost_fraction) {
             self.samples.remove(place);
         }
     }
@@ -62,6 +67,7 @@ impl EventAges {
     pub fn forget_before(&mut self, index: Index) {
         self.samples.retain(|(_, up_to)| *up_to >= index);
         if self.samples.is_empty() {
+            // This frees the buffer too.
             self.samples = Vec::new();
         }
     }

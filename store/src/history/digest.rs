@@ -6,7 +6,7 @@
 //! The names of items must ascend, and events are not ordered by key. So numbers name the items, and a key is hashed into their fields.
 
 use super::{Cause, History, Loss, Scope};
-use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
+use crate::digest_writer::{DigestCursor, DigestWriter, NO_ID, NO_KEY, NO_VALUE, SliceEnd};
 use crate::key::Key;
 
 fn key_field(key: &Key) -> u64 {
@@ -41,11 +41,12 @@ impl History {
     pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         // The writer still has the name of the last collection.
         to.collection = Key::new(b"");
+        let [first_place, _, _] = from.id;
         // Item 0 has the revision, and the queues are numbered from 1. A slice that begins later has passed item 0.
-        if self.revision > 0 && from.id[0] == 0 {
-            to.item(b"", [0; 3], &[self.revision, self.started], b"")?;
+        if self.revision > 0 && first_place == 0 {
+            to.item(NO_KEY, NO_ID, &[self.revision, self.started], NO_VALUE)?;
         }
-        for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= from.id[0]) {
+        for (place, queue) in (1..).zip(&self.queues).filter(|(place, _)| *place >= first_place) {
             let (rule, floor) = (&queue.rule, queue.floor);
             let mut fields = vec![
                 u64::from(rule.scope == Scope::Keys),
@@ -60,14 +61,16 @@ impl History {
             for gap in &queue.gaps {
                 fields.extend([key_field(&gap.key), gap.floor.index, loss_field(gap.floor.loss)]);
             }
-            to.item(b"", [place, 0, 0], &fields, b"")?;
+            to.item(NO_KEY, [place, 0, 0], &fields, NO_VALUE)?;
         }
         Ok(())
     }
 
+    /// Writes each event. Its name is the place of its list, from 1, and its number in that list.
     pub(crate) fn digest_events(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
-        for (place, (_, list)) in (1..).zip(self.lists()).filter(|(place, _)| *place >= from.id[0]) {
-            let first = list.first().max(if place == from.id[0] { from.id[1] } else { 0 });
+        let [first_place, first_number, _] = from.id;
+        for (place, (_, list)) in (1..).zip(self.lists()).filter(|(place, _)| *place >= first_place) {
+            let first = if place == first_place { list.first().max(first_number) } else { list.first() };
             for (number, event) in (first..list.end()).zip(list.iter_from(first)) {
                 let [cause, partition, session, seq] = cause_fields(event.cause);
                 let ttl_ms = event.ttl_ms.unwrap_or(u64::MAX);
@@ -82,7 +85,7 @@ impl History {
                     seq,
                 ];
                 let value = event.value.as_ref().map_or(&[][..], |value| value.as_bytes());
-                to.item(b"", [place, number, 0], &fields, value)?;
+                to.item(NO_KEY, [place, number, 0], &fields, value)?;
             }
         }
         Ok(())

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The most rules of a ring. Each has a queue in every partition.
 pub const RULES_MAX: usize = 32;
+/// The most bytes that a rule encodes to, without its prefix.
+const FIELDS_BYTES: usize = 48;
 
 /// What the prefix of a rule selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,7 +59,7 @@ impl Rule {
 
     /// An upper bound of its encoded size.
     pub fn size_bytes(&self) -> usize {
-        48 + self.prefix.as_bytes().len()
+        FIELDS_BYTES + self.prefix.as_bytes().len()
     }
 }
 

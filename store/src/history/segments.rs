@@ -1,6 +1,9 @@
 //! A list of events that grows at its end and is discarded from its start.
 //!
 //! Events are numbered from the start of their list, and stored in segments, so that no step copies or frees all of them.
+//!
+//! For example, of 300 events the first 100 were discarded. The segments then hold the numbers 100 to 127, 128 to 255, and 256
+//! to 299. Only the length of the first segment is needed to find an event, because those in the middle are full.
 
 use super::event::Event;
 use crate::garbage::Garbage;
@@ -60,21 +63,26 @@ impl Events {
         let Some(last) = self.segments.back_mut() else { return };
         if last.events.len() == last.events.capacity() {
             // Doubling would leave more unused than an event is counted for.
-            last.events.reserve_exact((1 + last.events.len() / 4).min(SEGMENT_EVENTS - last.events.len()));
+            let growth = 1 + last.events.len() / 4;
+            let room = SEGMENT_EVENTS - last.events.len();
+            last.events.reserve_exact(growth.min(room));
         }
         let bytes = event.size_bytes();
         last.events.push_back(event);
         last.bytes += bytes;
-        (self.len, self.bytes) = (self.len + 1, self.bytes + bytes);
+        self.len += 1;
+        self.bytes += bytes;
     }
 
     /// The segment of the event with this number, and its place there.
     fn locate(&self, number: u64) -> (usize, usize) {
         let offset = usize::try_from(number.saturating_sub(self.first)).unwrap_or(usize::MAX).min(self.len);
-        match offset.checked_sub(self.segments.front().map_or(0, |first| first.events.len())) {
-            Some(rest) => (1 + rest / SEGMENT_EVENTS, rest % SEGMENT_EVENTS),
-            None => (0, offset),
+        let first_segment_len = self.segments.front().map_or(0, |first| first.events.len());
+        if offset < first_segment_len {
+            return (0, offset);
         }
+        let rest = offset - first_segment_len;
+        (1 + rest / SEGMENT_EVENTS, rest % SEGMENT_EVENTS)
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<&Event> {
@@ -89,7 +97,10 @@ impl Events {
     pub(crate) fn iter_from(&self, number: u64) -> impl Iterator<Item = &Event> + use<'_> {
         let (segment, place) = self.locate(number);
         let segments = self.segments.range(segment.min(self.segments.len())..);
-        segments.enumerate().flat_map(move |(i, s)| s.events.range(if i == 0 { place } else { 0 }..))
+        segments.enumerate().flat_map(move |(i, segment)| {
+            let start = if i == 0 { place } else { 0 };
+            segment.events.range(start..)
+        })
     }
 
     /// The events of the entries after `index`.
@@ -123,13 +134,14 @@ impl Events {
     /// The number of the first event of an entry after `index`.
     pub(crate) fn number_after(&self, index: Index) -> u64 {
         let is_before = |segment: &Segment| segment.events.back().is_some_and(|last| last.index <= index);
-        let whole = self.segments.partition_point(is_before);
-        let Some(segment) = self.segments.get(whole) else { return self.end() };
-        let before = match whole.checked_sub(1) {
-            Some(full) => self.segments[0].events.len() + full * SEGMENT_EVENTS,
+        let segments_before = self.segments.partition_point(is_before);
+        let Some(segment) = self.segments.get(segments_before) else { return self.end() };
+        let in_earlier_segments = match segments_before.checked_sub(1) {
+            Some(full_segments) => self.segments[0].events.len() + full_segments * SEGMENT_EVENTS,
             None => 0,
         };
-        self.first.saturating_add(to_u64(before + segment.events.partition_point(|e| e.index <= index)))
+        let in_this_segment = segment.events.partition_point(|event| event.index <= index);
+        self.first.saturating_add(to_u64(in_earlier_segments + in_this_segment))
     }
 
     /// The size of the events from this number on.
@@ -143,24 +155,28 @@ impl Events {
     /// Discards the events before this number. If that is beyond the end, the next event has this number.
     pub(crate) fn discard_before(&mut self, number: u64, garbage: &mut Garbage) {
         let (segment, place) = self.locate(number);
-        let whole: Vec<Segment> = self.segments.drain(..segment.min(self.segments.len())).collect();
-        let mut len: usize = whole.iter().map(|segment| segment.events.len()).sum();
-        let mut bytes: usize = whole.iter().map(|segment| segment.bytes).sum();
-        garbage.add_pieces(len, whole.into_iter().map(|segment| segment.events.len()));
+        let discarded: Vec<Segment> = self.segments.drain(..segment.min(self.segments.len())).collect();
+        let discarded_len: usize = discarded.iter().map(|segment| segment.events.len()).sum();
+        self.len -= discarded_len;
+        self.bytes -= discarded.iter().map(|segment| segment.bytes).sum::<usize>();
+        garbage.add_pieces(discarded_len, discarded.into_iter().map(|segment| segment.events.len()));
+        // The segment of that number is now the first, and loses only its start.
         if let Some(first) = self.segments.front_mut() {
             let freed: usize = first.events.drain(..place).map(|event| event.size_bytes()).sum();
             first.bytes -= freed;
-            (len, bytes) = (len + place, bytes + freed);
+            self.len -= place;
+            self.bytes -= freed;
+            let is_oversized = first.events.capacity() > first.events.len() / 2 * 3 + 1;
             if first.events.is_empty() {
                 self.segments.pop_front();
-            } else if first.events.capacity() > first.events.len() / 2 * 3 + 1 {
+            } else if is_oversized {
                 first.events.shrink_to_fit();
             }
         }
         if self.segments.capacity() > 4 * self.segments.len() {
             self.segments.shrink_to_fit();
         }
-        (self.first, self.len, self.bytes) = (self.first.max(number), self.len - len, self.bytes - bytes);
+        self.first = self.first.max(number);
     }
 
     /// Discards the events of the entries up to `index`. Returns the last of those entries that had any.

@@ -104,6 +104,9 @@ impl History {
 
     /// `None` if no rules were ever logged, so that such a partition has the snapshots of earlier releases.
     pub(crate) fn outline(&self) -> Option<Box<Outline>> {
+        if self.revision == 0 {
+            return None;
+        }
         let outline = |queue: &Queue| QueueOutline {
             id: queue.id,
             rule: queue.rule.clone(),
@@ -111,10 +114,8 @@ impl History {
             gaps: queue.gaps.clone(),
             lists: queue.lists().map(|(_, list)| (list.first(), list.end())),
         };
-        let (revision, started) = (self.revision, self.started);
-        (revision > 0).then(|| {
-            Box::new(Outline { revision, started, queues: self.queues.iter().map(outline).collect() })
-        })
+        let queues = self.queues.iter().map(outline).collect();
+        Some(Box::new(Outline { revision: self.revision, started: self.started, queues }))
     }
 
     /// The size of the events that were not sent yet.
@@ -130,7 +131,8 @@ impl History {
         mut send: impl FnMut(u64, EventRun),
     ) -> bool {
         for (id, list) in self.lists() {
-            let (from, mut events) = (sent.next(id, list), Vec::new());
+            let from = sent.next(id, list);
+            let mut events = Vec::new();
             for event in list.iter_from(from) {
                 if *bytes_left == 0 {
                     break;
@@ -155,6 +157,7 @@ impl History {
 #[derive(Debug, Default)]
 pub(crate) struct IncomingHistory {
     lists: BTreeMap<u64, Events>,
+    /// Whether events were missing or out of order.
     is_broken: bool,
 }
 
@@ -178,11 +181,13 @@ impl IncomingHistory {
     pub(crate) fn finish(mut self, outline: Option<Box<Outline>>, garbage: &mut Garbage) -> Option<History> {
         let mut history = History::default();
         if let Some(Outline { revision, started, queues }) = outline.map(|outline| *outline) {
-            (history.revision, history.started) = (revision, started);
+            history.revision = revision;
+            history.started = started;
             for QueueOutline { id, rule, floor, gaps, lists } in queues {
                 let [spared_id, events_id] = list_ids(id);
-                let spared = self.take_list(spared_id, lists[0], garbage);
-                let events = self.take_list(events_id, lists[1], garbage);
+                let [spared_bounds, events_bounds] = lists;
+                let spared = self.take_list(spared_id, spared_bounds, garbage);
+                let events = self.take_list(events_id, events_bounds, garbage);
                 let queue = Queue { id, rule, floor, gaps, spared, events };
                 self.is_broken |= !is_in_order(&queue) || !history.admits(&queue.rule);
                 history.queues.push(queue);
@@ -191,7 +196,7 @@ impl IncomingHistory {
         history.recount();
         let is_broken = self.is_broken;
         self.discard(garbage);
-        (!is_broken).then_some(history)
+        if is_broken { None } else { Some(history) }
     }
 
     /// The list with this number, without the events that the sender has discarded since it sent them.

@@ -26,6 +26,8 @@ const MEMORY_TRIMS_MAX: u64 = 8;
 const GAPS_MAX: usize = 8;
 /// A write that exceeds the rule's limit frees at least this fraction of the limit, so that few writes have to choose a trim.
 const FREED_DIVISOR: usize = 16;
+/// An upper bound of the encoded length of a key.
+const KEY_LENGTH_BYTES: usize = 8;
 
 /// Discards the oldest events of one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,14 +45,14 @@ pub struct Trim {
 impl Trim {
     /// An upper bound of its encoded keys.
     pub fn size_bytes(&self) -> usize {
-        self.hot_keys.iter().map(|key| 8 + key.as_bytes().len()).sum()
+        self.hot_keys.iter().map(|key| KEY_LENGTH_BYTES + key.as_bytes().len()).sum()
     }
 }
 
 impl Queue {
     /// The next trim towards freeing `bytes`, unless it is empty. One of hot keys can free less, so the caller checks again.
     pub fn trim_for(&self, bytes: usize, loss: Loss) -> Option<Trim> {
-        if let Some(trim) = self.trim_of_hot_keys(bytes, loss) {
+        if let Some(trim) = self.choose_hot_key_trim(bytes, loss) {
             return Some(trim);
         }
         Some(Trim { queue: self.id, up_to: self.trim_point(bytes)?, loss, hot_keys: Vec::new() })
@@ -66,7 +68,8 @@ impl Queue {
         last.map(|event| event.index)
     }
 
-    fn trim_of_hot_keys(&self, bytes: usize, loss: Loss) -> Option<Trim> {
+    /// A trim that discards only the events of hot keys. `None` if no key is hot, or if such trims would take too long.
+    fn choose_hot_key_trim(&self, bytes: usize, loss: Loss) -> Option<Trim> {
         let hot_keys = self.hot_keys();
         if hot_keys.is_empty() {
             return None;
@@ -86,6 +89,7 @@ impl Queue {
     fn hot_keys(&self) -> Vec<Key> {
         let mut counts = BTreeMap::<&[u8], usize>::new();
         for sample in 0..SAMPLES {
+            // Each sample lies in the middle of one of `SAMPLES` equal shares of the bytes.
             let offset = self.bytes() / (2 * SAMPLES) * (2 * sample + 1);
             // A sample among the spared events counts for no key. So once those take half of the bytes, they are trimmed too.
             let Some(offset) = offset.checked_sub(self.spared.bytes()) else { continue };
@@ -106,12 +110,14 @@ impl Queue {
         self.events.push(event);
         let bytes_max = usize::try_from(self.rule.bytes_max).unwrap_or(usize::MAX);
         let excess = self.bytes().saturating_sub(bytes_max);
-        if excess > 0
-            && let Some(trim) = self.trim_for(excess.max(bytes_max / FREED_DIVISOR), Loss::Bytes)
-        {
-            // The current entry stays, however large it is, so that a consumer that is up to date still gets it.
-            self.trim(&Trim { up_to: trim.up_to.min(index.saturating_sub(1)), ..trim }, garbage);
+        if excess == 0 {
+            return;
         }
+        let bytes_to_free = excess.max(bytes_max / FREED_DIVISOR);
+        let Some(mut trim) = self.trim_for(bytes_to_free, Loss::Bytes) else { return };
+        // The current entry stays, however large it is, so that a consumer that is up to date still gets it.
+        trim.up_to = trim.up_to.min(index.saturating_sub(1));
+        self.trim(&trim, garbage);
     }
 
     /// Applies a trim. A floor rises only to the last event that is discarded, so that an idle position stays valid.
@@ -125,7 +131,8 @@ impl Queue {
 
     fn trim_all_keys(&mut self, up_to: Index, loss: Loss, garbage: &mut Garbage) {
         let last_spared = self.spared.discard_up_to(up_to, garbage);
-        if let Some(index) = self.events.discard_up_to(up_to, garbage).or(last_spared) {
+        let last_other = self.events.discard_up_to(up_to, garbage);
+        if let Some(index) = last_other.or(last_spared) {
             self.raise_floor(Floor { index, loss });
         }
     }
