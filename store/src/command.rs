@@ -34,6 +34,16 @@ use serde::{Deserialize, Serialize};
 
 /// The most bytes that a command's fixed fields encode to, those of its action included.
 const HEADER_BYTES: usize = 80;
+/// An upper bound of an encoded node ID.
+const NODE_ID_BYTES: usize = 10;
+/// An upper bound of an encoded partition ID.
+const PARTICIPANT_BYTES: usize = 8;
+/// An upper bound of the encoded length of a key.
+const KEY_LENGTH_BYTES: usize = 4;
+/// What a key of [`Action::Commit`] or [`Action::Lock`] counts for its lengths, its observed state and its intent's tag.
+const INTENT_FIELDS_BYTES: usize = 32;
+/// What a key of [`Command::Expire`] counts for its length and its version.
+const EXPIRY_FIELDS_BYTES: usize = 16;
 
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -320,7 +330,9 @@ impl CommandResult {
                 value.as_ref().map_or(0, |v| v.as_bytes().len())
             }
             CommandResult::Edited(edited) => (**edited).as_ref().map_or(0, EditResult::size_bytes),
-            CommandResult::Conflict(keys) => keys.iter().map(|k| 4 + k.as_bytes().len()).sum(),
+            CommandResult::Conflict(keys) => {
+                keys.iter().map(|key| KEY_LENGTH_BYTES + key.as_bytes().len()).sum()
+            }
             CommandResult::Locked(_)
             | CommandResult::Aborted
             | CommandResult::Committed
@@ -335,7 +347,7 @@ impl CommandResult {
     /// Approximate memory that it keeps alive. A value counts in full, though a record may share it.
     #[inline]
     pub(crate) fn heap_bytes(&self) -> usize {
-        // The result of a put needs no call.
+        // The result of a put is the most frequent one, so it is handled inline.
         if matches!(self, CommandResult::Done { value: None, .. }) { 0 } else { self.measure_heap() }
     }
 
@@ -368,7 +380,7 @@ impl CommandResult {
     /// The same outcome without keys and values, for a result that is too large to keep or to send.
     ///
     /// It has a form that applying the action never yields, which [`CommandResult::is_truncated`] recognises. So it
-    /// needs no encoding of its own, and is true for a release that does not know it.
+    /// needs no encoding of its own, and a release that knows nothing of truncation still reads the right outcome.
     pub fn truncated(&self) -> CommandResult {
         match self {
             CommandResult::Done { version, .. } => CommandResult::Done { version: *version, value: None },
@@ -377,8 +389,11 @@ impl CommandResult {
                 CommandResult::Refused { refusal: *refusal, version: (*version).max(1), value: None }
             }
             CommandResult::Edited(edited) => {
-                let without_txn = |e: &EditResult| EditResult { revision: e.revision, txn: None };
-                CommandResult::Edited(Box::new((**edited).as_ref().map(without_txn).map_err(|e| *e)))
+                let without_txn = match &**edited {
+                    Ok(result) => Ok(EditResult { revision: result.revision, txn: None }),
+                    Err(error) => Err(*error),
+                };
+                CommandResult::Edited(Box::new(without_txn))
             }
             CommandResult::Conflict(_) => CommandResult::Conflict(Vec::new()),
             CommandResult::Concluded(concluded) => CommandResult::Concluded(Box::new(concluded.truncated())),
@@ -432,7 +447,7 @@ impl Command {
     /// An upper bound of its encoded size, which it exceeds by a small factor at most.
     #[inline]
     pub fn size_bytes(&self) -> usize {
-        // See `Action::size_bytes`.
+        // The most frequent case is handled inline, as in `Action::size_bytes`.
         if let Command::Execute { action, .. } = self {
             HEADER_BYTES + action.size_bytes()
         } else {
@@ -448,7 +463,7 @@ impl Command {
             | Command::Compact { collection, .. }
             | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
             Command::History(step) => step.size_bytes(),
-            Command::OverridePlacement { members } => 10 * members.len(),
+            Command::OverridePlacement { members } => NODE_ID_BYTES * members.len(),
             Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
             Command::CheckpointLeases { collection, leases } => {
                 collection.as_bytes().len() + LeaseCheckpoint::BYTES * leases.len()
@@ -468,19 +483,19 @@ impl Command {
 
 /// The size of an [`Action::Commit`] or an [`Action::Lock`] of these keys.
 fn intents_bytes(keys: &[(Key, ObservedState, Intent)]) -> usize {
-    keys.iter().map(|(key, _, intent)| 32 + key.as_bytes().len() + intent.size_bytes()).sum()
+    keys.iter().map(|(key, _, intent)| INTENT_FIELDS_BYTES + key.as_bytes().len() + intent.size_bytes()).sum()
 }
 
 /// What one key adds to the size of [`Command::Expire`].
 pub(crate) fn expired_key_bytes(key: &Key) -> usize {
-    16 + key.as_bytes().len()
+    EXPIRY_FIELDS_BYTES + key.as_bytes().len()
 }
 
 impl Action {
     /// An upper bound of its encoded keys, values and lists.
     #[inline]
     pub fn size_bytes(&self) -> usize {
-        // The nodes ask for this about twenty times for each write, so the most frequent case needs no call.
+        // The nodes ask for this about twenty times for each write, so the most frequent case is handled inline.
         if let Action::Change { key, change: Change::Put { value, .. }, .. } = self {
             return key.as_bytes().len() + value.as_bytes().len();
         }
@@ -492,15 +507,22 @@ impl Action {
             Action::Change { key, change, .. } => key.as_bytes().len() + change.size_bytes(),
             Action::Edit { collection, edit } => collection.as_bytes().len() + edit.size_bytes(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => intents_bytes(keys),
-            Action::Decide { participants, .. } => 8 * participants.len(),
+            Action::Decide { participants, .. } => PARTICIPANT_BYTES * participants.len(),
             Action::Restore { step, .. } => step.size_bytes(),
             Action::RaiseRevision { collection, .. } => collection.as_bytes().len(),
             Action::Administer { collection, step } => collection.as_bytes().len() + step.size_bytes(),
             Action::Prepare { accesses, .. } => accesses.size_bytes(),
-            Action::Conclude(c) => HEADER_BYTES + 8 * c.participants.len() + c.accesses.size_bytes(),
-            Action::ConcludeOnce(c) => {
-                let collection_bytes = c.collection.as_ref().map_or(0, CollectionPart::size_bytes);
-                HEADER_BYTES + 8 * c.participants.len() + c.accesses.size_bytes() + collection_bytes
+            Action::Conclude(conclusion) => {
+                HEADER_BYTES
+                    + PARTICIPANT_BYTES * conclusion.participants.len()
+                    + conclusion.accesses.size_bytes()
+            }
+            Action::ConcludeOnce(conclusion) => {
+                let collection_bytes = conclusion.collection.as_ref().map_or(0, CollectionPart::size_bytes);
+                HEADER_BYTES
+                    + PARTICIPANT_BYTES * conclusion.participants.len()
+                    + conclusion.accesses.size_bytes()
+                    + collection_bytes
             }
             Action::Abort { .. } | Action::Resolve { .. } | Action::Fence { .. } | Action::FenceOnce(_) => 0,
         }
@@ -528,7 +550,7 @@ impl Action {
             }
             Action::Edit { edit, .. } => edit.is_allowed_when_full() || self.edits_ring_collection(),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => {
-                keys.iter().all(|(_, _, i)| matches!(i, Intent::Keep | Intent::Delete))
+                keys.iter().all(|(_, _, intent)| matches!(intent, Intent::Keep | Intent::Delete))
             }
             Action::Restore { step, .. } => !step.adds_data(),
             Action::Administer { step, .. } => {
@@ -537,8 +559,9 @@ impl Action {
             Action::Prepare { .. } | Action::Conclude(_) => {
                 self.accesses().is_some_and(Accesses::adds_no_data)
             }
-            Action::ConcludeOnce(c) => {
-                c.accesses.adds_no_data() && self.edit().is_none_or(|(_, edit)| edit.is_allowed_when_full())
+            Action::ConcludeOnce(conclusion) => {
+                conclusion.accesses.adds_no_data()
+                    && self.edit().is_none_or(|(_, edit)| edit.is_allowed_when_full())
             }
             Action::Decide { .. }
             | Action::Fence { .. }

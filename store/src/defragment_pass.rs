@@ -12,6 +12,7 @@ use crate::records::Records;
 pub struct RecordsCursor {
     /// The collection, once the plain keys are done.
     collection: Option<Key>,
+    /// Where it continues among the plain keys or in that collection. `None` is the start.
     key: Option<Key>,
 }
 
@@ -27,12 +28,15 @@ impl Records {
         let first = cursor.collection.take().unwrap_or_else(|| Key::new(b""));
         for (name, collection) in self.collections.all.range_mut::<Key, _>(&first..) {
             // The collection of the cursor may have been removed since the last step.
-            cursor.key.take_if(|_| *name != first);
-            let is_visited = heap.take_visit();
-            if is_visited {
-                cursor.key = collection.defragment(cursor.key.take(), heap);
+            if *name != first {
+                cursor.key = None;
             }
-            if !is_visited || cursor.key.is_some() {
+            if !heap.take_visit() {
+                cursor.collection = Some(name.clone());
+                return false;
+            }
+            cursor.key = collection.defragment(cursor.key.take(), heap);
+            if cursor.key.is_some() {
                 cursor.collection = Some(name.clone());
                 return false;
             }

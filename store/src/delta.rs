@@ -11,6 +11,9 @@ use crate::backup::{BackupEntry, BackupPosition};
 use crate::key::Key;
 use serde::{Deserialize, Serialize};
 
+/// The most bytes that a change other than a put encodes to, without its names.
+const FIELDS_BYTES: usize = 24;
+
 /// One statement of a delta about the state at its cut.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupChange {
@@ -62,6 +65,6 @@ impl BackupChange {
             }
             BackupChange::List(ListedScope::Keys(_) | ListedScope::Collections(_)) => 0,
         };
-        24 + names_bytes
+        FIELDS_BYTES + names_bytes
     }
 }

@@ -3,7 +3,7 @@
 //! Clients keep versions and fencing tokens for longer than a ring may live, so a ring must not issue those of an earlier one
 //! again. A partition is *salvaged* by a forced recovery, which continues it from one replica after its quorum was lost.
 //!
-//! It comes from the wall clock, because that is all that such a ring shares with those whose versions are lost.
+//! The first version comes from the wall clock, because that is all that such a ring shares with those whose versions are lost.
 
 use crate::record::Index;
 use crate::recovery::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
@@ -15,8 +15,9 @@ const MARGIN: u64 = 1 << 40;
 
 /// The version that stands for this time. Until the year 2242 it is below 2^53, which JavaScript's numbers hold exactly.
 pub fn clock_version(unix_ms: u64) -> Index {
-    let whole = (unix_ms / 1000).saturating_mul(VERSIONS_PER_SECOND);
-    whole.saturating_add(unix_ms % 1000 * VERSIONS_PER_SECOND / 1000)
+    let of_seconds = (unix_ms / 1000).saturating_mul(VERSIONS_PER_SECOND);
+    let of_milliseconds = (unix_ms % 1000) * VERSIONS_PER_SECOND / 1000;
+    of_seconds.saturating_add(of_milliseconds)
 }
 
 /// The first version of a history that continues at `unix_ms` from a state with no version above `floor`.
@@ -26,8 +27,8 @@ pub fn clock_version(unix_ms: u64) -> Index {
 /// by a whole recovery epoch.
 pub fn first_version(floor: Index, unix_ms: u64) -> Index {
     let epoch = recovery_epoch(floor);
-    let base = if epoch == 0 { 0 } else { (epoch + 1).saturating_mul(1 << RECOVERY_EPOCH_SHIFT) };
-    let first = base.saturating_add(clock_version(unix_ms));
+    let epoch_start = if epoch == 0 { 0 } else { (epoch + 1).saturating_mul(1 << RECOVERY_EPOCH_SHIFT) };
+    let first = epoch_start.saturating_add(clock_version(unix_ms));
     if first > floor { first } else { floor.saturating_add(MARGIN) }
 }
 

@@ -26,13 +26,13 @@ impl Garbage {
         self.add_pieces(items.len(), items.map(|_| 1));
     }
 
-    /// Takes a structure of this many items. Each piece of the iterator frees some of them, and is their number.
+    /// Takes a structure of this many items. Each call of the iterator's `next` frees some of them, and returns their number.
     pub(crate) fn add_pieces(
         &mut self,
         items: usize,
         pieces: impl Iterator<Item = usize> + Send + Sync + 'static,
     ) {
-        // Otherwise `pieces` is dropped here, which costs less than keeping it.
+        // A small structure is dropped here, which costs less than keeping it.
         if items > SMALL_ITEMS_MAX {
             self.0.push(Box::new(pieces));
         }
@@ -45,16 +45,16 @@ impl Garbage {
 
     /// Frees items until the steps are used up, and leaves the unused ones in `steps`.
     pub fn free(&mut self, steps: &mut usize) {
-        let mut left = steps.saturating_mul(ITEMS_PER_STEP);
-        while left > 0
+        let mut items_left = steps.saturating_mul(ITEMS_PER_STEP);
+        while items_left > 0
             && let Some(pieces) = self.0.last_mut()
         {
             match pieces.next() {
-                Some(items) => left = left.saturating_sub(items),
+                Some(items) => items_left = items_left.saturating_sub(items),
                 None => _ = self.0.pop(),
             }
         }
-        *steps = left / ITEMS_PER_STEP;
+        *steps = items_left / ITEMS_PER_STEP;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::collection::{CollectionEdit, Op, Txn};
 use crate::command::{Action, Command};
+use crate::transaction::once::CollectionPart;
 
 impl paxos::Payload for Command {
     #[inline]
@@ -21,12 +22,7 @@ impl paxos::Payload for Command {
 #[inline]
 fn list_bytes(action: &Action) -> usize {
     if let Action::ConcludeOnce(conclusion) = action {
-        let of_part = conclusion.collection.as_ref().map_or(0, |part| {
-            let txn = part.edit.as_ref().and_then(CollectionEdit::txn);
-            size_of_val(part.guards.as_slice())
-                + size_of_val(part.reads.as_slice())
-                + txn.map_or(0, txn_list_bytes)
-        });
+        let of_part = conclusion.collection.as_ref().map_or(0, part_list_bytes);
         size_of_val(conclusion.accesses.keys.as_slice()) + of_part
     } else if let Some((_, edit)) = action.edit() {
         edit.txn().map_or(0, txn_list_bytes)
@@ -35,6 +31,11 @@ fn list_bytes(action: &Action) -> usize {
     } else {
         action.accesses().map_or(0, |accesses| size_of_val(accesses.keys.as_slice()))
     }
+}
+
+fn part_list_bytes(part: &CollectionPart) -> usize {
+    let txn = part.edit.as_ref().and_then(CollectionEdit::txn);
+    size_of_val(part.guards.as_slice()) + size_of_val(part.reads.as_slice()) + txn.map_or(0, txn_list_bytes)
 }
 
 fn txn_list_bytes(txn: &Txn) -> usize {

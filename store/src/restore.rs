@@ -81,7 +81,7 @@ pub enum RestoreStep {
     Finish,
     /// Discards what was loaded, and opens the partition.
     Cancel,
-    /// Like `Begin`, which goes no higher than [`FIRST_VERSION_MAX`], up to [`RESTORED_VERSION_MAX`].
+    /// Like `Begin`, but its first version is capped at [`RESTORED_VERSION_MAX`] instead of [`FIRST_VERSION_MAX`].
     BeginHigh {
         /// All later versions and revisions are at least this.
         first_version: Index,

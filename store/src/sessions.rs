@@ -63,15 +63,43 @@ pub struct ClientSession {
 }
 
 impl ClientSession {
+    fn new(gateway: NodeId, nonce: u64) -> ClientSession {
+        ClientSession { gateway, nonce, acked_up_to: 0, results: Vec::new() }
+    }
+
+    fn was_opened_by(&self, gateway: NodeId, nonce: u64) -> bool {
+        self.gateway == gateway && self.nonce == nonce
+    }
+
+    /// The position of this sequence number in `results`, or else the position at which it belongs.
+    #[inline]
+    fn search(&self, seq: u64) -> Result<usize, usize> {
+        self.results.binary_search_by_key(&seq, |(cached_seq, _)| *cached_seq)
+    }
+
+    /// Drops the results up to a higher sequence number than before. Returns the memory that they took.
+    #[inline]
+    fn acknowledge(&mut self, up_to: u64) -> usize {
+        self.acked_up_to = up_to;
+        let count = self.results.partition_point(|(seq, _)| *seq <= up_to);
+        let freed_bytes = total_bytes(&self.results[..count]);
+        self.results.drain(..count);
+        // A burst of operations must not leave its memory with the session.
+        if self.results.capacity() > 4 * self.results.len().max(SPARE_SLOTS) {
+            self.results.shrink_to(2 * self.results.len());
+        }
+        freed_bytes
+    }
+
     /// Whether this sequence number was applied, and its result is cached.
     pub fn has_result(&self, seq: u64) -> bool {
-        self.results.binary_search_by_key(&seq, |(seq, _)| *seq).is_ok()
+        self.search(seq).is_ok()
     }
 
     /// The cached result of this sequence number, unless it is above [`SMALL_RESULT_BYTES`].
     pub fn small_result(&self, seq: u64) -> Option<&CommandResult> {
-        let index = self.results.binary_search_by_key(&seq, |(seq, _)| *seq).ok()?;
-        Some(&self.results[index].1).filter(|result| result.size_bytes() <= SMALL_RESULT_BYTES)
+        let (_, result) = &self.results[self.search(seq).ok()?];
+        if result.size_bytes() <= SMALL_RESULT_BYTES { Some(result) } else { None }
     }
 
     /// Approximate bytes of keys and values in the cached responses.
@@ -104,23 +132,22 @@ pub struct ClientSessions {
 impl ClientSessions {
     /// Opens a session with the ID `index`. A retry with the same nonce returns the existing session's ID.
     pub(crate) fn open(&mut self, index: Index, gateway: NodeId, nonce: u64) -> Index {
-        let known = self.open.iter().find(|(_, t)| t.gateway == gateway && t.nonce == nonce).map(|(i, _)| *i);
-        known.unwrap_or_else(|| {
-            self.open.insert(index, ClientSession { gateway, nonce, acked_up_to: 0, results: Vec::new() });
-            index
-        })
+        if let Some((id, _)) = self.open.iter().find(|(_, session)| session.was_opened_by(gateway, nonce)) {
+            return *id;
+        }
+        self.open.insert(index, ClientSession::new(gateway, nonce));
+        index
     }
 
     /// Opens a named session, or finds it open.
     pub(crate) fn open_named(&mut self, gateway: NodeId, name: SessionName) -> CommandResult {
-        let (spent, nonce) = (self.spent_names.get_or_insert_default(), name.nonce);
+        let spent = self.spent_names.get_or_insert_default();
         // A late copy of the opening must not reopen a closed session (invariant 3).
         if !self.open.contains_key(&name.session) && spent.admit(gateway, name) {
-            self.open
-                .insert(name.session, ClientSession { gateway, nonce, acked_up_to: 0, results: Vec::new() });
+            self.open.insert(name.session, ClientSession::new(gateway, name.nonce));
         }
         // A retry finds its own session. One with this ID but another gateway or nonce is not the caller's.
-        if self.open.get(&name.session).is_some_and(|open| (open.gateway, open.nonce) == (gateway, nonce)) {
+        if self.open.get(&name.session).is_some_and(|session| session.was_opened_by(gateway, name.nonce)) {
             CommandResult::Done { version: name.session, value: None }
         } else {
             CommandResult::NameSpent { generation_floor: spent.generation_floor }
@@ -156,7 +183,7 @@ impl ClientSessions {
 
     /// All open sessions.
     pub fn iter(&self) -> impl Iterator<Item = (Index, &ClientSession)> {
-        self.open.iter().map(|(i, t)| (*i, t))
+        self.open.iter().map(|(id, session)| (*id, session))
     }
 
     /// Restores the sessions from a snapshot, whose sender may not have bounded their results. Returns `None` if a
@@ -164,12 +191,15 @@ impl ClientSessions {
     pub(crate) fn from_snapshot(sessions: Vec<(Index, ClientSession)>) -> Option<ClientSessions> {
         let mut all = ClientSessions::default();
         for (index, mut session) in sessions {
-            let (results, acked_up_to) = (core::mem::take(&mut session.results), session.acked_up_to);
+            let results = core::mem::take(&mut session.results);
+            let acked_up_to = session.acked_up_to;
             all.open.insert(index, session);
             for (seq, result) in results {
-                if seq <= acked_up_to
-                    || !all.record_result(&SessionSeq { session: index, seq, acked_up_to }, &result)
-                {
+                if seq <= acked_up_to {
+                    return None;
+                }
+                let is_new = all.record_result(&SessionSeq { session: index, seq, acked_up_to }, &result);
+                if !is_new {
                     return None;
                 }
             }
@@ -181,22 +211,16 @@ impl ClientSessions {
     pub(crate) fn lookup(&mut self, seq: &SessionSeq) -> SeqStatus {
         let Some(session) = self.open.get_mut(&seq.session) else { return SeqStatus::Stale };
         if seq.acked_up_to > session.acked_up_to {
-            session.acked_up_to = seq.acked_up_to;
-            let gone = session.results.partition_point(|(n, _)| *n <= seq.acked_up_to);
-            self.results_bytes -= total_bytes(&session.results[..gone]);
-            session.results.drain(..gone);
-            // A burst of operations must not leave its memory with the session.
-            if session.results.capacity() > 4 * session.results.len().max(SPARE_SLOTS) {
-                session.results.shrink_to(2 * session.results.len());
-            }
+            self.results_bytes -= session.acknowledge(seq.acked_up_to);
         }
         // Its result is gone, so a late copy could not be told from a new operation (invariant 2).
         if seq.seq <= session.acked_up_to {
             return SeqStatus::Stale;
         }
-        match session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) {
-            Ok(i) => session.results.get(i).map_or(SeqStatus::Stale, |(_, a)| SeqStatus::Done(a.clone())),
-            Err(_) => SeqStatus::New,
+        let Ok(position) = session.search(seq.seq) else { return SeqStatus::New };
+        match session.results.get(position) {
+            Some((_, result)) => SeqStatus::Done(result.clone()),
+            None => SeqStatus::Stale,
         }
     }
 
@@ -204,14 +228,14 @@ impl ClientSessions {
     #[must_use]
     pub(crate) fn record_result(&mut self, seq: &SessionSeq, answer: &CommandResult) -> bool {
         let Some(session) = self.open.get_mut(&seq.session) else { return false };
-        let Err(i) = session.results.binary_search_by_key(&seq.seq, |(n, _)| *n) else { return false };
+        let Err(position) = session.search(seq.seq) else { return false };
         let bytes = cached_bytes(answer);
         let fits = bytes <= SMALL_RESULT_BYTES || self.results_bytes + bytes <= RESULTS_BYTES_MAX;
         // A result that does not fit is still cached, truncated, because it proves that the operation was
         // applied.
         let cached = if fits && !is_large_refusal(answer) { answer.clone() } else { answer.truncated() };
         self.results_bytes += cached_bytes(&cached);
-        session.results.insert(i, (seq.seq, cached));
+        session.results.insert(position, (seq.seq, cached));
         true
     }
 }

@@ -10,6 +10,9 @@ use crate::backup::{BackupEntry, BackupPosition};
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
+/// The most bytes that a deletion encodes to, without its names.
+const DELETE_FIELDS_BYTES: usize = 24;
+
 /// What a partition of a standby holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyState {
@@ -57,9 +60,9 @@ impl StagedChange {
         match self {
             StagedChange::Put(entry) => 1 + entry.size_bytes(),
             StagedChange::Delete(BackupPosition::Item(name, key)) => {
-                24 + name.as_bytes().len() + key.as_bytes().len()
+                DELETE_FIELDS_BYTES + name.as_bytes().len() + key.as_bytes().len()
             }
-            StagedChange::Delete(position) => 24 + position.routing_key().as_bytes().len(),
+            StagedChange::Delete(position) => DELETE_FIELDS_BYTES + position.routing_key().as_bytes().len(),
         }
     }
 }

@@ -8,6 +8,12 @@
 //! it can finish the transaction without its coordinator. The version that it installs is the index of the
 //! entry that took the lock, which is safe because the key has no other writer until the lock is released.
 //!
+//! For example, a transaction writes `a` in partition 1 and `b` in partition 2, and partition 1 records its decision:
+//!
+//! 1. `Action::Prepare` locks `b`, and stores its new value as the intent.
+//! 2. The conclusion writes `a` and records the decision, in one entry of partition 1. The transaction has now committed.
+//! 3. `Command::FinishTx` writes `b` and releases its lock.
+//!
 //! Invariants:
 //! 1. A transaction is decided once, and before that none of its writes is applied and none of its locks is released.
 //! 2. A commit decision is kept until every participant has applied it. An abort decision is kept as long as
@@ -88,8 +94,8 @@ impl ObservedState {
     /// If an absent key has a higher deletion index, it may have existed in the meantime.
     pub fn still_holds(self, now: ObservedState) -> bool {
         match (self, now) {
-            (ObservedState::Version(a), ObservedState::Version(b)) => a == b,
-            (ObservedState::Absent(a), ObservedState::Absent(b)) => b <= a,
+            (ObservedState::Version(earlier), ObservedState::Version(later)) => earlier == later,
+            (ObservedState::Absent(earlier), ObservedState::Absent(later)) => later <= earlier,
             _ => false,
         }
     }
@@ -97,7 +103,7 @@ impl ObservedState {
     /// Whether the key is in this state now. That is sufficient for a transaction that also locks it.
     pub fn matches(self, record: Option<RecordRef<'_>>) -> bool {
         match (self, record) {
-            (ObservedState::Version(v), Some(r)) => v == r.version,
+            (ObservedState::Version(seen), Some(record)) => seen == record.version,
             (ObservedState::Absent(_), None) | (ObservedState::Any, _) => true,
             (ObservedState::Absent(_), Some(_)) | (ObservedState::Version(_), None) => false,
         }

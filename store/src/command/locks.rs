@@ -5,8 +5,8 @@
 
 use super::Action;
 use crate::key::Key;
-use crate::transaction::TxId;
-use crate::transaction::access::{Accesses, LockMode};
+use crate::transaction::access::{Accesses, KeyAccess, LockMode};
+use crate::transaction::{Intent, ObservedState, TxId};
 
 impl Action {
     /// The keys of an [`Action::Prepare`] or of a conclusion.
@@ -36,7 +36,9 @@ impl Action {
     /// The locks that it needs, at least while it is applied.
     pub fn locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
         // An action has at most one of these three. Chaining them gives one type of iterator without an allocation.
-        let (mut single, mut legacy, mut accessed) = (None, &[][..], &[][..]);
+        let mut single = None;
+        let mut legacy: &[(Key, ObservedState, Intent)] = &[];
+        let mut accessed: &[KeyAccess] = &[];
         match self {
             Action::Change { key, .. } => single = Some(key),
             Action::Commit { keys, .. } | Action::Lock { keys, .. } => legacy = keys,
@@ -56,7 +58,7 @@ impl Action {
         let exclusive = single.into_iter().chain(legacy.iter().map(|(key, _, _)| key));
         exclusive
             .map(|key| (key, LockMode::Exclusive))
-            .chain(accessed.iter().map(|k| (&k.key, k.access.mode())))
+            .chain(accessed.iter().map(|accessed| (&accessed.key, accessed.access.mode())))
     }
 
     /// Whether those locks stay until its transaction finishes.

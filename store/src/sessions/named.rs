@@ -7,6 +7,9 @@
 //! A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the list, and refuses
 //! every *generation* that it has seen instead. A gateway that is refused for this reason continues with a later generation.
 //!
+//! For example, a gateway's session with nonce 7 and generation 1 is closed, so its nonces up to 7 are refused. When the list
+//! overflows, all of generation 1 is refused instead, and the gateway opens its next session with generation 2.
+//!
 //! Invariant: once a session was opened with a name and closed, that name is never admitted again.
 
 use crate::command::SessionName;
@@ -16,6 +19,8 @@ use std::collections::BTreeMap;
 
 /// The most gateways whose closed sessions a partition remembers.
 pub const CLOSED_GATEWAYS_MAX: usize = 64;
+/// The most bytes that a gateway and a nonce encode to.
+const PAIR_BYTES: usize = 20;
 
 /// The names that a partition no longer admits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +34,7 @@ pub(crate) struct SpentNames {
 }
 
 impl SpentNames {
-    /// Whether a session may be opened with this name.
+    /// Whether a session may be opened with this name. If so, its generation counts as seen.
     pub(super) fn admit(&mut self, gateway: NodeId, name: SessionName) -> bool {
         let is_new = name.generation > self.generation_floor
             && self.closed.get(&gateway).is_none_or(|closed| name.nonce > *closed);
@@ -58,6 +63,7 @@ impl SpentNames {
 
     /// An upper bound of its encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
-        20 * (self.closed.len() + 2)
+        // The other fields take no more than two such pairs.
+        PAIR_BYTES * (self.closed.len() + 2)
     }
 }
