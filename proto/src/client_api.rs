@@ -22,6 +22,9 @@ pub const CONFLICT_VALUE_BYTES_MAX: usize = 1024;
 /// and most protobuf libraries allow only 100.
 pub const INLINE_DEPTH_MAX: usize = 30;
 
+/// Copying so few bytes costs no more than sharing them between threads.
+const COPIED_BYTES_MAX: usize = 4 << 10;
+
 /// Why a client's message cannot be converted to a core type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
@@ -134,7 +137,22 @@ impl ValueForm {
         if !self.encodes(value) {
             return view_to_wire(value.view());
         }
-        v1::Value { kind: Some(Kind::EncodedValue(Bytes::copy_from_slice(value.as_bytes()))) }
+        v1::Value { kind: Some(Kind::EncodedValue(encoding_of(value))) }
+    }
+}
+
+/// The stored encoding of a value. A large one is shared instead of copied.
+pub fn encoding_of(value: &Value) -> Bytes {
+    struct Shared(Value);
+    impl AsRef<[u8]> for Shared {
+        fn as_ref(&self) -> &[u8] {
+            self.0.as_bytes()
+        }
+    }
+    if value.as_bytes().len() > COPIED_BYTES_MAX {
+        Bytes::from_owner(Shared(value.clone()))
+    } else {
+        Bytes::copy_from_slice(value.as_bytes())
     }
 }
 

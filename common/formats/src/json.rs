@@ -16,6 +16,7 @@ use errors::text::look_alike_hint;
 use num_bigint::BigInt;
 use serde::de::DeserializeSeed;
 use serde_json::{Map, Number, Value as Json};
+use store::value::ValueRef;
 use store::{Data, Value};
 
 /// The maximum number of digits of an integer, because decimal conversion takes quadratic time.
@@ -54,12 +55,12 @@ pub fn to_json(data: &Data) -> Json {
 pub fn to_text(value: &Value) -> String {
     let mut text = Vec::with_capacity(value.as_bytes().len() + 2);
     // Writing to a vector cannot fail.
-    _ = write(value, &mut text);
+    _ = write(value.into(), &mut text);
     String::from_utf8(text).unwrap_or_default()
 }
 
 /// Writes the text of [`to_text`].
-pub fn write(value: &Value, out: &mut impl std::io::Write) -> std::io::Result<()> {
+pub fn write(value: ValueRef<'_>, out: &mut impl std::io::Write) -> std::io::Result<()> {
     writer::write_view(value.raw_view(), out)
 }
 

@@ -45,7 +45,7 @@ pub(super) fn truncated_json(value: &Value, bytes_max: usize) -> Json {
 /// The start of a value's JSON, and whether that is all of it. The rest is never rendered.
 fn json_start(value: &Value, bytes_max: usize) -> (String, bool) {
     let mut start = BoundedText { bytes: Vec::new(), bytes_max };
-    let is_whole = typed::write(value, &mut start).is_ok();
+    let is_whole = typed::write(value.into(), &mut start).is_ok();
     (start.bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned(), is_whole)
 }
 

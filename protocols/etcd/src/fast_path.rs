@@ -7,7 +7,7 @@ use super::errors::{status_of_write, to_status};
 use super::key_space::KeySpace;
 use super::kv::{self, PreparedEdit, Respond};
 use super::leadership::requires_leader;
-use super::range_encoding::framed_range;
+use super::range_encoding::{framed_range, framed_shared, only_plain_value};
 use super::{Etcd, MemberIdentity, request};
 use crate::limits::admit;
 use ::errors::Diagnostic;
@@ -175,6 +175,13 @@ impl EtcdCall<'_> {
         };
         self.submit(page_request, move |reply, key_space, responder| {
             match page_result(reply) {
+                Ok(page) if page.next.is_none() && is_one_large_value(&page.items) => {
+                    let ranged = range.sort_and_limit(page);
+                    match framed_shared(identity.header(ranged.revision), &ranged) {
+                        Some(parts) => responder.send_parts(parts),
+                        None => send_range(conversion_cost(&ranged.items), identity, responder, || ranged),
+                    }
+                }
                 Ok(page) if page.next.is_none() => {
                     send_range(conversion_cost(&page.items), identity, responder, move || {
                         range.sort_and_limit(page)
@@ -259,6 +266,11 @@ fn confirmed_revision(reply: &Reply) -> Option<u64> {
     } else {
         None
     }
+}
+
+/// Whether items are worth sending without a copy.
+fn is_one_large_value(items: &[CollectionItem]) -> bool {
+    only_plain_value(items).is_some_and(|value| offload::is_large(value.as_bytes().len()))
 }
 
 /// Whether items are too expensive to convert on the connection's thread, and their size.

@@ -5,24 +5,53 @@ use bytes::{BufMut, Bytes, BytesMut};
 use formats::json::to_text;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
+use proto::client_api::encoding_of;
 use proto::etcd::etcdserverpb::{RangeResponse, ResponseHeader};
 use proto::framing::{PREFIX_BYTES, put_prefix};
 use ring::to_u64;
 use std::borrow::Cow;
+use store::Value;
 use store::collection::{CollectionItem, RangeResult};
 
 /// The number of `RangeResponse.kvs`.
 const KVS_FIELD: u32 = 2;
+/// The number of `KeyValue.value`.
+const VALUE_FIELD: u32 = 5;
 
 /// The framed encoding of [`super::responses::range`].
 pub(super) fn framed_range(header: ResponseHeader, ranged: &RangeResult) -> Bytes {
+    encode(header, ranged, 0, BytesMut::extend_from_slice).freeze()
+}
+
+/// The same in three buffers, of which the second is the stored value, if the range has one item with a string or bytes.
+pub(super) fn framed_shared(header: ResponseHeader, ranged: &RangeResult) -> Option<[Bytes; 3]> {
+    let content = encoding_of(only_plain_value(&ranged.items)?).slice(1..);
+    let mut head_bytes = 0;
+    let mut rest = encode(header, ranged, content.len(), |buffer, _| head_bytes = buffer.len());
+    let head = rest.split_to(head_bytes);
+    Some([head.freeze(), content, rest.freeze()])
+}
+
+/// The value of the only item, if it is sent without a conversion.
+pub(super) fn only_plain_value(items: &[CollectionItem]) -> Option<&Value> {
+    let [CollectionItem { value: Some(value), .. }] = items else { return None };
+    if matches!(value.type_name(), "string" | "bytes") { Some(value) } else { None }
+}
+
+/// Encodes the response. `put_value` is called at the place of each value, and leaves out `omitted_bytes` in all.
+fn encode(
+    header: ResponseHeader,
+    ranged: &RangeResult,
+    omitted_bytes: usize,
+    mut put_value: impl FnMut(&mut BytesMut, &[u8]),
+) -> BytesMut {
     let head = RangeResponse { header: Some(header), ..RangeResponse::default() };
     let tail =
         RangeResponse { more: ranged.has_more, count: to_i64(ranged.count), ..RangeResponse::default() };
     let kvs: Vec<_> = ranged.items.iter().map(BorrowedKeyValue::new).collect();
     let kvs_bytes: usize = kvs.iter().map(|kv| field_bytes(to_u64(kv.size_bytes), kv.size_bytes)).sum();
     let message_bytes = head.encoded_len() + kvs_bytes + tail.encoded_len();
-    let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + message_bytes);
+    let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + message_bytes - omitted_bytes);
     put_prefix(&mut buffer, message_bytes);
     head.encode_raw(&mut buffer);
     for kv in &kvs {
@@ -32,11 +61,15 @@ pub(super) fn framed_range(header: ResponseHeader, ranged: &RangeResult) -> Byte
             let wire_type = if content.is_empty() { WireType::Varint } else { WireType::LengthDelimited };
             encode_key(number, wire_type, &mut buffer);
             encode_varint(varint, &mut buffer);
-            buffer.put_slice(content);
+            if number == VALUE_FIELD {
+                put_value(&mut buffer, content);
+            } else {
+                buffer.put_slice(content);
+            }
         }
     }
     tail.encode_raw(&mut buffer);
-    buffer.freeze()
+    buffer
 }
 
 /// The size of a field whose number is below 16.
@@ -81,8 +114,8 @@ mod tests {
     use super::*;
     use crate::responses;
     use proto::framing::framed;
+    use store::Key;
     use store::collection::LeaseId;
-    use store::{Key, Value};
 
     #[test]
     fn it_equals_the_encoding_of_the_generated_message() {
@@ -112,6 +145,13 @@ mod tests {
                 revision: 7,
             };
             assert_eq!(framed_range(header, &ranged), framed(&responses::range(Some(header), &ranged)));
+        }
+        for item in items {
+            let is_plain = item.value.as_ref().is_some_and(|value| *value != Value::int(-5));
+            let header = ResponseHeader { revision: 7, ..ResponseHeader::default() };
+            let ranged = RangeResult { items: vec![item], count: 1, has_more: false, revision: 7 };
+            let shared = framed_shared(header, &ranged).map(|parts| parts.concat());
+            assert_eq!(shared, is_plain.then(|| framed_range(header, &ranged).to_vec()));
         }
     }
 }

@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
-use proto::client_api::{ValueForm, view_to_wire};
+use proto::client_api::{ValueForm, encoding_of, view_to_wire};
 use proto::framing::{PREFIX_BYTES, framed, put_prefix};
 use proto::v1::GetResponse;
 use store::Value;
@@ -14,15 +14,6 @@ use store::value::{Elements, ObjectMembers, View};
 
 /// The length of the type tag at the start of a stored value.
 const TYPE_BYTES: usize = 1;
-
-/// A value's encoding from a position on.
-struct SharedValue(Value, usize);
-
-impl AsRef<[u8]> for SharedValue {
-    fn as_ref(&self) -> &[u8] {
-        self.0.as_bytes().get(self.1..).unwrap_or_default()
-    }
-}
 
 /// A framed `GetResponse` in three buffers, of which the second is the stored value. `tail` has its other
 /// fields. Returns `None` if the value has to be converted.
@@ -33,7 +24,7 @@ pub(super) fn encode_shared(value: &Value, form: ValueForm, tail: &GetResponse) 
         _ if form == ValueForm::Stored => (10, 0),
         _ => return None,
     };
-    let content = Bytes::from_owner(SharedValue(value.clone(), start));
+    let content = encoding_of(value).slice(start..);
     let length = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     let (mut wrapped, mut head, tail) = (BytesMut::new(), BytesMut::new(), tail.encode_to_vec());
     encode_key(kind, WireType::LengthDelimited, &mut wrapped);

@@ -12,7 +12,9 @@ use std::io::{self, Write};
 /// The text grows by at least this much.
 const GROWTH_BYTES_MIN: usize = 512;
 /// Only the first piece grows, and only up to this size.
-pub(crate) const GROWING_BYTES_MAX: usize = 1 << 20;
+pub(crate) const GROWING_BYTES_MAX: usize = 64 << 10;
+/// The size of a later piece, unless a single write needs more.
+const PIECE_BYTES_MAX: usize = 1 << 20;
 
 /// Adds to the memory that is reserved for a response.
 pub type Reserve<'a> = &'a dyn Fn(usize) -> Result<(), Diagnostic>;
@@ -95,7 +97,7 @@ impl<'a> Text<'a> {
     fn grow_for(&mut self, data: &[u8]) -> io::Result<()> {
         let (fitting, rest) = data.split_at(self.last.capacity() - self.last.len());
         self.last.extend_from_slice(fitting);
-        let growth = (rest.len() + GROWTH_BYTES_MIN).max((self.reserved / 4).min(GROWING_BYTES_MAX));
+        let growth = (rest.len() + GROWTH_BYTES_MIN).max((self.reserved / 4).min(PIECE_BYTES_MAX));
         (self.reserve)(growth).map_err(io::Error::other)?;
         self.reserved += growth;
         if self.reserved > GROWING_BYTES_MAX && !self.last.is_empty() {

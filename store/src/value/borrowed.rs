@@ -1,6 +1,6 @@
 //! Values that are read where they are stored.
 
-use super::{BYTES, STRING, Value, View};
+use super::{BYTES, RawView, STRING, Value, ValueError, View, check};
 
 /// A borrowed value, which need not have an allocation of its own.
 #[derive(Clone, Copy, Debug)]
@@ -8,7 +8,7 @@ pub struct ValueRef<'a>(Source<'a>);
 
 #[derive(Clone, Copy, Debug)]
 enum Source<'a> {
-    /// A small value, whose bytes lie in a buffer with others (`packed_map`).
+    /// A value whose bytes lie in a buffer with others: a small one in a `packed_map`, or one in a message.
     Packed(&'a [u8]),
     /// A value with its own reference-counted allocation.
     Shared(&'a Value),
@@ -19,6 +19,12 @@ impl<'a> ValueRef<'a> {
     #[inline]
     pub(crate) fn packed(encoding: &'a [u8]) -> ValueRef<'a> {
         ValueRef(Source::Packed(encoding))
+    }
+
+    /// Validates untrusted bytes, without copying them.
+    pub fn try_from_bytes(bytes: &'a [u8]) -> Result<ValueRef<'a>, ValueError> {
+        check(bytes, 0)?;
+        Ok(ValueRef::packed(bytes))
     }
 
     /// The encoding.
@@ -35,12 +41,17 @@ impl<'a> ValueRef<'a> {
         View::of(self.as_bytes())
     }
 
+    /// The same as a [`RawView`].
+    pub fn raw_view(self) -> RawView<'a> {
+        RawView::of(self.as_bytes())
+    }
+
     /// The bytes by which values are compared and sorted. Strings and bytes are compared without their type tag.
     pub(crate) fn comparable_bytes(self) -> &'a [u8] {
         if let [STRING | BYTES, content @ ..] = self.as_bytes() { content } else { self.as_bytes() }
     }
 
-    /// An owned value. It copies only a small one.
+    /// An owned value. It copies only one that has no allocation of its own.
     pub fn to_value(self) -> Value {
         match self.0 {
             Source::Packed(encoding) => Value(encoding.into()),

@@ -77,7 +77,7 @@ pub struct Shape {
 impl<'a> RawView<'a> {
     /// `encoding` is a [`Value`] or a part of one, so it is known to be valid.
     #[inline]
-    fn of(encoding: &'a [u8]) -> RawView<'a> {
+    pub(super) fn of(encoding: &'a [u8]) -> RawView<'a> {
         let Some((&kind, rest)) = encoding.split_first() else { return RawView::Null };
         match kind {
             FALSE | TRUE => RawView::Bool(kind == TRUE),

@@ -13,6 +13,7 @@ use proto::client_api::value_from_wire;
 use proto::scan::Schema;
 use proto::v1;
 use std::io::{self, Write};
+use store::value::ValueRef;
 
 /// The number of `encoded_value` in a `kvnode.v1.Value`.
 const ENCODED_VALUE: u32 = 10;
@@ -41,7 +42,7 @@ impl Transcoder {
 
     fn write_message(&self, kind: &MessageDescriptor, message: &[u8], text: &mut Text<'_>) -> io::Result<()> {
         if kind.full_name() == VALUE {
-            return formats::json::write(&value_of(message)?, text);
+            return write_value(message, text);
         }
         let mut is_first = true;
         let mut write_name = |name: &str, text: &mut Text<'_>| {
@@ -119,12 +120,13 @@ impl Transcoder {
     }
 }
 
-/// The stored form needs no decoding, which would copy it once more.
-fn value_of(message: &[u8]) -> io::Result<store::Value> {
+/// Writes a `kvnode.v1.Value`. Its stored form is read in place.
+fn write_value(message: &[u8], text: &mut Text<'_>) -> io::Result<()> {
     if let Some(Content::Delimited(stored)) = wire::last(message, ENCODED_VALUE, &Kind::Bytes)? {
-        return store::Value::try_from_bytes(stored).map_err(io::Error::other);
+        return formats::json::write(ValueRef::try_from_bytes(stored).map_err(io::Error::other)?, text);
     }
-    value_from_wire(Some(v1::Value::decode(message)?)).map_err(io::Error::other)
+    let value = value_from_wire(Some(v1::Value::decode(message)?)).map_err(io::Error::other)?;
+    formats::json::write(ValueRef::from(&value), text)
 }
 
 fn write_number(kind: &Kind, bits: u64, text: &mut Text<'_>) -> io::Result<()> {
