@@ -4,13 +4,16 @@ use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::pool::Node;
 use crate::route::Target;
+use crate::unary::{Write, decoded};
 use crate::{Client, Error};
 use proto::v1;
 use proto::v1::backups_client::BackupsClient;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::{Response, Status, Streaming};
 
+const FINISH_COLLECTION_RESTORE: &str = "/kvnode.v1.Backups/FinishCollectionRestore";
 /// A node ends a backup that makes no progress for a minute, so a longer silence means that it is stuck.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
@@ -129,10 +132,12 @@ impl Client {
         &self,
         request: v1::FinishCollectionRestoreRequest,
     ) -> Result<u64, Error> {
-        let request = &request;
-        let call = |c| async move { BackupsClient::new(c).finish_collection_restore(request.clone()).await };
-        // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned.
-        Ok(self.run_as(Target::Endpoint, Effect::Write, call).await?.0.into_inner().revision)
+        // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned. A stream of calls
+        // does not carry this method, so it takes a ticket.
+        let write = self.collection_write(&request.collection, FINISH_COLLECTION_RESTORE, &request);
+        let write = Write { target: Target::Endpoint, ..write };
+        let (response, node) = self.write_singly(write, Instant::now()).await?;
+        Ok(decoded::<v1::FinishCollectionRestoreResponse>(response, &node)?.revision)
     }
 
     /// Discards the staged copy, if it still exists.

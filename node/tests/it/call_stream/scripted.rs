@@ -148,8 +148,9 @@ async fn serve(request: http::Request<RecvStream>, mut respond: SendResponse<Byt
     }
     let mut responses = match head.uri.path() {
         proto::packed::EXCHANGE => return serve_stream(body, respond, server).await,
-        "/kvnode.v1.Kv/Put" => {
-            next_message::<v1::PutRequest>(&mut body, &mut BytesMut::new()).await.unwrap();
+        // Both responses have only a number.
+        "/kvnode.v1.Kv/Put" | "/kvnode.v1.Backups/FinishCollectionRestore" => {
+            next_message::<()>(&mut body, &mut BytesMut::new()).await.unwrap();
             let server = &mut *server.lock();
             server.tickets.push(head.headers.get(TICKET_HEADER).map(|t| t.to_str().unwrap().to_owned()));
             match server.refusals.pop_front() {
@@ -229,6 +230,14 @@ async fn every_write_goes_on_a_stream_and_concurrent_ones_share_a_message() {
         drop(kv);
         eventually("the streams are closed", async || server.lock().closed_streams == streams.len()).await;
     }
+}
+
+#[tokio::test]
+async fn the_last_step_of_a_collections_restore_has_a_ticket() {
+    let (kv, server) = start(Vec::new()).await;
+    let request = v1::FinishCollectionRestoreRequest { collection: "c".into(), restore: 7, overwrite: true };
+    assert_eq!(kv.finish_collection_restore(request).await.unwrap(), 1);
+    assert_eq!(seen(&server), (vec![], 1));
 }
 
 #[tokio::test]
