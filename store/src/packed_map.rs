@@ -2,6 +2,9 @@
 //!
 //! A `BTreeMap` leaves a third to a half of its slots empty, and each value would be an allocation with two reference counts.
 //! Here a tree only finds a [`Leaf`], which is no larger than its entries and has their small values in one buffer.
+//!
+//! An *entry* is a key with its versions. A version without a value is a deletion, and an entry is *live* if its last version has
+//! a value.
 
 mod cursor;
 mod leaf;
@@ -19,7 +22,7 @@ use crate::key::Key;
 use crate::value::{Value, ValueRef};
 use core::ops::{Bound, Range};
 use leaf::Leaf;
-use tree::{Node, Tree};
+use tree::{EntryChange, Node, Tree};
 
 /// The fixed fields of a version.
 pub(crate) trait Fields: Copy + Default + Send + Sync + 'static {
@@ -40,8 +43,11 @@ pub(crate) type Version<F> = (F, Option<Value>);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stored<'a, F> {
     pub(crate) key: &'a Key,
+    /// The fields of the oldest version.
     pub(crate) fields: &'a F,
+    /// The value of the oldest version.
     pub(crate) value: Option<ValueRef<'a>>,
+    /// The other versions, oldest first.
     pub(crate) newer: &'a [Version<F>],
 }
 
@@ -65,6 +71,7 @@ impl<'a, F> Stored<'a, F> {
 #[derive(Clone, Copy, Debug, Default)]
 struct LiveMemory {
     bytes: usize,
+    /// What the allocator adds to `bytes` by rounding blocks up to its size classes.
     rounding_bytes: usize,
 }
 
@@ -140,13 +147,9 @@ impl<F: Fields> PackedMap<F> {
 
     /// The entries from `start` on that lie before `end`.
     pub(crate) fn range(&self, start: Bound<&Key>, end: Option<&Key>) -> Cursor<'_, F> {
-        let first = match start {
-            Bound::Unbounded => 0,
-            Bound::Included(key) => self.root.rank(key, false),
-            Bound::Excluded(key) => self.root.rank(key, true),
-        };
+        let first = self.root.count_before(start);
         let end = match end {
-            Some(key) => self.root.rank(key, false),
+            Some(key) => self.root.count_before(Bound::Included(key)),
             None => self.len(),
         };
         Cursor::new(&self.root, first..end)
@@ -197,31 +200,34 @@ impl<F: Fields> PackedMap<F> {
     ) {
         self.root.edit(key, |leaf| {
             let found = leaf.search(key);
-            let before = found.ok().map(|position| leaf.entry(position));
-            let removed = before.map_or_else(Summary::default, |before| self.memory.subtract(before));
-            let (fields, value) = build(before);
+            let present = found.ok().map(|position| leaf.entry(position));
+            let before = match present {
+                Some(entry) => self.memory.subtract(entry),
+                None => Summary::default(),
+            };
+            let (fields, value) = build(present);
             let new = Stored { key, fields: &fields, value: value.as_ref().map(ValueRef::from), newer: &[] };
-            let added = self.memory.add(new);
+            let after = self.memory.add(new);
             match found {
                 Ok(position) => overwrite(leaf, position, (fields, value)),
                 Err(position) => leaf.insert(position, key, fields, new.value),
             }
             // The tree updates the summaries on the path to this leaf by the difference.
-            [removed, added]
+            EntryChange { before, after }
         });
     }
 
     /// Keeps only a key's versions with these numbers. Without any, the key is removed.
     pub(crate) fn retain_versions(&mut self, key: &Key, kept: Range<usize>) {
         self.root.edit(key, |leaf| {
-            let Ok(position) = leaf.search(key) else { return [Summary::default(); 2] };
-            let removed = self.memory.subtract(leaf.entry(position));
+            let Ok(position) = leaf.search(key) else { return EntryChange::default() };
+            let before = self.memory.subtract(leaf.entry(position));
             if kept.is_empty() {
                 leaf.remove(position);
-                return [removed, Summary::default()];
+                return EntryChange { before, after: Summary::default() };
             }
             leaf.retain_versions(position, kept);
-            [removed, self.memory.add(leaf.entry(position))]
+            EntryChange { before, after: self.memory.add(leaf.entry(position)) }
         });
     }
 
@@ -229,11 +235,13 @@ impl<F: Fields> PackedMap<F> {
         self.retain_versions(key, 0..0);
     }
 
-    /// Offers the blocks of the entries from a key on to `heap`. Returns the key at which it has ended the step, if it has.
+    /// Lets `heap` move the allocations of the entries from a key on (see `crate::defragment`). If `heap` ends the step early,
+    /// returns the key at which to continue.
     pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.root.defragment(&from.unwrap_or_else(|| Key::new(b"")), heap)
     }
 
+    /// Hands the map to `garbage`, which frees it a few leaves at a time.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         garbage.add_pieces(self.len(), self.root.into_leaves().map(|leaf| leaf.len()));
     }

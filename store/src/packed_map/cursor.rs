@@ -40,7 +40,11 @@ impl<'a, F: Fields> Cursor<'a, F> {
     /// The scan of one key never leaves its leaf, so its ranks are counted from there.
     pub(super) fn of_key(root: &'a Tree<F>, key: &Key) -> Cursor<'a, F> {
         let leaf = root.leaf(key);
-        Cursor { root, ranks: leaf.search(key).map_or(0..0, |at| at..at + 1), leaf: Some((leaf, 0)) }
+        let ranks = match leaf.search(key) {
+            Ok(position) => position..position + 1,
+            Err(_) => 0..0,
+        };
+        Cursor { root, ranks, leaf: Some((leaf, 0)) }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -54,22 +58,22 @@ impl<'a, F: Fields> Cursor<'a, F> {
         first
     }
 
-    /// Passes the next entry, or the largest subtree that begins with it and that the caller `skips`.
+    /// Passes the next entry, or the largest subtree that begins with it and whose summary `can_skip` accepts.
     #[inline]
     pub(crate) fn step(
         &mut self,
         direction: Direction,
-        skips: &dyn Fn(Summary) -> bool,
+        can_skip: &dyn Fn(Summary) -> bool,
     ) -> Option<Passed<'a, F>> {
         if self.ranks.is_empty() {
             return None;
         }
         let rank = if direction == Direction::Ascending { self.ranks.start } else { self.ranks.end - 1 };
         let passed = match self.leaf {
-            Some((leaf, first)) if first <= rank && rank < first + leaf.len() => {
-                Passed::Entry(leaf.entry(rank - first))
+            Some((leaf, first_rank)) if first_rank <= rank && rank < first_rank + leaf.len() => {
+                Passed::Entry(leaf.entry(rank - first_rank))
             }
-            Some(_) | None => self.descend(rank, skips),
+            Some(_) | None => self.descend(rank, can_skip),
         };
         let len = if let Passed::Subtree(summary) = &passed { summary.len } else { 1 };
         match direction {
@@ -80,27 +84,29 @@ impl<'a, F: Fields> Cursor<'a, F> {
     }
 
     /// Finds the entry with this rank from the root, unless a subtree on the way can be skipped.
-    fn descend(&mut self, rank: usize, skips: &dyn Fn(Summary) -> bool) -> Passed<'a, F> {
-        let (mut tree, mut first) = (self.root, 0);
+    fn descend(&mut self, rank: usize, can_skip: &dyn Fn(Summary) -> bool) -> Passed<'a, F> {
+        let mut tree = self.root;
+        // The rank of the first entry of `tree`.
+        let mut first_rank = 0;
         loop {
-            // A subtree that reaches beyond the scan cannot be skipped, because its summary counts other keys
-            // too.
-            if self.ranks.start <= first && first + tree.summary.len <= self.ranks.end && skips(tree.summary)
-            {
+            // A subtree that reaches beyond the scan cannot be skipped, because its summary counts other keys too.
+            let is_within_scan =
+                self.ranks.start <= first_rank && first_rank + tree.summary.len <= self.ranks.end;
+            if is_within_scan && can_skip(tree.summary) {
                 return Passed::Subtree(tree.summary);
             }
             match &tree.node {
                 Node::Leaf(leaf) => {
-                    self.leaf = Some((leaf, first));
-                    return Passed::Entry(leaf.entry(rank - first));
+                    self.leaf = Some((leaf, first_rank));
+                    return Passed::Entry(leaf.entry(rank - first_rank));
                 }
                 Node::Inner { children, .. } => {
-                    let mut at = 0;
-                    while first + children[at].summary.len <= rank {
-                        first += children[at].summary.len;
-                        at += 1;
+                    let mut index = 0;
+                    while first_rank + children[index].summary.len <= rank {
+                        first_rank += children[index].summary.len;
+                        index += 1;
                     }
-                    tree = &children[at];
+                    tree = &children[index];
                 }
             }
         }

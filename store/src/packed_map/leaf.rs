@@ -1,7 +1,16 @@
 //! A few consecutive entries of a packed map.
 //!
 //! Each key has a *slot*. A small value is *packed* into the leaf's one buffer of bytes, and a large one is *shared*: it keeps
-//! its own reference-counted allocation.
+//! its own reference-counted allocation. In this leaf, `b` was written before `a`, and `c` has a large value:
+//!
+//! ```text
+//! slots:   a: Packed { start: 3, len: 2 }   b: Packed { start: 0, len: 3 }   c: Shared(0)
+//! packed:  b b b a a
+//! shared:  [the value of c]
+//! ```
+//!
+//! Removing `b` closes its gap in `packed`, so the `start` of `a` becomes 0. A second version of `a` would go into a list in
+//! `newer`, and leave the first where it is.
 //!
 //! Invariants:
 //! 1. The slots are in key order. Their values are in any order, and without gaps.
@@ -16,6 +25,7 @@ use core::ops::Range;
 
 /// A leaf that reaches this size is split.
 pub(super) const ENTRIES_MAX: usize = 96;
+/// A search advances by this many slots, and then by single ones.
 const SEARCH_STEP: usize = 8;
 /// A larger value keeps its own allocation, which log entries and responses share.
 pub(crate) const PACKED_BYTES_MAX: usize = 512;
@@ -23,13 +33,16 @@ pub(crate) const PACKED_BYTES_MAX: usize = 512;
 const LONG_KEY_BYTES: usize = 40;
 /// The most that an entry counts beyond its slot, key and value. No entry then counts more than in 0.4, so what fitted still fits.
 const EXTRA_BYTES_MAX: usize = 60;
-/// The pages at the end of a large block are never touched, so they take no memory.
+/// The most that rounding counts for one block. The pages at the end of a large block are never touched, so they take no memory.
 const ROUNDING_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug)]
 enum ValuePlace {
+    /// The version is a deletion.
     None,
+    /// A range of [`Leaf::packed`].
     Packed { start: u16, len: u16 },
+    /// An index into [`Leaf::shared`].
     Shared(u16),
 }
 
@@ -56,7 +69,7 @@ impl<F> Stored<'_, F> {
     /// The approximate memory of its last version, if that has a value.
     #[inline]
     pub(super) fn live_memory(&self) -> LiveMemory {
-        let Some(value) = self.last().1 else { return LiveMemory::default() };
+        let (_, Some(value)) = self.last() else { return LiveMemory::default() };
         LiveMemory::of(size_of::<Slot<F>>(), self.key, value.as_bytes().len())
     }
 }
@@ -66,12 +79,14 @@ impl LiveMemory {
     /// add a sixth to a small value.
     fn of(slot_bytes: usize, key: &Key, value_bytes: usize) -> LiveMemory {
         let rounding = |bytes: usize| (block_capacity::<u8>(bytes) - bytes).min(ROUNDING_BYTES_MAX);
-        let (mut extra_bytes, mut rounding_bytes) = (value_bytes / 6, 0);
+        let mut extra_bytes = value_bytes / 6;
+        let mut rounding_bytes = 0;
         if key.heap_bytes() > 0 {
             extra_bytes += LONG_KEY_BYTES;
             rounding_bytes += rounding(key.heap_bytes());
         }
         if value_bytes > PACKED_BYTES_MAX {
+            // An `Arc` has two reference counts before its bytes.
             rounding_bytes += rounding(2 * size_of::<usize>() + value_bytes);
         }
         let bytes = slot_bytes + key.as_bytes().len() + value_bytes + extra_bytes.min(EXTRA_BYTES_MAX);
@@ -97,6 +112,7 @@ impl<F: Copy + Default> Leaf<F> {
         self.slots.len()
     }
 
+    /// Loads the ends of its slots and the start of its values into the CPU's cache, by reading them.
     #[inline]
     pub(super) fn prefetch(&self) {
         let ends = (self.slots.first().map(|slot| slot.value), self.slots.last().map(|slot| slot.value));
@@ -130,12 +146,11 @@ impl<F: Copy + Default> Leaf<F> {
             }
             ValuePlace::Shared(number) => Some(ValueRef::from(&self.shared[usize::from(number)])),
         };
-        Stored {
-            key,
-            fields,
-            value,
-            newer: newer.zip(self.newer.as_ref()).map_or(&[], |(number, all)| &all[usize::from(number)]),
-        }
+        let newer: &[Version<F>] = match (*newer, &self.newer) {
+            (Some(number), Some(lists)) => lists[usize::from(number)].as_slice(),
+            _ => &[],
+        };
+        Stored { key, fields, value, newer }
     }
 
     pub(super) fn insert(&mut self, position: usize, key: &Key, fields: F, value: Option<ValueRef<'_>>) {
@@ -144,6 +159,7 @@ impl<F: Copy + Default> Leaf<F> {
         self.slots.insert(position, Slot { key: key.clone(), fields, value, newer: None });
     }
 
+    /// Adds a version to an existing key.
     pub(super) fn push(&mut self, position: usize, version: Version<F>) {
         match self.newer_mut(position) {
             Some(newer) => newer.push(version),
@@ -151,10 +167,12 @@ impl<F: Copy + Default> Leaf<F> {
         }
     }
 
-    /// `kept` is not empty.
+    /// Keeps only the versions with these numbers, of which there is at least one. Version 0 is in the slot, and version `n` is
+    /// `newer[n - 1]`.
     pub(super) fn retain_versions(&mut self, position: usize, kept: Range<usize>) {
         let mut newer = self.take_newer(position);
         newer.truncate(kept.end - 1);
+        // Unless version 0 is kept, the first kept version moves into the slot.
         if let Some(oldest) = newer.drain(..kept.start).next_back() {
             self.set_oldest(position, oldest);
         }
@@ -164,7 +182,7 @@ impl<F: Copy + Default> Leaf<F> {
         self.set_newer(position, newer);
     }
 
-    /// The slot takes the writer's copy of the key, whose bytes a TTL and its timer share.
+    /// Replaces all versions of a key. The slot takes the writer's copy of the key, whose bytes a TTL and its timer share.
     pub(super) fn replace(&mut self, position: usize, key: &Key, version: Version<F>) {
         self.slots[position].key = key.clone();
         self.set_oldest(position, version);
@@ -174,7 +192,9 @@ impl<F: Copy + Default> Leaf<F> {
     }
 
     fn newer_mut(&mut self, position: usize) -> Option<&mut Vec<Version<F>>> {
-        Some(&mut self.newer.as_mut()?[usize::from(self.slots[position].newer?)])
+        let lists = self.newer.as_mut()?;
+        let number = self.slots[position].newer?;
+        Some(&mut lists[usize::from(number)])
     }
 
     fn take_newer(&mut self, position: usize) -> Vec<Version<F>> {
@@ -187,23 +207,26 @@ impl<F: Copy + Default> Leaf<F> {
         } else if let Some(newer) = self.newer_mut(position) {
             *newer = versions;
         } else {
-            let all = self.newer.get_or_insert_default();
-            self.slots[position].newer =
-                Some(u8::try_from(all.len()).expect("a leaf has fewer than 256 entries"));
-            reserve(all, 1);
-            all.push(versions);
+            let lists = self.newer.get_or_insert_default();
+            let number = u8::try_from(lists.len()).expect("a leaf has fewer than 256 entries");
+            self.slots[position].newer = Some(number);
+            reserve(lists, 1);
+            lists.push(versions);
         }
     }
 
     #[inline]
     fn remove_newer(&mut self, position: usize) {
-        let (Some(gap), Some(all)) = (self.slots[position].newer.take(), &mut self.newer) else { return };
-        all.remove(gap.into());
-        shrink(all);
-        self.newer.take_if(|all| all.is_empty());
+        let Some(removed) = self.slots[position].newer.take() else { return };
+        let Some(lists) = &mut self.newer else { return };
+        lists.remove(removed.into());
+        shrink(lists);
+        if lists.is_empty() {
+            self.newer = None;
+        }
         // The lists after the removed one have moved down by one place.
         for number in self.slots.iter_mut().filter_map(|slot| slot.newer.as_mut()) {
-            *number -= u8::from(*number > gap);
+            *number -= u8::from(*number > removed);
         }
     }
 
@@ -234,15 +257,17 @@ impl<F: Copy + Default> Leaf<F> {
         self.shrink();
     }
 
-    /// A key may have any number of versions, so only the oldest and the newest are moved. Compaction frees the others.
+    /// See `Tree::defragment`. A key may have any number of versions, so only the oldest and the newest are moved.
+    /// Compaction frees the others.
     pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
         move_buffer(&mut self.slots, heap);
         move_buffer(&mut self.packed, heap);
         move_buffer(&mut self.shared, heap);
-        for position in self.search(from).unwrap_or_else(|next| next)..self.len() {
+        let (Ok(first) | Err(first)) = self.search(from);
+        for position in first..self.len() {
             let slot = &mut self.slots[position];
             if !heap.take_visit() {
-                // A clone would keep the key in place.
+                // A clone would share the key's bytes, and shared bytes cannot be moved.
                 return Some(Key::new(slot.key.as_bytes()));
             }
             slot.key.defragment(heap);
@@ -259,17 +284,19 @@ impl<F: Copy + Default> Leaf<F> {
         None
     }
 
-    /// Returns the upper part with its first key.
+    /// If the leaf is full, keeps its lower part, and returns the upper part with its first key.
     ///
     /// The sizes of the parts vary. Equal halves would all grow through the allocator's size classes at the same time, and leave
     /// the pages of each class nearly empty.
     pub(super) fn split_if_full(&mut self) -> Option<(Key, Leaf<F>)> {
-        let key = self.slots.get(ENTRIES_MAX - 1)?.key.as_bytes();
-        let hash = key.iter().fold(0, |hash: usize, byte| {
-            (hash ^ usize::from(*byte)).wrapping_mul(0x9e37_79b1).rotate_left(13)
-        });
-        let lower_len = self.len() / 4 + hash % (self.len() / 2);
-        let (len, mut whole, mut upper) = (self.len(), core::mem::take(self), Leaf::default());
+        let len = self.len();
+        if len < ENTRIES_MAX {
+            return None;
+        }
+        // The lower part gets between a quarter and three quarters. The core has no randomness, so a key decides.
+        let lower_len = len / 4 + scramble(&self.slots[ENTRIES_MAX - 1].key) % (len / 2);
+        let mut whole = core::mem::take(self);
+        let mut upper = Leaf::default();
         upper.append(&mut whole, lower_len..len);
         self.append(&mut whole, 0..lower_len);
         Some((upper.slots[0].key.clone(), upper))
@@ -277,17 +304,18 @@ impl<F: Copy + Default> Leaf<F> {
 
     fn add_value(&mut self, value: Option<ValueRef<'_>>) -> ValuePlace {
         let Some(value) = value else { return ValuePlace::None };
-        let narrow =
+        let to_u16 =
             |number: usize| u16::try_from(number).expect("even two merged leaves pack less than 64 KiB");
-        let (start, bytes) = (self.packed.len(), value.as_bytes());
+        let bytes = value.as_bytes();
         if bytes.len() > PACKED_BYTES_MAX {
             reserve(&mut self.shared, 1);
             self.shared.push(value.to_value());
-            return ValuePlace::Shared(narrow(self.shared.len() - 1));
+            return ValuePlace::Shared(to_u16(self.shared.len() - 1));
         }
+        let start = self.packed.len();
         reserve(&mut self.packed, bytes.len());
         self.packed.extend_from_slice(bytes);
-        ValuePlace::Packed { start: narrow(start), len: narrow(bytes.len()) }
+        ValuePlace::Packed { start: to_u16(start), len: to_u16(bytes.len()) }
     }
 
     /// Removes a value, and closes its gap (invariant 1).
@@ -328,18 +356,32 @@ impl<F: Copy + Default> Leaf<F> {
     }
 }
 
-/// The elements that fit into the block which an allocator takes for `len` of them. Allocators have four sizes for each doubling.
-fn block_capacity<T>(len: usize) -> usize {
-    let bytes = len * size_of::<T>();
-    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(1)) / size_of::<T>()
+/// A number that looks random, but depends only on the key. The factor is the usual one of multiplicative hashing.
+fn scramble(key: &Key) -> usize {
+    let mut hash: usize = 0;
+    for byte in key.as_bytes() {
+        hash = (hash ^ usize::from(*byte)).wrapping_mul(0x9e37_79b1).rotate_left(13);
+    }
+    hash
 }
 
+/// The number of elements that fit into the block which an allocator takes for `len` of them. Allocators have four sizes for each
+/// doubling, such as 160, 192, 224 and 256 bytes.
+fn block_capacity<T>(len: usize) -> usize {
+    let bytes = len * size_of::<T>();
+    let size_step = (bytes.next_power_of_two() / 8).max(1);
+    bytes.next_multiple_of(size_step) / size_of::<T>()
+}
+
+/// Like `Vec::reserve`, but grows to the allocator's next block size instead of doubling (invariant 2).
 pub(super) fn reserve<T>(buffer: &mut Vec<T>, additional: usize) {
     if buffer.len() + additional > buffer.capacity() {
         buffer.reserve_exact(block_capacity::<T>(buffer.len() + additional) - buffer.len());
     }
 }
 
+/// Moves the elements to a smaller block, if one has room for them and a sixteenth more.
+///
 /// `Vec::shrink_to` would not do, because mimalloc keeps a block that stays half full.
 pub(super) fn shrink<T>(buffer: &mut Vec<T>) {
     let capacity = block_capacity::<T>(buffer.len() + buffer.len() / 16);

@@ -1,26 +1,45 @@
-//! The B+ tree above the leaves of a packed map. Each subtree has a summary, so that a scan can count or skip it in one step.
+//! The B+ tree above the leaves of a packed map.
+//!
+//! An *entry* is a key with its versions, and all entries are in the leaves. An inner node has children, and between each two of
+//! them a key, their *bound*. Each subtree has a [`Summary`] of its entries, so that a scan can count or skip it in one step.
+//!
+//! ```text
+//!                bounds: [g, p]  (len 7)
+//!              /          |          \
+//!   [a, c] (len 2)  [g, k, m] (len 3)  [p, x] (len 2)
+//! ```
+//!
+//! A search for `k` takes the second child, because `g <= k < p`. The *rank* of `k` is the number of entries before it, 3: the
+//! `len` of the first child, plus `g` in its own leaf.
+//!
+//! An edit changes one leaf. On the way back up, each parent splits a child that is full, merges one that is too small with its
+//! neighbour, and corrects its own summary.
 //!
 //! Invariants:
-//! 1. A child has the keys from the bound before it up to the bound after it. All leaves have the same depth.
+//! 1. Child `i` has the keys from `bounds[i - 1]` on that are below `bounds[i]`. All leaves have the same depth.
 //! 2. Each node is below its limit on entries or children. Each but the root has at least its minimum.
 
 use super::leaf::{ENTRIES_MAX, Leaf, reserve, shrink};
 use super::{Fields, Stored};
 use crate::defragment::{Heap, move_buffer};
 use crate::key::Key;
+use core::ops::Bound;
 
+/// A leaf with fewer entries is merged with its neighbour.
 pub(super) const ENTRIES_MIN: usize = ENTRIES_MAX / 8;
-/// Unit tests reach several levels with few keys.
+/// An inner node that reaches this size is split. It is small in unit tests, so that they reach several levels with few keys.
 const CHILDREN_MAX: usize = if cfg!(test) { 4 } else { 32 };
+/// An inner node with fewer children is merged with its neighbour.
 const CHILDREN_MIN: usize = if cfg!(test) { 2 } else { 8 };
 
 /// What is known about some consecutive entries without visiting them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Summary {
+    /// The number of entries.
     pub(crate) len: usize,
-    /// The entries whose last version has a value.
+    /// The number of entries whose last version has a value.
     pub(crate) live: usize,
-    /// No version has a later revision.
+    /// An upper bound of the revisions of their versions. A removal need not lower it.
     pub(crate) newest: u64,
 }
 
@@ -32,12 +51,26 @@ impl Summary {
     }
 
     #[inline]
-    fn and(self, other: Summary) -> Summary {
+    fn plus(self, other: Summary) -> Summary {
         Summary {
             len: self.len + other.len,
             live: self.live + other.live,
             newest: self.newest.max(other.newest),
         }
+    }
+}
+
+/// The summary of one entry before and after an edit. An entry that does not exist has the default summary.
+#[derive(Clone, Copy, Default)]
+pub(super) struct EntryChange {
+    pub(super) before: Summary,
+    pub(super) after: Summary,
+}
+
+impl EntryChange {
+    #[inline]
+    fn inserts_or_removes(self) -> bool {
+        self.before.len != self.after.len
     }
 }
 
@@ -47,6 +80,7 @@ pub(super) enum Node<F> {
     Inner { bounds: Vec<Key>, children: Vec<Tree<F>> },
 }
 
+/// A node with the summary of all entries below it.
 #[derive(Clone, Debug)]
 pub(super) struct Tree<F> {
     pub(super) summary: Summary,
@@ -59,19 +93,21 @@ impl<F: Default> Default for Tree<F> {
     }
 }
 
+/// The index of the child that has a key, or would have it.
 #[inline]
 fn child_for(bounds: &[Key], key: &Key) -> usize {
     bounds.partition_point(|bound| bound <= key)
 }
 
 impl<F: Fields> Node<F> {
-    fn summary(&self) -> Summary {
+    fn summarize(&self) -> Summary {
         match self {
             Node::Leaf(leaf) => {
-                (0..leaf.len()).fold(Summary::default(), |sum, at| sum.and(Summary::of(leaf.entry(at))))
+                let summaries = (0..leaf.len()).map(|position| Summary::of(leaf.entry(position)));
+                summaries.fold(Summary::default(), Summary::plus)
             }
             Node::Inner { children, .. } => {
-                children.iter().fold(Summary::default(), |sum, child| sum.and(child.summary))
+                children.iter().map(|child| child.summary).fold(Summary::default(), Summary::plus)
             }
         }
     }
@@ -79,7 +115,7 @@ impl<F: Fields> Node<F> {
 
 impl<F: Fields> Tree<F> {
     fn new(node: Node<F>) -> Tree<F> {
-        Tree { summary: node.summary(), node }
+        Tree { summary: node.summarize(), node }
     }
 
     /// The leaf that has a key, or would have it.
@@ -90,52 +126,58 @@ impl<F: Fields> Tree<F> {
         }
     }
 
-    /// The number of entries before a key, with the key's own if it `is_included`.
-    pub(super) fn rank(&self, key: &Key, is_included: bool) -> usize {
+    /// The number of entries that lie before a range with this start.
+    pub(super) fn count_before(&self, start: Bound<&Key>) -> usize {
+        let (Bound::Included(key) | Bound::Excluded(key)) = start else { return 0 };
         match &self.node {
-            Node::Leaf(leaf) => {
-                leaf.search(key).map_or_else(|next| next, |found| found + usize::from(is_included))
-            }
+            Node::Leaf(leaf) => match leaf.search(key) {
+                Ok(position) if matches!(start, Bound::Excluded(_)) => position + 1,
+                Ok(position) | Err(position) => position,
+            },
             Node::Inner { bounds, children } => {
-                let at = child_for(bounds, key);
-                children[..at].iter().map(|child| child.summary.len).sum::<usize>()
-                    + children[at].rank(key, is_included)
+                let index = child_for(bounds, key);
+                let in_lower_children: usize = children[..index].iter().map(|child| child.summary.len).sum();
+                in_lower_children + children[index].count_before(start)
             }
         }
     }
 
-    /// Changes one entry below this root. `change` returns the entry's summary before and after.
-    pub(super) fn edit(&mut self, key: &Key, change: impl FnOnce(&mut Leaf<F>) -> [Summary; 2]) {
-        let [before, after] = self.edit_below(key, change);
-        if before.len != after.len {
+    /// Lets `edit_leaf` insert, change or remove the entry of `key` in its leaf, and then repairs the tree. `self` is the root.
+    pub(super) fn edit(&mut self, key: &Key, edit_leaf: impl FnOnce(&mut Leaf<F>) -> EntryChange) {
+        let change = self.edit_subtree(key, edit_leaf);
+        if change.inserts_or_removes() {
             self.adjust_height();
         }
     }
 
-    fn edit_below(&mut self, key: &Key, change: impl FnOnce(&mut Leaf<F>) -> [Summary; 2]) -> [Summary; 2] {
-        let [before, after] = match &mut self.node {
-            Node::Leaf(leaf) => change(leaf),
+    /// Like [`Tree::edit`], but may leave this node full or too small, for the caller to repair.
+    fn edit_subtree(
+        &mut self,
+        key: &Key,
+        edit_leaf: impl FnOnce(&mut Leaf<F>) -> EntryChange,
+    ) -> EntryChange {
+        let change = match &mut self.node {
+            Node::Leaf(leaf) => edit_leaf(leaf),
             Node::Inner { bounds, children } => {
-                let at = child_for(bounds, key);
-                let [before, after] = children[at].edit_below(key, change);
-                if before.len != after.len {
-                    Tree::rebalance(bounds, children, at);
+                let index = child_for(bounds, key);
+                let change = children[index].edit_subtree(key, edit_leaf);
+                if change.inserts_or_removes() {
+                    Tree::rebalance(bounds, children, index);
                 }
-                [before, after]
+                change
             }
         };
-        self.summary = self.summary.and(after);
-        self.summary.len -= before.len;
-        self.summary.live -= before.live;
-        [before, after]
+        self.summary = self.summary.plus(change.after);
+        self.summary.len -= change.before.len;
+        self.summary.live -= change.before.live;
+        change
     }
 
-    /// Splits a full root, or replaces one that has a single child. Only this changes the depth (invariant
-    /// 1).
+    /// Splits a full root, or replaces one that has a single child. Only this changes the depth (invariant 1).
     fn adjust_height(&mut self) {
         if let Some((bound, upper)) = self.split_if_full() {
-            *self =
-                Tree::new(Node::Inner { bounds: vec![bound], children: vec![core::mem::take(self), upper] });
+            let lower = core::mem::take(self);
+            *self = Tree::new(Node::Inner { bounds: vec![bound], children: vec![lower, upper] });
         } else if let Node::Inner { children, .. } = &mut self.node
             && children.len() == 1
         {
@@ -143,20 +185,21 @@ impl<F: Fields> Tree<F> {
         }
     }
 
-    /// Restores invariant 2 for one child.
-    fn rebalance(bounds: &mut Vec<Key>, children: &mut Vec<Tree<F>>, mut at: usize) {
-        if children[at].is_too_small() {
-            // It merges with its lower neighbour, or the first child with its upper one. A full result is
-            // split below.
-            at = at.saturating_sub(1);
-            let upper = children.remove(at + 1);
-            children[at].append(bounds.remove(at), upper);
+    /// Restores invariant 2 for the child at `index` of an inner node.
+    fn rebalance(bounds: &mut Vec<Key>, children: &mut Vec<Tree<F>>, mut index: usize) {
+        if children[index].is_too_small() {
+            // It merges with its lower neighbour. The first child has none, and merges with its upper one.
+            index = index.saturating_sub(1);
+            let upper = children.remove(index + 1);
+            let bound = bounds.remove(index);
+            children[index].merge(bound, upper);
             shrink(children);
         }
-        if let Some((bound, upper)) = children[at].split_if_full() {
-            bounds.insert(at, bound);
+        // The child may be full after an insertion, or after that merge.
+        if let Some((bound, upper)) = children[index].split_if_full() {
+            bounds.insert(index, bound);
             reserve(children, 1);
-            children.insert(at + 1, upper);
+            children.insert(index + 1, upper);
         }
     }
 
@@ -167,36 +210,52 @@ impl<F: Fields> Tree<F> {
         }
     }
 
-    fn append(&mut self, bound: Key, upper: Tree<F>) {
-        self.summary = self.summary.and(upper.summary);
+    /// Takes over the contents of its upper neighbour. `bound` is the key that was between the two.
+    fn merge(&mut self, bound: Key, upper: Tree<F>) {
+        self.summary = self.summary.plus(upper.summary);
         match (&mut self.node, upper.node) {
-            (Node::Leaf(leaf), Node::Leaf(mut other)) => leaf.append(&mut other, 0..upper.summary.len),
-            (Node::Inner { bounds, children }, Node::Inner { bounds: more_bounds, children: more }) => {
+            (Node::Leaf(leaf), Node::Leaf(mut upper_leaf)) => {
+                leaf.append(&mut upper_leaf, 0..upper.summary.len)
+            }
+            (
+                Node::Inner { bounds, children },
+                Node::Inner { bounds: upper_bounds, children: upper_children },
+            ) => {
                 bounds.push(bound);
-                bounds.extend(more_bounds);
-                reserve(children, more.len());
-                children.extend(more);
+                bounds.extend(upper_bounds);
+                reserve(children, upper_children.len());
+                children.extend(upper_children);
             }
             _ => unreachable!("all leaves have the same depth"),
         }
     }
 
+    /// If this node is full, keeps its lower part. Returns the bound between the parts, and the upper part.
     fn split_if_full(&mut self) -> Option<(Key, Tree<F>)> {
         let (bound, upper) = match &mut self.node {
-            Node::Leaf(leaf) => leaf.split_if_full().map(|(bound, upper)| (bound, Node::Leaf(upper)))?,
-            Node::Inner { children, .. } if children.len() < CHILDREN_MAX => return None,
+            Node::Leaf(leaf) => {
+                let (bound, upper_leaf) = leaf.split_if_full()?;
+                (bound, Node::Leaf(upper_leaf))
+            }
             Node::Inner { bounds, children } => {
+                if children.len() < CHILDREN_MAX {
+                    return None;
+                }
                 let half = children.len() / 2;
-                let upper =
-                    Node::Inner { bounds: bounds.split_off(half), children: children.split_off(half) };
+                let upper_bounds = bounds.split_off(half);
+                let upper_children = children.split_off(half);
                 shrink(children);
-                (bounds.remove(half - 1), upper)
+                // The bound between the halves moves up to the parent.
+                let bound = bounds.remove(half - 1);
+                (bound, Node::Inner { bounds: upper_bounds, children: upper_children })
             }
         };
-        self.summary = self.node.summary();
+        self.summary = self.node.summarize();
         Some((bound, Tree::new(upper)))
     }
 
+    /// Lets `heap` move the allocations of the entries from `from` on (see `crate::defragment`). If `heap` ends the step early,
+    /// returns the key at which to continue.
     pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
         match &mut self.node {
             Node::Leaf(leaf) => leaf.defragment(from, heap),
@@ -204,23 +263,24 @@ impl<F: Fields> Tree<F> {
                 move_buffer(bounds, heap);
                 move_buffer(children, heap);
                 for bound in bounds.iter_mut() {
-                    // A bound begins as the clone of a leaf's key, and each would keep the other in place.
+                    // A bound begins as a clone that shares the bytes of a leaf's key, and shared bytes cannot be moved.
                     bound.unshare();
                     bound.defragment(heap);
                 }
-                children[child_for(bounds, from)..].iter_mut().find_map(|child| child.defragment(from, heap))
+                let first = child_for(bounds, from);
+                children[first..].iter_mut().find_map(|child| child.defragment(from, heap))
             }
         }
     }
 
     /// Takes the tree apart, one leaf at a time.
     pub(super) fn into_leaves(self) -> impl Iterator<Item = Leaf<F>> {
-        let mut trees = vec![self];
+        let mut unvisited = vec![self];
         core::iter::from_fn(move || {
             loop {
-                match trees.pop()?.node {
+                match unvisited.pop()?.node {
                     Node::Leaf(leaf) => return Some(leaf),
-                    Node::Inner { children, .. } => trees.extend(children),
+                    Node::Inner { children, .. } => unvisited.extend(children),
                 }
             }
         })
