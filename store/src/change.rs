@@ -1,5 +1,9 @@
 //! Single-key write operations, each a function from the key's current value to its next value.
 //!
+//! A [`Change`] is logged, so its effect never changes. That is why some variants differ only in what they do to the key's TTL
+//! ([`TtlEffect`]). A *feature level* is the set of commands that all nodes of a ring understand. A *gateway* is the node that
+//! receives a client's request.
+//!
 //! Source: Scalaris' single-key operations.
 
 use crate::patch::{Patch, PatchError};
@@ -83,7 +87,7 @@ pub enum Change {
         /// The precondition.
         condition: Condition,
     },
-    /// Like [`Change::AddOnNumber`], but a TTL keeps running. It is no step of a transaction.
+    /// Like [`Change::AddOnNumber`], but a TTL keeps running. It cannot be a step of a transaction.
     AddOnNumberFor {
         /// An integer or a double.
         by: Value,
@@ -218,9 +222,12 @@ mod type_name {
         "integer or double",
     ];
 
+    /// The index of "unknown" in [`NAMES`].
+    const UNKNOWN: u8 = 8;
+
     pub(super) fn serialize<S: Serializer>(name: &&'static str, to: S) -> Result<S::Ok, S::Error> {
         let number = NAMES.iter().position(|n| n == name).and_then(|i| u8::try_from(i).ok());
-        to.serialize_u8(number.unwrap_or(8))
+        to.serialize_u8(number.unwrap_or(UNKNOWN))
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<&'static str, D::Error> {
@@ -349,18 +356,16 @@ impl Change {
     /// Computes the effect of this change on `record`. Values are limited to `value_max_bytes`, and sums also
     /// to [`NUMBER_BYTES_MAX`].
     pub fn apply(&self, record: &Record, value_max_bytes: usize) -> ChangeOutcome {
-        let out = self.evaluate(record);
-        let value_max_bytes =
+        let outcome = self.evaluate(record);
+        let limit_bytes =
             if self.returns_value() { value_max_bytes.min(NUMBER_BYTES_MAX) } else { value_max_bytes };
-        match &out {
-            ChangeOutcome::Write(Some(v)) if v.as_bytes().len() > value_max_bytes => {
-                ChangeOutcome::Refused(ChangeRefusal::TooLarge {
-                    size_bytes: v.as_bytes().len(),
-                    limit_bytes: value_max_bytes,
-                })
+        if let ChangeOutcome::Write(Some(value)) = &outcome {
+            let size_bytes = value.as_bytes().len();
+            if size_bytes > limit_bytes {
+                return ChangeOutcome::Refused(ChangeRefusal::TooLarge { size_bytes, limit_bytes });
             }
-            ChangeOutcome::Write(_) | ChangeOutcome::Unchanged | ChangeOutcome::Refused(_) => out,
         }
+        outcome
     }
 
     /// The value that it writes, if it succeeds and has the same effect whatever the key's record is.
@@ -410,13 +415,14 @@ impl Change {
     pub fn edited_bytes(&self, current: Option<&Value>) -> usize {
         if let Change::KeepingTtl(change) = self {
             return change.to_change().edited_bytes(current);
-        } else if matches!(self, Change::Patch { .. }) {
-            return self.work_bytes(None, current.map_or(0, |v| v.as_bytes().len())) / PATCH_PASSES_PER_EDIT;
+        }
+        let current_bytes = current.map_or(0, |value| value.as_bytes().len());
+        if matches!(self, Change::Patch { .. }) {
+            return self.work_bytes(None, current_bytes) / PATCH_PASSES_PER_EDIT;
         }
         let Change::AddDelOnList { add, remove } = self else { return 0 };
-        let bytes = |v: &Value| v.as_bytes().len();
-        let all = bytes(add) + bytes(remove) + current.map_or(0, bytes);
-        all + self.removed_items() * REMOVED_ITEM_BYTES
+        let list_bytes = add.as_bytes().len() + remove.as_bytes().len() + current_bytes;
+        list_bytes + self.removed_items() * REMOVED_ITEM_BYTES
     }
 
     /// Whether the result includes the new value, which the client session then caches.
@@ -425,54 +431,67 @@ impl Change {
             || matches!(self, Change::KeepingTtl(change) if matches!(**change, ValueChange::AddOnNumber(_)))
     }
 
+    /// The effect of this change, without the limit on the size of the result.
     fn evaluate(&self, record: &Record) -> ChangeOutcome {
-        let refused = ChangeOutcome::Refused;
+        let current = record.value.as_ref();
         match self {
             Change::Put { value, condition } | Change::PutFor { value, condition, .. } => {
                 match check_condition(*condition, record) {
-                    Some(r) => refused(r),
-                    None => ChangeOutcome::Write(Some(value.clone())),
+                    Ok(()) => ChangeOutcome::Write(Some(value.clone())),
+                    Err(refusal) => ChangeOutcome::Refused(refusal),
                 }
             }
-            Change::Delete { condition } => match (check_condition(*condition, record), &record.value) {
-                (Some(r), _) => refused(r),
-                (None, None) => refused(ChangeRefusal::NotFound),
-                (None, Some(_)) => ChangeOutcome::Write(None),
+            Change::Delete { condition } => match existing_value(*condition, record) {
+                Ok(_) => ChangeOutcome::Write(None),
+                Err(refusal) => ChangeOutcome::Refused(refusal),
             },
-            Change::TestAndSet { old, new } => match &record.value {
-                None => refused(ChangeRefusal::NotFound),
-                Some(v) if v == old => ChangeOutcome::Write(Some(new.clone())),
-                Some(_) => refused(ChangeRefusal::ValueDiffers),
+            Change::TestAndSet { old, new } => match current {
+                None => ChangeOutcome::Refused(ChangeRefusal::NotFound),
+                Some(value) if value == old => ChangeOutcome::Write(Some(new.clone())),
+                Some(_) => ChangeOutcome::Refused(ChangeRefusal::ValueDiffers),
             },
-            Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => {
-                add_number(record.value.as_ref(), by)
-            }
+            Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => add_number(current, by),
             Change::Increment { by, .. } => {
-                let outcome = add_number(record.value.as_ref(), by);
-                let is_lost = matches!(&outcome, ChangeOutcome::Write(Some(sum)) if !is_finite(sum));
-                if is_lost { refused(ChangeRefusal::NotFinite) } else { outcome }
+                let outcome = add_number(current, by);
+                if let ChangeOutcome::Write(Some(sum)) = &outcome
+                    && !is_finite(sum)
+                {
+                    return ChangeOutcome::Refused(ChangeRefusal::NotFinite);
+                }
+                outcome
             }
-            Change::AddDelOnList { add, remove } => edit_list(record.value.as_ref(), add, remove),
-            Change::Patch { patch, condition } => check_condition(*condition, record)
-                .map_or_else(|| patch.apply(record.value.as_ref()), refused),
-            Change::SetTtl { condition, .. } => match (check_condition(*condition, record), &record.value) {
-                (Some(r), _) => refused(r),
-                (None, None) => refused(ChangeRefusal::NotFound),
-                (None, Some(value)) => ChangeOutcome::Write(Some(value.clone())),
+            Change::AddDelOnList { add, remove } => edit_list(current, add, remove),
+            Change::Patch { patch, condition } => match check_condition(*condition, record) {
+                Ok(()) => patch.apply(current),
+                Err(refusal) => ChangeOutcome::Refused(refusal),
+            },
+            Change::SetTtl { condition, .. } => match existing_value(*condition, record) {
+                Ok(value) => ChangeOutcome::Write(Some(value.clone())),
+                Err(refusal) => ChangeOutcome::Refused(refusal),
             },
             Change::KeepingTtl(change) => change.to_change().evaluate(record),
         }
     }
 }
 
-fn check_condition(condition: Condition, record: &Record) -> Option<ChangeRefusal> {
+fn check_condition(condition: Condition, record: &Record) -> Result<(), ChangeRefusal> {
     match (condition, &record.value) {
-        (Condition::Always, _) | (Condition::Absent, None) => None,
-        (Condition::Absent, Some(_)) => Some(ChangeRefusal::Exists),
-        (Condition::Version(_), None) => Some(ChangeRefusal::NotFound),
-        (Condition::Version(v), Some(_)) if v == record.version => None,
-        (Condition::Version(_), Some(_)) => Some(ChangeRefusal::VersionDiffers),
+        (Condition::Always, _) | (Condition::Absent, None) => Ok(()),
+        (Condition::Absent, Some(_)) => Err(ChangeRefusal::Exists),
+        (Condition::Version(_), None) => Err(ChangeRefusal::NotFound),
+        (Condition::Version(expected), Some(_)) if expected == record.version => Ok(()),
+        (Condition::Version(_), Some(_)) => Err(ChangeRefusal::VersionDiffers),
     }
+}
+
+/// The key's value, for a change that needs both the condition and an existing key.
+fn existing_value(condition: Condition, record: &Record) -> Result<&Value, ChangeRefusal> {
+    check_condition(condition, record)?;
+    record.value.as_ref().ok_or(ChangeRefusal::NotFound)
+}
+
+fn wrong_type(found: &Value, needed: TypeName) -> ChangeOutcome {
+    ChangeOutcome::Refused(ChangeRefusal::WrongType { found: found.type_name(), needed })
 }
 
 fn to_double(i: &BigInt) -> f64 {
@@ -487,70 +506,61 @@ fn is_finite(number: &Value) -> bool {
 }
 
 fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
-    let wrong = |v: &Value| {
-        ChangeOutcome::Refused(ChangeRefusal::WrongType { found: v.type_name(), needed: "integer or double" })
-    };
+    const NUMBER: TypeName = "integer or double";
     // Check the types first, to avoid decoding a huge list only to reject it.
-    let is_number = |v: &&Value| matches!(v.type_name(), "integer" | "double");
-    if let Some(other) = current.into_iter().chain([by]).find(|v| !is_number(v)) {
-        return wrong(other);
+    for operand in current.into_iter().chain([by]) {
+        if !matches!(operand.type_name(), "integer" | "double") {
+            return wrong_type(operand, NUMBER);
+        }
     }
     let Some(current) = current else { return ChangeOutcome::Write(Some(by.clone())) };
     let sum = match (current.decode(), by.decode()) {
-        (Data::Int(a), Data::Int(b)) => {
-            if b == BigInt::ZERO {
-                return ChangeOutcome::Unchanged;
-            }
-            Data::Int(a + b)
+        (Data::Int(_) | Data::Double(_), Data::Int(b)) if b == BigInt::ZERO => {
+            return ChangeOutcome::Unchanged;
         }
         (Data::Int(_) | Data::Double(_), Data::Double(0.0)) => return ChangeOutcome::Unchanged,
+        (Data::Int(a), Data::Int(b)) => Data::Int(a + b),
         (Data::Int(a), Data::Double(b)) => Data::Double(to_double(&a) + b),
-        (Data::Double(a), Data::Int(b)) => {
-            if b == BigInt::ZERO {
-                return ChangeOutcome::Unchanged;
-            }
-            Data::Double(a + to_double(&b))
-        }
+        (Data::Double(a), Data::Int(b)) => Data::Double(a + to_double(&b)),
         (Data::Double(a), Data::Double(b)) => Data::Double(a + b),
-        (Data::Int(_) | Data::Double(_), _) => return wrong(by),
-        _ => return wrong(current),
+        (Data::Int(_) | Data::Double(_), _) => return wrong_type(by, NUMBER),
+        _ => return wrong_type(current, NUMBER),
     };
     ChangeOutcome::Write(Some(Value::encode(&sum)))
 }
 
 /// Edits the encoding directly, because a list may have millions of items and this blocks the event loop.
 fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutcome {
-    let wrong =
-        |v: &Value| ChangeOutcome::Refused(ChangeRefusal::WrongType { found: v.type_name(), needed: "list" });
-    let (new, del) = match (add.items(), remove.items()) {
-        (Some(a), Some(d)) => (a, d),
-        (None, _) => return wrong(add),
-        (_, None) => return wrong(remove),
-    };
-    let old = match current.map(|v| v.items().ok_or(v)) {
-        None => None,
-        Some(Ok(l)) => Some(l),
-        Some(Err(v)) => return wrong(v),
-    };
-    // How many occurrences of each item have yet to be removed.
-    let mut left: BTreeMap<&[u8], usize> = BTreeMap::new();
-    for d in del {
-        *left.entry(d).or_default() += 1;
+    let Some(added_items) = add.items() else { return wrong_type(add, "list") };
+    let Some(removed_items) = remove.items() else { return wrong_type(remove, "list") };
+    let current_items = current.and_then(Value::items);
+    if let Some(current) = current
+        && current_items.is_none()
+    {
+        return wrong_type(current, "list");
     }
-    let (is_longer, mut is_shorter) = (new.clone().next().is_some(), false);
-    let kept = new.chain(old.into_iter().flatten()).filter(|x| {
-        let Some(n) = left.get_mut(x) else { return true };
-        if *n > 1 {
-            *n -= 1;
+
+    // How many occurrences of each item have yet to be removed.
+    let mut to_remove: BTreeMap<&[u8], usize> = BTreeMap::new();
+    for item in removed_items {
+        *to_remove.entry(item).or_default() += 1;
+    }
+    let has_added = added_items.clone().next().is_some();
+    let mut has_removed = false;
+    let all_items = added_items.chain(current_items.into_iter().flatten());
+    let kept = all_items.filter(|item| {
+        let Some(occurrences) = to_remove.get_mut(item) else { return true };
+        if *occurrences > 1 {
+            *occurrences -= 1;
         } else {
-            left.remove(x);
+            to_remove.remove(item);
         }
-        is_shorter = true;
+        has_removed = true;
         false
     });
-    let size_hint = add.as_bytes().len() + current.map_or(0, |v| v.as_bytes().len());
+    let size_hint = add.as_bytes().len() + current.map_or(0, |value| value.as_bytes().len());
     let edited = Value::list(kept, size_hint);
-    if current.is_some() && !is_longer && !is_shorter {
+    if current.is_some() && !has_added && !has_removed {
         ChangeOutcome::Unchanged
     } else {
         ChangeOutcome::Write(Some(edited))

@@ -24,6 +24,7 @@ pub(crate) struct CollectionChange {
 pub(crate) struct IndexedLog<T> {
     changes: VecDeque<(Index, T)>,
     floor: Index,
+    /// The memory of long keys and names, which lies outside `changes`.
     name_bytes: usize,
 }
 
@@ -48,10 +49,10 @@ impl<T> IndexedLog<T> {
         self.changes.len() * size_of::<(Index, T)>() + self.name_bytes
     }
 
-    fn forget_oldest(&mut self, name: impl Fn(&T) -> &Key) {
+    fn forget_oldest(&mut self, name_of: impl Fn(&T) -> &Key) {
         if let Some((index, change)) = self.changes.pop_front() {
             self.floor = self.floor.max(index);
-            self.name_bytes -= name(&change).heap_bytes();
+            self.name_bytes -= name_of(&change).heap_bytes();
         }
     }
 }
@@ -78,6 +79,7 @@ impl ChangeLog {
         ChangeLog { keys, collections, collection_changed: floor }
     }
 
+    /// Records that the entry at `index` has changed a plain key.
     pub(crate) fn record(&mut self, index: Index, key: &Key) {
         self.keys.name_bytes += key.heap_bytes();
         self.keys.changes.push_back((index, key.clone()));
@@ -105,6 +107,7 @@ impl ChangeLog {
         self.collection_changed = self.collection_changed.max(index);
     }
 
+    /// The last entry in the log of plain keys.
     #[inline]
     pub(crate) fn latest(&self) -> Option<Index> {
         self.keys.changes.back().map(|(index, _)| *index)
@@ -138,7 +141,8 @@ impl ChangeLog {
         self.keys.bytes() + self.collections.bytes()
     }
 
-    /// If it takes more than `bytes_max`, forgets the oldest changes of its larger log until it takes half of that, and can double again.
+    /// If it takes more than `bytes_max`, forgets the oldest changes of its larger log. It trims to half of `bytes_max`, because a
+    /// buffer doubles when it grows again.
     pub fn trim(&mut self, bytes_max: usize) {
         if self.bytes() <= bytes_max {
             return;

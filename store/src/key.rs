@@ -120,8 +120,8 @@ impl Ord for Key {
         if let (KeyRepr::Inline { len: a_len, bytes: a }, KeyRepr::Inline { len: b_len, bytes: b }) =
             (&self.0, &other.0)
         {
-            // Inline keys are zero-padded, so they compare as two overlapping numbers, without `memcmp`. If both numbers are
-            // equal, the shorter key is a prefix of the longer one.
+            // Inline keys are zero-padded, so they compare as two numbers, without `memcmp`: the first 16 bytes, and the last 8,
+            // which overlap them. If both numbers are equal, the shorter key is a prefix of the longer one.
             let head = |bytes: &[u8; INLINE_MAX]| bytes.first_chunk().copied().map(u128::from_be_bytes);
             let tail = |bytes: &[u8; INLINE_MAX]| bytes.last_chunk().copied().map(u64::from_be_bytes);
             return head(a).cmp(&head(b)).then_with(|| (tail(a), a_len).cmp(&(tail(b), b_len)));

@@ -22,17 +22,19 @@ pub(super) fn apply(target: Option<&[u8]>, patch: &[u8], work: &mut Budget) -> R
     }
     let target = target.unwrap_or_default();
     work.spend(target.len().max(patch.len()))?;
-    let (mut out, mut old) = (vec![OBJECT], members(target).peekable());
+    let mut out = vec![OBJECT];
+    let mut old_members = members(target).peekable();
     for (name, change) in members(patch) {
-        while let Some(kept) = old.next_if(|(other, _)| *other < name) {
+        while let Some(kept) = old_members.next_if(|(other, _)| *other < name) {
             put_member(&mut out, kept);
         }
-        let replaced = old.next_if(|(other, _)| *other == name).map(|(_, value)| value);
+        let replaced = old_members.next_if(|(other, _)| *other == name).map(|(_, value)| value);
         // A null in the patch removes the member.
         if change != [NULL] {
-            put_member(&mut out, (name, &apply(replaced, change, work)?));
+            let merged = apply(replaced, change, work)?;
+            put_member(&mut out, (name, &merged));
         }
     }
-    old.for_each(|kept| put_member(&mut out, kept));
+    old_members.for_each(|kept| put_member(&mut out, kept));
     Ok(out)
 }

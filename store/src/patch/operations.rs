@@ -25,7 +25,9 @@ pub(super) fn parse(list: &Value) -> Result<Vec<(Pointer<'_>, Operation<'_>)>, P
         if all.len() == OPERATIONS_MAX {
             return Err(PatchReason::TooManyOperations.into());
         }
-        all.push(parse_one(object).map_err(|reason| PatchError { operation: Some(all.len()), reason })?);
+        let at_index = |reason| PatchError { operation: Some(all.len()), reason };
+        let parsed = parse_one(object).map_err(at_index)?;
+        all.push(parsed);
     }
     Ok(all)
 }
@@ -135,17 +137,30 @@ fn is_equal(found: View<'_>, expected: View<'_>) -> bool {
         (View::Null, View::Null) => true,
         (View::Bool(a), View::Bool(b)) => a == b,
         (View::Int(a), View::Int(b)) => a == b,
-        (View::Double(a), View::Double(b)) => a == b || a.is_nan() && b.is_nan(),
+        (View::Double(a), View::Double(b)) => a == b || (a.is_nan() && b.is_nan()),
         (View::Int(int), View::Double(double)) | (View::Double(double), View::Int(int)) => {
             exact_integer(double) == Some(int)
         }
         (View::String(a), View::String(b)) => a == b,
         (View::Bytes(a), View::Bytes(b)) => a == b,
-        (View::List(mut a), View::List(mut b)) => {
-            b.all(|b| a.next().is_some_and(|a| is_equal(a, b))) && a.next().is_none()
+        (View::List(mut found), View::List(expected)) => {
+            for expected_element in expected {
+                let Some(element) = found.next() else { return false };
+                if !is_equal(element, expected_element) {
+                    return false;
+                }
+            }
+            found.next().is_none()
         }
-        (View::Object(mut a), View::Object(mut b)) => {
-            b.all(|b| a.next().is_some_and(|a| a.0 == b.0 && is_equal(a.1, b.1))) && a.next().is_none()
+        (View::Object(mut found), View::Object(expected)) => {
+            // The members of both are sorted by name.
+            for (expected_name, expected_value) in expected {
+                let Some((name, value)) = found.next() else { return false };
+                if name != expected_name || !is_equal(value, expected_value) {
+                    return false;
+                }
+            }
+            found.next().is_none()
         }
         _ => false,
     }
@@ -163,7 +178,9 @@ pub(super) fn exact_integer(double: f64) -> Option<BigInt> {
     }
     // The double is 1.mantissa times 2 to its exponent. It is a whole number, so that exponent is not negative.
     let bits = double.abs().to_bits();
-    let mantissa = BigInt::from(bits & ((1 << MANTISSA_BITS) - 1) | 1 << MANTISSA_BITS);
-    let magnitude = mantissa << ((bits >> MANTISSA_BITS) - EXPONENT_BIAS) >> MANTISSA_BITS;
+    let exponent = (bits >> MANTISSA_BITS) - EXPONENT_BIAS;
+    let leading_one: u64 = 1 << MANTISSA_BITS;
+    let mantissa = bits & (leading_one - 1);
+    let magnitude = (BigInt::from(leading_one | mantissa) << exponent) >> MANTISSA_BITS;
     Some(if double < 0.0 { -magnitude } else { magnitude })
 }

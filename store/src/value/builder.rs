@@ -1,5 +1,16 @@
 //! Encodes a value while its parts arrive in the order of a text, without a tree.
 //!
+//! A *child* is an element of a list, or the value of an object's member. These calls build `{"a": 7}`:
+//!
+//! ```text
+//! let object = builder.begin_object();
+//! builder.name("a");
+//! let child = builder.begin_child();
+//! builder.int(7);
+//! builder.end_child(child);
+//! builder.end_object(object);
+//! ```
+//!
 //! Invariant: [`Builder::finish`] validates the encoding, so no sequence of calls yields a malformed value.
 
 use super::{Data, INT, LIST, OBJECT, STRING, Value, ValueError, View, put, put_len, put_slice, take_slice};
@@ -9,20 +20,22 @@ use super::{Data, INT, LIST, OBJECT, STRING, Value, ValueError, View, put, put_l
 pub struct Builder {
     out: Vec<u8>,
     /// Where each member of the open objects starts.
-    members: Vec<usize>,
+    member_starts: Vec<usize>,
 }
 
 /// The start of a part of a [`Builder`].
 #[derive(Clone, Copy, Debug)]
 pub struct Mark {
+    /// The offset of its first byte.
     start: usize,
-    members: usize,
+    /// The length of [`Builder::member_starts`] when it began.
+    earlier_members: usize,
 }
 
 impl Builder {
-    fn begin(&mut self, byte: u8) -> Mark {
-        let mark = Mark { start: self.out.len(), members: self.members.len() };
-        self.out.push(byte);
+    fn begin(&mut self, first_byte: u8) -> Mark {
+        let mark = Mark { start: self.out.len(), earlier_members: self.member_starts.len() };
+        self.out.push(first_byte);
         mark
     }
 
@@ -39,6 +52,7 @@ impl Builder {
 
     /// Writes an integer.
     pub fn int(&mut self, i: i128) {
+        // The canonical encoding leaves out the leading bytes that only repeat the sign. One sign bit must stay.
         let sign_bits = if i < 0 { i.leading_ones() } else { i.leading_zeros() };
         let redundant_bytes = usize::try_from((sign_bits - 1) / 8).unwrap_or(0);
         self.out.push(INT);
@@ -57,28 +71,43 @@ impl Builder {
 
     /// Writes the name of a member.
     pub fn name(&mut self, name: &str) {
-        self.members.push(self.out.len());
+        self.member_starts.push(self.out.len());
         put_slice(&mut self.out, name.as_bytes());
     }
 
     /// Ends an object, and sorts its members. Of those with the same name, the last one stays.
     pub fn end_object(&mut self, object: Mark) {
-        let (out, starts) = (&self.out, &self.members[object.members..]);
-        let name = |start: usize| take_slice(&mut &out[start..]).unwrap_or_default();
-        if !starts.is_sorted_by(|a, b| name(*a) < name(*b)) {
-            let ends = starts.iter().skip(1).copied().chain([out.len()]);
-            let mut members: Vec<_> =
-                starts.iter().zip(ends).map(|(&start, end)| (name(start), start..end)).collect();
-            // The sort is stable and `dedup_by_key` keeps the first of equal names, so reversing makes the last one stay.
-            members.reverse();
-            members.sort_by_key(|(name, _)| *name);
-            members.dedup_by_key(|(name, _)| *name);
-            let mut sorted = Vec::with_capacity(out.len() - object.start);
-            members.into_iter().for_each(|(_, range)| sorted.extend_from_slice(&out[range]));
-            self.out.truncate(object.start + 1);
-            self.out.append(&mut sorted);
+        let starts = &self.member_starts[object.earlier_members..];
+        let is_canonical = starts.is_sorted_by(|a, b| self.name_at(*a) < self.name_at(*b));
+        if !is_canonical {
+            self.sort_members(object);
         }
-        self.members.truncate(object.members);
+        self.member_starts.truncate(object.earlier_members);
+    }
+
+    /// The name of the member that starts at this offset.
+    fn name_at(&self, start: usize) -> &[u8] {
+        take_slice(&mut &self.out[start..]).unwrap_or_default()
+    }
+
+    /// Rewrites the members of the innermost open object in the order of their names, without duplicates.
+    fn sort_members(&mut self, object: Mark) {
+        let starts = &self.member_starts[object.earlier_members..];
+        // Each member ends where the next one starts.
+        let ends = starts.iter().skip(1).copied().chain([self.out.len()]);
+        let mut members: Vec<_> =
+            starts.iter().zip(ends).map(|(&start, end)| (self.name_at(start), start..end)).collect();
+        // The sort is stable and `dedup_by_key` keeps the first of equal names, so reversing makes the last one stay.
+        members.reverse();
+        members.sort_by_key(|(name, _)| *name);
+        members.dedup_by_key(|(name, _)| *name);
+        let mut sorted = Vec::with_capacity(self.out.len() - object.start);
+        for (_, range) in members {
+            sorted.extend_from_slice(&self.out[range]);
+        }
+        // The object's tag stays.
+        self.out.truncate(object.start + 1);
+        self.out.append(&mut sorted);
     }
 
     /// Begins an element of a list, or the value of a member. It reserves one byte for the length, which is not known yet.
@@ -89,6 +118,7 @@ impl Builder {
     /// Ends a child, and puts its length before it.
     pub fn end_child(&mut self, child: Mark) {
         let length = self.out.len() - child.start - 1;
+        // A length below 0x80 fits into the reserved byte.
         if let Ok(short @ ..0x80) = u8::try_from(length) {
             self.out[child.start] = short;
         } else {
@@ -106,7 +136,7 @@ impl Builder {
     /// Removes everything from a mark on.
     pub fn truncate(&mut self, mark: Mark) {
         self.out.truncate(mark.start);
-        self.members.truncate(mark.members);
+        self.member_starts.truncate(mark.earlier_members);
     }
 
     /// The value, unless it is incomplete or too deep.
