@@ -74,7 +74,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use txn::ScanLimit;
 use write::PendingRevision;
 
-/// What a key counts, excluding its own bytes and its versions. Quotas depend on it, so it never changes.
+/// The bytes that a key counts, excluding its own bytes and its versions. Quotas depend on it, so it never changes.
 const KEY_BYTES: usize = 100;
 /// Approximate memory of one key in the change log.
 const CHANGE_BYTES: usize = 48;
@@ -88,6 +88,9 @@ const ATTACHMENT_BYTES: usize = 64;
 const COLLECTION_BYTES: usize = 1200;
 /// The first nodes of the trees of leases and attachments.
 const LEASE_ROOTS_BYTES: usize = 1000;
+/// The steps of deferred work that an edit does for each key that it changes. Each write may later need a deletion and two
+/// purges, so writers cannot outrun the slices.
+const SETTLE_STEPS_PER_CHANGE: usize = 3;
 
 /// Why a read or an edit of a collection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -262,7 +265,10 @@ impl CollectionEdit {
 
     /// Approximate size of the payload.
     pub fn size_bytes(&self) -> usize {
-        self.txn().map_or(16, |txn| txn.size_bytes() + 24 * self.granted_leases().count())
+        const OTHER_EDIT_BYTES: usize = 16;
+        const GRANTED_LEASE_BYTES: usize = 24;
+        let Some(txn) = self.txn() else { return OTHER_EDIT_BYTES };
+        txn.size_bytes() + GRANTED_LEASE_BYTES * self.granted_leases().count()
     }
 
     /// The updates in it.
@@ -273,8 +279,8 @@ impl CollectionEdit {
     /// Whether a node accepts this edit even when its memory is full.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
-            CollectionEdit::Txn(t) | CollectionEdit::LiveTxn(t) | CollectionEdit::JointTxn(t) => {
-                t.is_allowed_when_full()
+            CollectionEdit::Txn(txn) | CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => {
+                txn.is_allowed_when_full()
             }
             CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
@@ -313,6 +319,7 @@ pub struct HistoryLimits {
 #[derive(Clone, Debug, Default)]
 pub struct Collection {
     histories: Histories,
+    /// The keys that each retained revision has changed.
     changes: RevisionLog,
     leases: BTreeMap<LeaseId, Lease>,
     ended_leases: EndedLeases,
@@ -324,9 +331,9 @@ pub struct Collection {
     /// The revisions before this one are purged, though `purges` may have yet to free them.
     purged: Index,
     purges: VecDeque<Purge>,
-    /// The keys whose last stored version has a value.
+    /// The totals of the keys whose last stored version has a value.
     stored: KeyTotals,
-    /// What all stored keys and versions count.
+    /// The bytes that all stored keys and versions count.
     versions_bytes: usize,
     pub(crate) quota: CollectionQuota,
     /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
@@ -387,8 +394,9 @@ impl Collection {
 
     /// Approximate memory use, including history.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes().saturating_sub(self.stored.bytes + KEY_BYTES * self.stored.keys)
-            + self.histories.live_bytes()
+        // For the live keys, the map's estimate of their memory replaces the size that clients see.
+        let counted_live_bytes = self.stored.bytes + KEY_BYTES * self.stored.keys;
+        self.bytes().saturating_sub(counted_live_bytes) + self.histories.live_bytes()
     }
 
     /// The memory that it takes beyond that, see [`crate::Records::overhead_bytes`].
@@ -437,20 +445,37 @@ impl Collection {
         edit: &CollectionEdit,
         observer: &mut dyn Observer,
     ) -> Result<EditResult, StoreError> {
-        let (mut txn, was_settled, changes) = (None, self.is_settled(), self.changes.len());
+        let was_settled = self.is_settled();
+        let changes_before = self.changes.len();
+        let txn = self.apply_edit(index, edit, observer)?;
+        if !was_settled {
+            let new_changes = self.changes.len().saturating_sub(changes_before);
+            let mut steps = (SETTLE_STEPS_PER_CHANGE * new_changes).min(IMMEDIATE_KEYS_MAX);
+            self.settle(&mut steps, observer);
+        }
+        Ok(EditResult { revision: self.revision(), txn })
+    }
+
+    /// Returns the result of the edit's transaction, if it is one.
+    fn apply_edit(
+        &mut self,
+        index: Index,
+        edit: &CollectionEdit,
+        observer: &mut dyn Observer,
+    ) -> Result<Option<TxnResult>, StoreError> {
         match edit {
-            CollectionEdit::Txn(t) => {
-                txn = Some(self.txn(PendingRevision::new(index, observer), t, ScanLimit::StoredKeys)?);
+            CollectionEdit::Txn(txn) => {
+                self.txn(PendingRevision::new(index, observer), txn, ScanLimit::StoredKeys).map(Some)
             }
-            CollectionEdit::LiveTxn(t) => {
-                txn = Some(self.txn(PendingRevision::new(index, observer), t, ScanLimit::LiveKeys)?);
+            CollectionEdit::LiveTxn(txn) => {
+                self.txn(PendingRevision::new(index, observer), txn, ScanLimit::LiveKeys).map(Some)
             }
-            CollectionEdit::JointTxn(t) => {
+            CollectionEdit::JointTxn(txn) => {
                 let pending = PendingRevision { is_joint: true, ..PendingRevision::new(index, observer) };
-                txn = Some(self.txn(pending, t, ScanLimit::LiveKeys)?);
+                self.txn(pending, txn, ScanLimit::LiveKeys).map(Some)
             }
             CollectionEdit::GrantingTxn(granting) => {
-                let GrantingTxn { txn: t, leases: new_leases, is_joint } = &**granting;
+                let GrantingTxn { txn, leases: new_leases, is_joint } = &**granting;
                 // The puts grant these leases, and must not fail once the transaction has begun to write.
                 if new_leases.iter().any(|(id, _)| *id == LeaseId::NONE || self.leases.contains_key(id)) {
                     return Err(StoreError::LeaseExists);
@@ -460,7 +485,7 @@ impl Collection {
                     new_leases,
                     ..PendingRevision::new(index, observer)
                 };
-                txn = Some(self.txn(pending, t, ScanLimit::LiveKeys)?);
+                self.txn(pending, txn, ScanLimit::LiveKeys).map(Some)
             }
             CollectionEdit::Grant { lease, ttl_s } | CollectionEdit::GrantForKeys { lease, ttl_s } => {
                 if self.leases.contains_key(lease) {
@@ -469,29 +494,25 @@ impl Collection {
                 let ends_with_keys = matches!(edit, CollectionEdit::GrantForKeys { .. });
                 self.leases.insert(*lease, Lease { ends_with_keys, ..Lease::new(index, *ttl_s, None) });
                 observer.on_lease_changed(*lease, None);
+                Ok(None)
             }
             CollectionEdit::Revoke { lease } => {
                 if !self.revoke_lease(index, *lease, observer) {
                     return Err(StoreError::LeaseNotFound);
                 }
+                Ok(None)
             }
             CollectionEdit::Compact { revision } => {
                 if *revision > self.revision() {
                     return Err(StoreError::FutureRevision(self.revision()));
-                } else if *revision <= self.compacted {
+                }
+                if *revision <= self.compacted {
                     return Err(StoreError::Compacted(self.compacted));
                 }
                 self.compacted = *revision;
+                Ok(None)
             }
         }
-        if !was_settled {
-            // Each write may later need a deletion and two purges, so writers cannot outrun the slices.
-            self.settle(
-                &mut (3 * self.changes.len().saturating_sub(changes)).min(IMMEDIATE_KEYS_MAX),
-                observer,
-            );
-        }
-        Ok(EditResult { revision: self.revision(), txn })
     }
 
     /// Records a broken invariant. Only the first is kept, because later ones may be its consequences.

@@ -4,6 +4,9 @@
 //! which a restore loads its keys. The *ring's own collection* is a hidden one with the cluster's users and settings. A
 //! collection is *unsettled* while it has tombstones left to store or history left to free.
 //!
+//! A collection without keys, leases, history or quota is *dropped*. New collections start at the highest revision of any dropped
+//! one. Before the first drop, they start at the ring's *first version*, above which all its versions lie (`first_version`).
+//!
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
 //! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
@@ -117,7 +120,8 @@ impl Collections {
     /// Records that a collection has ended at this revision.
     pub(crate) fn record_drop(&mut self, revision: Index) {
         if revision > self.dropped {
-            (self.dropped, self.is_at_first_version) = (revision, false);
+            self.dropped = revision;
+            self.is_at_first_version = false;
         }
     }
 
@@ -126,9 +130,10 @@ impl Collections {
         if self.is_at_first_version { self.dropped | FIRST_VERSION_MARK } else { self.dropped }
     }
 
+    /// The reverse of [`Collections::encoded_start`].
     pub(crate) fn install_start(&mut self, encoded: Index) {
-        (self.dropped, self.is_at_first_version) =
-            (encoded & !FIRST_VERSION_MARK, encoded & FIRST_VERSION_MARK != 0);
+        self.dropped = encoded & !FIRST_VERSION_MARK;
+        self.is_at_first_version = encoded & FIRST_VERSION_MARK != 0;
     }
 
     /// The highest revision of any dropped collection, if there is no collection with this name.
@@ -136,6 +141,7 @@ impl Collections {
         if self.all.contains_key(name) { None } else { Some(self.dropped) }
     }
 
+    /// Applies `Command::KeepFirstRevision`.
     pub(crate) fn keep_first_revision(&mut self) {
         if self.dropped == 1 {
             self.dropped = 0;
@@ -150,14 +156,23 @@ impl Collections {
     /// The name of each collection that is being restored, with the staged copy, whose revision identifies the restore.
     pub fn staged(&self) -> impl Iterator<Item = (Key, &Collection)> {
         let staged = self.all.range(Key::new(&[RESERVED])..);
-        staged.map(|(name, copy)| (Key::new(name.as_bytes().get(1..).unwrap_or_default()), copy))
+        staged.map(|(name, copy)| {
+            let without_prefix = name.as_bytes().get(1..).unwrap_or_default();
+            (Key::new(without_prefix), copy)
+        })
     }
 
     /// Inserts or removes a whole collection, and returns the former one.
     pub(crate) fn replace(&mut self, name: &Key, new: Option<Collection>) -> Option<Collection> {
-        let former = self.all.remove(name).inspect(|former| self.totals.subtract(name, former));
-        self.violation = self.violation.or(new.as_ref().and_then(|new| new.violation));
-        self.all.extend(new.inspect(|new| self.totals.add(name, new)).map(|new| (name.clone(), new)));
+        let former = self.all.remove(name);
+        if let Some(former) = &former {
+            self.totals.subtract(name, former);
+        }
+        if let Some(new) = new {
+            self.violation = self.violation.or(new.violation);
+            self.totals.add(name, &new);
+            self.all.insert(name.clone(), new);
+        }
         former
     }
 
@@ -171,7 +186,7 @@ impl Collections {
         self.iter().filter(|(name, _)| is_of_clients(name))
     }
 
-    /// The same from a name on.
+    /// Like [`Collections::of_clients`], from a name on.
     pub fn of_clients_from(&self, first: &Key) -> impl Iterator<Item = (&Key, &Collection)> + use<'_> {
         self.all.range(first.clone()..).filter(|(name, _)| is_of_clients(name))
     }
@@ -180,7 +195,8 @@ impl Collections {
     pub fn layout_record(&self) -> Option<Value> {
         let own = self.all.get(&Key::new(RING_COLLECTION))?;
         let range = RangeQuery::of(KeyRange::one(Key::new(LAYOUT_KEY)));
-        own.page(&range, PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX }).ok()?.items.pop()?.value
+        let mut page = own.page(&range, PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX }).ok()?;
+        page.items.pop()?.value
     }
 
     /// Whether there is a collection with anything but the ring's layout.
@@ -231,8 +247,12 @@ impl Collections {
     ) -> impl Iterator<Item = (&Key, LeaseId, &Lease)> {
         let start = after.as_ref().map_or(Bound::Unbounded, |(name, _)| Bound::Included(name.clone()));
         self.all.range((start, Bound::Unbounded)).flat_map(move |(name, collection)| {
-            let after = after.as_ref().filter(|(first, _)| first == name).map(|(_, id)| *id);
-            collection.leases_after(after).map(move |(id, lease)| (name, id, lease))
+            // Only the first collection continues after a lease.
+            let after_id = match &after {
+                Some((first_name, id)) if first_name == name => Some(*id),
+                Some(_) | None => None,
+            };
+            collection.leases_after(after_id).map(move |(id, lease)| (name, id, lease))
         })
     }
 
@@ -266,7 +286,8 @@ impl Collections {
     /// Removes and returns all collections except the ring's own. New ones start at `revision`.
     pub(crate) fn clear(&mut self, revision: Index) -> BTreeMap<Key, Collection> {
         let empty = Collections { dropped: revision, violation: self.violation, ..Collections::default() };
-        let (mut removed, own) = (core::mem::replace(self, empty).all, Key::new(RING_COLLECTION));
+        let mut removed = core::mem::replace(self, empty).all;
+        let own = Key::new(RING_COLLECTION);
         self.replace(&own, removed.remove(&own));
         removed
     }
@@ -278,11 +299,11 @@ impl Collections {
         observer: &mut dyn Observer,
         change: impl FnOnce(&mut Collection, &mut dyn Observer) -> T,
     ) -> (T, Option<Collection>) {
-        let existing =
+        let entry =
             self.all.entry(name.clone()).and_modify(|collection| self.totals.subtract(name, collection));
-        let has_existed = matches!(existing, Entry::Occupied(_));
-        let collection = existing.or_insert_with(|| empty_collection(self.dropped, self.is_at_first_version));
-        let done = change(collection, observer);
+        let has_existed = matches!(entry, Entry::Occupied(_));
+        let collection = entry.or_insert_with(|| empty_collection(self.dropped, self.is_at_first_version));
+        let result = change(collection, observer);
         collection.purge(observer);
         self.violation = self.violation.or(collection.violation);
         // A staged copy stays although it is empty, because its revision identifies the restore.
@@ -292,10 +313,10 @@ impl Collections {
             self.record_drop(revision);
             let removed = self.all.remove(name);
             // A collection that this entry has created and left empty was never visible.
-            return (done, if has_existed { removed } else { None });
+            return (result, if has_existed { removed } else { None });
         }
         self.totals.add(name, collection);
-        (done, None)
+        (result, None)
     }
 
     pub(crate) fn metadata(&self, with_leases: bool) -> Vec<CollectionMetadata> {

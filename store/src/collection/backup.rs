@@ -38,7 +38,8 @@ impl Collection {
 
     /// Moves to a later revision without an event, and compacts the history before it.
     pub(crate) fn restart_at(&mut self, revision: Index) {
-        (self.revision, self.compacted) = (revision, revision);
+        self.revision = revision;
+        self.compacted = revision;
     }
 
     /// Makes all loaded keys count as modified at `revision`.
@@ -78,9 +79,11 @@ impl Collection {
 
     /// Adds the keys by which clients hold or await locks in `former`, and marks the leases that `former` lacks as revived.
     pub(crate) fn take_over_locks(&mut self, former: &Collection) {
-        for (id, key) in former.attachments.iter().filter(|(id, key)| id.lock_name(key.as_bytes()).is_some())
-        {
-            if let Some((version, lease)) = former.live_version(key).zip(former.lease(*id)) {
+        for (id, key) in &former.attachments {
+            if id.lock_name(key.as_bytes()).is_some()
+                && let Some(version) = former.live_version(key)
+                && let Some(lease) = former.lease(*id)
+            {
                 self.load_lease(*id, lease.ttl_s);
                 self.load_item(&version.item(key));
             }
@@ -92,7 +95,8 @@ impl Collection {
         }
     }
 
-    /// Makes the first revision readable, and returns a lease, which is created if it is missing.
+    /// Returns a lease, which is created if it is missing. Every loaded key and lease passes here, so this also makes the
+    /// collection's revision readable, which `Collection::new` counts as compacted.
     fn loaded_lease(&mut self, lease: LeaseId) -> Option<&mut Lease> {
         self.compacted = self.revision;
         if lease == LeaseId::NONE {

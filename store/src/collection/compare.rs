@@ -90,14 +90,18 @@ pub struct Compare {
 
 impl Compare {
     /// Whether it holds for one key, which is missing if there is no version.
-    pub(super) fn holds_for(&self, v: Option<VersionRef<'_>>) -> bool {
+    pub(super) fn holds_for(&self, current: Option<VersionRef<'_>>) -> bool {
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let stored = v.and_then(|v| v.value);
+        let stored = current.and_then(|v| v.value);
         let order = match &self.target {
-            CompareOperand::Version(n) => v.map_or(0, |v| i64::from(v.version)).cmp(n),
-            CompareOperand::CreateRevision(n) => v.map_or(0, |v| signed(v.create_revision)).cmp(n),
-            CompareOperand::ModRevision(n) => v.map_or(0, |v| signed(v.mod_revision)).cmp(n),
-            CompareOperand::Lease(n) => v.map_or(0, |v| v.lease.0).cmp(n),
+            CompareOperand::Version(operand) => current.map_or(0, |v| i64::from(v.version)).cmp(operand),
+            CompareOperand::CreateRevision(operand) => {
+                current.map_or(0, |v| signed(v.create_revision)).cmp(operand)
+            }
+            CompareOperand::ModRevision(operand) => {
+                current.map_or(0, |v| signed(v.mod_revision)).cmp(operand)
+            }
+            CompareOperand::Lease(operand) => current.map_or(0, |v| v.lease.0).cmp(operand),
             CompareOperand::Text { typed, .. } if stored == Some(typed.into()) => Ordering::Equal,
             CompareOperand::Value(value) | CompareOperand::Text { text: value, .. } => match stored {
                 Some(stored) => stored.comparable_bytes().cmp(ValueRef::from(value).comparable_bytes()),
@@ -127,20 +131,24 @@ impl Compare {
 impl Collection {
     /// Whether a comparison holds for all live keys of its range. A note only saves work.
     pub(super) fn holds(&self, compare: &Compare, note: Option<&CompareNote>) -> bool {
-        let (span, holds) = (&compare.span, |version| compare.holds_for(Some(version)));
+        let span = &compare.span;
+        let holds = |version| compare.holds_for(Some(version));
         let mut live = self.live_versions(span).map(|(_, version)| version).peekable();
         if live.peek().is_none() {
-            compare.holds_for(None)
-        } else if let Some(revision) = compare.unchanged_since() {
-            // Older keys satisfy this comparison, so they need no visit.
-            self.modified_since(span, revision).all(holds)
-        } else if let Some(CompareNote { revision, rest }) = note {
-            // The note covers the keys before `rest`, unless they have changed since its revision.
-            let rest = rest.clone().map(|from| KeyRange { from, ..span.clone() });
-            rest.is_none_or(|rest| self.live_versions(&rest).all(|(_, version)| holds(version)))
-                && self.modified_since(span, revision.saturating_add(1)).all(holds)
-        } else {
-            live.all(holds)
+            return compare.holds_for(None);
         }
+        if let Some(revision) = compare.unchanged_since() {
+            // Older keys satisfy this comparison, so they need no visit.
+            return self.modified_since(span, revision).all(holds);
+        }
+        let Some(note) = note else { return live.all(holds) };
+        // The note covers the keys before `rest`, unless they have changed since its revision.
+        if let Some(from) = note.rest.clone() {
+            let unchecked = KeyRange { from, ..span.clone() };
+            if !self.live_versions(&unchecked).all(|(_, version)| holds(version)) {
+                return false;
+            }
+        }
+        self.modified_since(span, note.revision.saturating_add(1)).all(holds)
     }
 }

@@ -4,6 +4,10 @@
 //! *slices* of bounded work, and adds a *note* to the transaction on how far the comparison holds. Applying the transaction
 //! then visits only the keys that have changed since.
 //!
+//! For example, a comparison covers the keys `a` to `z`. A slice at revision 10 checks `a` to `m`, and notes
+//! `{ revision: 10, rest: n }`. The next slice, at revision 12, checks `n` to `z` and the keys that revisions 11 and 12 have
+//! changed, and notes `{ revision: 12, rest: None }`. Applied at revision 13, the transaction visits what that revision changed.
+//!
 //! Invariant: such a note changes the work of a transaction, and never its result.
 
 use super::{Collection, Compare, CompareNote, KeyRange, Op, Txn};
@@ -45,12 +49,16 @@ impl Collection {
     /// Checks a transaction's comparisons of ranges until the work is used up, and notes how far they hold. Returns whether
     /// the branches that it would take now are known.
     pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
-        let (mut compares, mut progress) = (Vec::new(), CompareProgress::AllHold);
+        let mut compares = Vec::new();
+        let mut progress = CompareProgress::AllHold;
         for (compare, note) in txn.noted_compares() {
             let mut note = self.note_to_continue(compare, note);
             // After a failure or the end of the work, the remaining comparisons are only copied with their notes.
             if progress == CompareProgress::AllHold {
-                let is_known = note.as_mut().is_none_or(|note| self.advance(compare, note, work_bytes));
+                let is_known = match &mut note {
+                    Some(note) => self.advance(compare, note, work_bytes),
+                    None => true,
+                };
                 if !is_known {
                     progress = CompareProgress::OutOfWork;
                 } else if !self.holds(compare, note.as_ref()) {
@@ -67,12 +75,19 @@ impl Collection {
             CompareNote::write(&mut compares, compare, note);
         }
         txn.compares = compares;
-        let mut ops = match progress {
-            CompareProgress::AllHold => txn.success.iter_mut(),
-            CompareProgress::OneFailed => txn.failure.iter_mut(),
+        let branch = match progress {
+            CompareProgress::AllHold => &mut txn.success,
+            CompareProgress::OneFailed => &mut txn.failure,
             CompareProgress::OutOfWork => return false,
         };
-        ops.all(|op| if let Op::Txn(nested) = op { self.check_compares(nested, work_bytes) } else { true })
+        for op in branch {
+            if let Op::Txn(nested) = op
+                && !self.check_compares(nested, work_bytes)
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// The note from which this slice continues a comparison. One that needs no scan gets none.
@@ -89,7 +104,7 @@ impl Collection {
         Some(CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) })
     }
 
-    /// Returns whether the note has reached the end of the range, or a key that violates the comparison.
+    /// Checks further keys, and moves the note past them. Returns whether it has reached the end of the range, or a key that violates the comparison.
     fn advance(&self, compare: &Compare, note: &mut CompareNote, work_bytes: &mut usize) -> bool {
         let Some(from) = note.rest.take() else { return true };
         for (key, version) in self.versions_at(&KeyRange { from, ..compare.span.clone() }, Index::MAX) {

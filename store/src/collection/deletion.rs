@@ -25,7 +25,7 @@ impl Collection {
         !self.histories.deletions.is_empty()
     }
 
-    /// Whether that is so for the keys of a lease that has ended.
+    /// Whether some keys of a lease that has ended lack their stored tombstones.
     pub fn is_deleting_keys_of(&self, lease: LeaseId) -> bool {
         self.histories.deletions.iter().any(|d| matches!(d.keys, DeletedKeys::Lease(id) if id == lease))
     }
@@ -37,14 +37,17 @@ impl Collection {
 
     /// Deletes the keys of a range, and returns their number.
     pub(super) fn delete_range(&mut self, pending: &mut PendingRevision<'_>, span: &KeyRange) -> usize {
-        let (mut first_keys, mut totals, mut newest) = (Vec::new(), KeyTotals::default(), 0);
+        let mut first_keys = Vec::new();
+        let mut totals = KeyTotals::default();
+        let mut newest_revision = 0;
         for (key, version) in self.live_versions(span) {
-            (totals, newest) = (totals.and(KeyTotals::of(key, version)), version.mod_revision.max(newest));
+            totals = totals.and(KeyTotals::of(key, version));
+            newest_revision = version.mod_revision.max(newest_revision);
             if totals.keys <= IMMEDIATE_KEYS_MAX {
                 first_keys.push(key.clone());
             }
         }
-        if newest >= pending.index {
+        if newest_revision >= pending.index {
             self.violate("a key changed twice in one revision");
         } else if totals.keys <= IMMEDIATE_KEYS_MAX {
             first_keys.iter().for_each(|key| self.delete(pending, key));
@@ -62,11 +65,12 @@ impl Collection {
         first: Key,
         totals: KeyTotals,
     ) {
-        let before = self.stored;
+        let stored_before = self.stored;
         // This puts the revision into the log of revisions (invariant 2).
         self.delete(pending, &first);
-        // The totals of the keys that still lack a tombstone, which are all but `first`.
-        let left = totals.without(before.without(self.stored));
+        let first_totals = stored_before.without(self.stored);
+        // All keys but `first` still lack a tombstone.
+        let left = totals.without(first_totals);
         if left.keys > 0 {
             self.histories.deletions.push(Deletion {
                 keys,
@@ -82,27 +86,37 @@ impl Collection {
         while *steps > 0
             && let Some(oldest) = self.histories.deletions.first()
         {
-            let (tombstone, from, count) =
-                (oldest.tombstone, oldest.next.clone(), IMMEDIATE_KEYS_MAX.min(*steps));
+            let tombstone = oldest.tombstone;
+            let slice_len = IMMEDIATE_KEYS_MAX.min(*steps);
             // One key more than the slice shows where the next slice starts.
-            let mut keys: Vec<Key> = match &oldest.keys {
-                DeletedKeys::Lease(id) => self.attached_keys(*id, from).take(count + 1).cloned().collect(),
-                DeletedKeys::Range(span) => {
-                    let rest = KeyRange { from, until: span.until.clone() };
-                    self.versions_at(&rest, Index::MAX).take(count + 1).map(|(key, _)| key.clone()).collect()
-                }
-            };
-            let next = if keys.len() > count { keys.pop() } else { None };
+            let mut keys = self.next_keys_of(oldest, slice_len + 1);
+            let next_slice = if keys.len() > slice_len { keys.pop() } else { None };
             *steps -= keys.len();
-            keys.iter().for_each(|key| self.store_tombstone(key, observer));
-            match (self.histories.deletions.first_mut().filter(|d| d.tombstone == tombstone), next) {
-                // Storing its last tombstone has removed the deletion.
-                (None, _) => {}
-                (Some(unfinished), Some(next)) => unfinished.next = next,
-                (Some(_), None) => {
-                    self.histories.deletions.remove(0);
-                    self.violate("a deletion has fewer keys than it counted");
-                }
+            for key in &keys {
+                self.store_tombstone(key, observer);
+            }
+            // Storing the last tombstone of a deletion removes it.
+            let Some(unfinished) = self.histories.deletions.first_mut() else { continue };
+            if unfinished.tombstone != tombstone {
+                continue;
+            }
+            if let Some(next) = next_slice {
+                unfinished.next = next;
+            } else {
+                self.histories.deletions.remove(0);
+                self.violate("a deletion has fewer keys than it counted");
+            }
+        }
+    }
+
+    /// The next keys to which a deletion may owe a tombstone.
+    fn next_keys_of(&self, deletion: &Deletion, count_max: usize) -> Vec<Key> {
+        let from = deletion.next.clone();
+        match &deletion.keys {
+            DeletedKeys::Lease(id) => self.attached_keys(*id, from).take(count_max).cloned().collect(),
+            DeletedKeys::Range(span) => {
+                let rest = KeyRange { from, until: span.until.clone() };
+                self.versions_at(&rest, Index::MAX).take(count_max).map(|(key, _)| key.clone()).collect()
             }
         }
     }

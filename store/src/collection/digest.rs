@@ -24,16 +24,17 @@ impl Collection {
         }
         // For the same reason, they may have different revisions for one that has stayed empty.
         let revision = if self.is_empty() { 0 } else { self.revision };
-        let (quota_bytes, quota_keys) = (self.quota.bytes.unwrap_or(u64::MAX), self.quota.keys);
-        let fields = [ring::to_u64(self.len()), revision, quota_bytes, quota_keys.unwrap_or(0)];
-        // Earlier releases hash three fields.
-        to.item(b"", [0; 3], if quota_keys.is_some() { &fields } else { &fields[..3] }, b"")
+        let quota_bytes = self.quota.bytes.unwrap_or(u64::MAX);
+        let fields = [ring::to_u64(self.len()), revision, quota_bytes, self.quota.keys.unwrap_or(0)];
+        // Earlier releases have no quota in keys, and hash only the first three fields.
+        let fields = if self.quota.keys.is_some() { &fields } else { &fields[..3] };
+        to.item(b"", [0; 3], fields, b"")
     }
 
     pub(crate) fn digest_leases(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (id, lease) in self.leases.range(lease_of(from.id[0])..) {
             let fields = [lease.granted, lease.ttl_s, lease.remaining_ms.unwrap_or(u64::MAX), 1];
-            // Earlier releases hash three fields.
+            // The fourth field marks a lease that ends with its keys. Earlier releases hash only the first three.
             let fields = if lease.ends_with_keys { &fields } else { &fields[..3] };
             to.item(b"", [number_of(*id), 0, 0], fields, b"")?;
         }
@@ -44,21 +45,22 @@ impl Collection {
     pub(crate) fn digest_versions(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (key, history) in self.histories.iter_from(Bound::Included(&from.key)) {
             // Replicas purge earlier versions, and a tombstone at the compaction revision, at different times.
-            let mut first = match history.live_at(self.compacted) {
+            let mut first_revision = match history.live_at(self.compacted) {
                 Some(version) => version.mod_revision,
                 None => self.compacted.saturating_add(1),
             };
-            if history.last().mod_revision < first {
+            if history.last().mod_revision < first_revision {
                 to.skip()?;
             }
             // The last slice may have ended among the versions of this key.
             if *key == from.key {
-                first = first.max(from.id[0]);
+                first_revision = first_revision.max(from.id[0]);
             }
-            for v in history.since(first) {
-                let fields = [v.create_revision, v.version.into(), v.lease.0.cast_unsigned()];
-                let value = v.value.as_ref().map_or(&[][..], |value| value.as_bytes());
-                to.item(key.as_bytes(), [v.mod_revision, 0, 0], &fields, value)?;
+            for version in history.since(first_revision) {
+                let fields =
+                    [version.create_revision, version.version.into(), version.lease.0.cast_unsigned()];
+                let value = version.value.as_ref().map_or(&[][..], |value| value.as_bytes());
+                to.item(key.as_bytes(), [version.mod_revision, 0, 0], &fields, value)?;
             }
         }
         Ok(())

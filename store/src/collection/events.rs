@@ -26,8 +26,10 @@ pub struct LargeRevision {
 type EventPlace = (u32, Key);
 
 impl Collection {
-    /// The keys that one revision has changed, from a place on, and the place at which they continue. They end before they exceed
-    /// `bytes_max` or the number of a large revision. There are none yet while some of the revision's tombstones are not stored.
+    /// The keys that one revision has changed, from a place on, and the place at which the next part begins.
+    ///
+    /// A part ends before it exceeds `bytes_max` or `EVENTS_MAX` keys. It is empty while some of the revision's tombstones are
+    /// not stored.
     ///
     /// Returns `None` if the history lacks the revision.
     pub fn revision_part(
@@ -38,16 +40,18 @@ impl Collection {
     ) -> Option<(Vec<CollectionItem>, Option<EventPlace>)> {
         if revision < self.compacted || self.changes.count(revision) == 0 {
             return None;
-        } else if self.histories.unstored_at(revision) > 0 {
+        }
+        if self.histories.unstored_at(revision) > 0 {
             return Some((Vec::new(), Some((sub_revision, key))));
         }
-        let (mut items, mut bytes) = (Vec::new(), 0);
+        let mut items = Vec::new();
+        let mut bytes = 0;
         let first = ChangedKey { revision, sub_revision, key };
         for change in self.changes.iter_from(&first).take_while(|change| change.revision == revision) {
             let item = self.event(change, false)?.current;
             bytes += item.size_bytes();
             // A part has at least one key, however large, so that the reader advances.
-            if items.len() == EVENTS_MAX || bytes > bytes_max && !items.is_empty() {
+            if items.len() == EVENTS_MAX || (bytes > bytes_max && !items.is_empty()) {
                 return Some((items, Some((change.sub_revision, change.key.clone()))));
             }
             items.push(item);
@@ -55,7 +59,8 @@ impl Collection {
         Some((items, None))
     }
 
-    /// The events after revision `after`, up to about `bytes_max`. A revision is never split, and they end before a large one.
+    /// The events after revision `after`, up to about `bytes_max`. A revision is never split, and the result
+    /// ends before a large one.
     pub fn changes(
         &self,
         after: Index,
@@ -66,7 +71,8 @@ impl Collection {
             return Err(StoreError::Compacted(self.compacted));
         }
         let mut changes = self.changes.since(after.saturating_add(1)).peekable();
-        let (mut all, mut bytes) = (Vec::new(), 0);
+        let mut revisions = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max
             && let Some(first) = changes.next()
         {
@@ -80,9 +86,11 @@ impl Collection {
             while let Some(change) = changes.next_if(|change| change.revision == revision) {
                 events.extend(self.event(change, include_previous));
             }
-            bytes += all.push_mut(RevisionEvents { revision, events }).size_bytes();
+            let complete = RevisionEvents { revision, events };
+            bytes += complete.size_bytes();
+            revisions.push(complete);
         }
-        Ok(all)
+        Ok(revisions)
     }
 
     /// The *joint* revisions among these: those whose commits also wrote plain keys.
@@ -90,12 +98,14 @@ impl Collection {
         if among.iter().any(|revision| *revision < self.compacted) {
             return Err(StoreError::Compacted(self.compacted));
         }
-        let is_joint = |revision: &Index| {
-            let first = self.changes.since(*revision).next();
-            let found = first.and_then(|change| self.histories.get(&change.key)?.at(*revision));
-            found.is_some_and(|(version, _)| version.sub_revision & JOINT_BIT != 0)
-        };
-        Ok(among.iter().copied().filter(is_joint).collect())
+        Ok(among.iter().copied().filter(|revision| self.is_joint(*revision)).collect())
+    }
+
+    /// All versions of a joint revision are marked, so the first one tells.
+    fn is_joint(&self, revision: Index) -> bool {
+        let Some(first) = self.changes.since(revision).next() else { return false };
+        let Some(history) = self.histories.get(&first.key) else { return false };
+        history.at(revision).is_some_and(|(version, _)| version.sub_revision & JOINT_BIT != 0)
     }
 
     /// Whether its last events are those of this revision.
@@ -103,8 +113,7 @@ impl Collection {
         self.changes.last().is_some_and(|last| last.revision == revision)
     }
 
-    /// Whether a revision has to be read in slices: it has many events, or tombstones that are not stored
-    /// yet.
+    /// Whether a revision has to be read in slices: it has many events, or tombstones that are not stored yet.
     fn is_large(&self, revision: Index) -> bool {
         self.histories.unstored_at(revision) > 0 || self.changes.count(revision) > EVENTS_MAX
     }
@@ -139,9 +148,11 @@ impl Collection {
         let RevisionEvents { revision, events } = &mut large.read;
         if *revision < self.compacted {
             return Err(StoreError::Compacted(self.compacted));
-        } else if self.histories.unstored_at(*revision) > 0 {
+        }
+        if self.histories.unstored_at(*revision) > 0 {
             return Ok(false);
-        } else if events.is_empty() {
+        }
+        if events.is_empty() {
             events.reserve_exact(self.changes.count(*revision));
         }
         for change in self.changes.iter_from(&large.next).take_while(|change| change.revision == *revision) {
@@ -150,9 +161,10 @@ impl Collection {
                 return Ok(false);
             }
             *steps -= 1;
-            events.extend(
-                self.event(change, include_previous).inspect(|event| large.size_bytes += event.size_bytes()),
-            );
+            if let Some(event) = self.event(change, include_previous) {
+                large.size_bytes += event.size_bytes();
+                events.push(event);
+            }
         }
         Ok(true)
     }

@@ -3,6 +3,10 @@
 //! A large deletion is *deferred*: it records only which keys it selects, and stores their tombstones later (see `deletion`).
 //! Until then, `KeyHistory` shows each such key with its *unstored* tombstone, as if that were its last version.
 //!
+//! For example, a key is put at the revisions 3 and 5, and deleted at 8, which gives it a *tombstone*: a version without a value.
+//! A read at 6 sees the version of 5. A *purge* at 6 frees the version of 3, which no read from 6 on can see. A purge at 9 frees
+//! all of them, and the key.
+//!
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
 use super::item::{CollectionItem, ITEM_BYTES, KeyRange, LeaseId, RangeEnd};
@@ -15,17 +19,18 @@ use crate::value::{Value, ValueRef};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
-/// What a version counts, excluding its value.
+/// The bytes that a version counts, excluding its value.
 const VERSION_BYTES: usize = 48;
 /// Set in the sub-revisions of a *joint* revision, whose commit also wrote plain keys. The mark thereby takes no memory, and
 /// travels in snapshots with the versions.
 pub(super) const JOINT_BIT: u32 = 1 << 31;
 
-/// The state of a key as written by one revision.
+/// The state of a key as written by one revision. With `V = ()`, it has only the fields that are stored beside the value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyVersion<V = Option<Value>> {
     pub(crate) mod_revision: Index,
     pub(crate) create_revision: Index,
+    /// The number of writes since the key was created.
     pub(super) version: u32,
     /// The events of a revision are ordered by this, and then by their keys. It may include [`JOINT_BIT`].
     pub(super) sub_revision: u32,
@@ -145,7 +150,7 @@ pub(super) struct Deletion {
     pub(super) tombstone: KeyVersion<()>,
     /// The keys before this one have their tombstones.
     pub(super) next: Key,
-    /// The keys that lack them.
+    /// The totals of the keys that still lack their tombstones.
     pub(super) left: KeyTotals,
 }
 
@@ -176,6 +181,7 @@ pub(super) struct KeyHistory<'a> {
     stored: Stored<'a, KeyVersion<()>>,
     /// The last version, if that is the tombstone of a deferred deletion.
     unstored: Option<&'a KeyVersion<()>>,
+    /// See [`Histories::restored_at`].
     restored_at: Index,
 }
 
@@ -213,13 +219,15 @@ impl<'a> KeyHistory<'a> {
         if self.version(0).mod_revision >= revision {
             return 0;
         }
-        1 + self.stored.newer.partition_point(|(v, _)| v.mod_revision < revision)
-            + usize::from(self.unstored.is_some_and(|v| v.mod_revision < revision))
+        let stored = 1 + self.stored.newer.partition_point(|(fields, _)| fields.mod_revision < revision);
+        let is_tombstone_before = self.unstored.is_some_and(|tombstone| tombstone.mod_revision < revision);
+        stored + usize::from(is_tombstone_before)
     }
 
     /// The current version, unless it is a tombstone.
     pub(super) fn live(self) -> Option<VersionRef<'a>> {
-        Some(self.last()).filter(|v| v.value.is_some())
+        let last = self.last();
+        if last.value.is_some() { Some(last) } else { None }
     }
 
     /// The version visible at `revision`, unless it is a tombstone.
@@ -236,14 +244,19 @@ impl<'a> KeyHistory<'a> {
             return Some(last);
         }
         // Each watch event asks for the version before the last, so that one is tried before the binary search.
-        let previous = Some(self.version(self.len().checked_sub(2)?)).filter(|v| v.mod_revision <= revision);
-        previous.or_else(|| Some(self.version(self.count_before(revision + 1).checked_sub(1)?)))
+        let previous = self.version(self.len().checked_sub(2)?);
+        if previous.mod_revision <= revision {
+            return Some(previous);
+        }
+        let number = self.count_before(revision + 1).checked_sub(1)?;
+        Some(self.version(number))
     }
 
     /// The version of exactly this revision, and the one before it.
     pub(super) fn at(self, revision: Index) -> Option<(VersionRef<'a>, Option<VersionRef<'a>>)> {
         let version = self.up_to(revision).filter(|v| v.mod_revision == revision)?;
-        Some((version, revision.checked_sub(1).and_then(|before| self.up_to(before))))
+        let previous = if revision == 0 { None } else { self.up_to(revision - 1) };
+        Some((version, previous))
     }
 
     /// The versions at or after `revision`.
@@ -252,7 +265,16 @@ impl<'a> KeyHistory<'a> {
     }
 }
 
-/// The histories of all keys. Most keys have one version, and pay nothing for the others'.
+/// What a purge has dropped of one key.
+#[derive(Default)]
+pub(super) struct PurgedVersions {
+    /// The bytes that the versions counted.
+    pub(super) bytes: usize,
+    /// Whether the key has no version left.
+    pub(super) is_key_gone: bool,
+}
+
+/// The histories of all keys.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Histories {
     map: PackedMap<KeyVersion<()>>,
@@ -266,7 +288,10 @@ pub(super) struct Histories {
 impl PartialEq for Histories {
     fn eq(&self, other: &Histories) -> bool {
         let mut pairs = self.iter_from(Bound::Unbounded).zip(other.iter_from(Bound::Unbounded));
-        self.len() == other.len() && pairs.all(|(a, b)| a.0 == b.0 && a.1.since(0).eq(b.1.since(0)))
+        self.len() == other.len()
+            && pairs.all(|((key, history), (other_key, other_history))| {
+                key == other_key && history.since(0).eq(other_history.since(0))
+            })
     }
 }
 
@@ -326,9 +351,11 @@ impl Histories {
     ) -> impl Iterator<Item = (&Key, KeyHistory<'_>)> + use<'_> {
         // The map skips subtrees by their newest stored revision. That would miss the keys that a restore or a deferred
         // deletion has changed after `floor`, so then nothing is skipped.
-        let is_later = |deletion: &Deletion| Some(deletion.tombstone.mod_revision) > floor;
-        let is_summarized = Some(self.restored_at) <= floor && !self.deletions.iter().any(is_later);
-        let newer = self.map.iter_newer(after, if is_summarized { floor } else { None });
+        let can_skip = floor.is_some_and(|floor| {
+            self.restored_at <= floor
+                && self.deletions.iter().all(|deletion| deletion.tombstone.mod_revision <= floor)
+        });
+        let newer = self.map.iter_newer(after, if can_skip { floor } else { None });
         newer.map(|stored| (stored.key, self.history(stored)))
     }
 
@@ -338,12 +365,12 @@ impl Histories {
         self.deletions.iter().fold(KeyTotals::default(), |sum, deletion| sum.and(deletion.left))
     }
 
-    /// How many of them one revision has deleted.
+    /// The number of keys that one revision has deleted, and whose tombstones are not stored yet.
     pub(super) fn unstored_at(&self, revision: Index) -> usize {
         self.deletions.iter().filter(|d| d.tombstone.mod_revision == revision).map(|d| d.left.keys).sum()
     }
 
-    /// Those of them that were deleted as part of a range while they had this lease.
+    /// The keys that a deferred deletion of a range has taken from this lease, which was granted at the index `granted`.
     pub(super) fn in_deleted_ranges(&self, lease: LeaseId, granted: Index) -> KeyTotals {
         let mut totals = KeyTotals::default();
         for deletion in self.deletions.iter().filter(|d| d.tombstone.mod_revision > granted) {
@@ -363,13 +390,19 @@ impl Histories {
     /// Removes a key from its deferred deletion, if it has one. The caller stores the tombstone.
     pub(super) fn take_tombstone(&mut self, key: &Key) -> Option<KeyVersion<()>> {
         let stored = self.map.get(key)?;
-        let at = self.deletions.iter().position(|deletion| deletion.selects(stored))?;
-        let (deletion, (last, value)) = (&mut self.deletions[at], stored.last());
+        let position = self.deletions.iter().position(|deletion| deletion.selects(stored))?;
+        let deletion = &mut self.deletions[position];
+        let (last, value) = stored.last();
         deletion.left = deletion.left.without(KeyTotals::of(key, last.with_value(value)));
-        Some(if deletion.left.keys > 0 { deletion.tombstone } else { self.deletions.remove(at).tombstone })
+        let tombstone = deletion.tombstone;
+        if deletion.left.keys == 0 {
+            self.deletions.remove(position);
+        }
+        Some(tombstone)
     }
 
-    /// Adds the version that `build` makes from the key's last stored one. It also gets the map's own copy of the key, to share.
+    /// Adds the version that `build` makes from the key's last stored one. `build` also gets the map's own copy of the key,
+    /// so that its clones share those bytes.
     pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(&Key, Option<VersionRef<'_>>) -> KeyVersion) {
         self.map.push(key, |stored| {
             let last = stored
@@ -385,17 +418,19 @@ impl Histories {
         self.map.retain_versions(key, 0..kept);
     }
 
-    /// Drops a key's versions that are not visible at `revision` or later. Returns their bytes, and whether they were its last.
-    pub(super) fn purge(&mut self, key: &Key, revision: Index) -> (usize, bool) {
-        let Some(history) = self.get(key) else { return (0, false) };
+    /// Drops a key's versions that are not visible at `revision` or later.
+    pub(super) fn purge(&mut self, key: &Key, revision: Index) -> PurgedVersions {
+        let Some(history) = self.get(key) else { return PurgedVersions::default() };
         // Most calls find the key purged already, so a binary search of a long history would be wasted.
         let reached = history.since(0).take_while(|v| v.mod_revision <= revision);
-        let Some((number, current)) = reached.enumerate().last() else { return (0, false) };
+        let Some((older_count, current)) = reached.enumerate().last() else {
+            return PurgedVersions::default();
+        };
         // A tombstone of exactly this revision stays, because its event can still be read.
-        let is_visible = current.value.is_some() || current.mod_revision == revision;
-        let count = number + usize::from(!is_visible);
-        let is_last = count == history.len();
-        (self.drop_oldest(key, count), is_last)
+        let is_current_visible = current.value.is_some() || current.mod_revision == revision;
+        let count = if is_current_visible { older_count } else { older_count + 1 };
+        let is_key_gone = count == history.len();
+        PurgedVersions { bytes: self.drop_oldest(key, count), is_key_gone }
     }
 
     /// Drops a key's versions that were replaced before `revision`, and returns their bytes.

@@ -32,73 +32,99 @@ fn change_of(key: &Key, version: VersionRef<'_>) -> ChangedKey {
 impl IncomingCollection {
     /// Replaces a key's versions at or after `since`. Returns the size of the replaced ones.
     pub(crate) fn install_history(&mut self, key: &Key, since: Index, versions: Vec<KeyVersion>) -> usize {
-        let mut replaced_bytes = 0;
         // A key can arrive several times. It is taken out of the counters here, and counted again below.
-        if self.count_key(key, false) {
-            let c = &mut self.collection;
-            for version in c.histories.get(key).into_iter().flat_map(|history| history.since(since)) {
-                c.versions_bytes = c.versions_bytes.saturating_sub(version.size_bytes());
-                c.changes.remove(&change_of(key, version));
-                replaced_bytes += version.size_bytes();
-            }
-            c.histories.truncate(key, since);
-        }
-        let c = &mut self.collection;
+        let has_history = self.uncount_key(key);
+        let replaced_bytes = if has_history { self.remove_versions(key, since) } else { 0 };
         for version in versions {
-            c.histories.push(key, |key, last| {
-                if last.is_some_and(|last| last.mod_revision >= version.mod_revision) {
-                    c.violation.get_or_insert(OUT_OF_ORDER);
-                }
-                c.versions_bytes += version.borrowed().size_bytes();
-                // A later version or a tombstone leaves something to purge. A first value is logged only if its
-                // event can still be read.
-                if last.is_some()
-                    || version.value.is_none()
-                    || self.logged_from.is_some_and(|first| version.mod_revision >= first)
-                {
-                    c.changes.insert(change_of(key, version.borrowed()));
-                }
-                version
-            });
+            self.append_version(key, version);
         }
-        self.count_key(key, true);
+        self.count_key(key);
         replaced_bytes
     }
 
-    /// Adds a key to the counters and to its lease, or removes it from them. Returns whether it has a history.
-    fn count_key(&mut self, key: &Key, is_added: bool) -> bool {
-        let c = &mut self.collection;
-        let Some(history) = c.histories.get(key) else { return false };
-        let key_bytes = KEY_BYTES + key.as_bytes().len();
-        c.versions_bytes =
-            if is_added { c.versions_bytes + key_bytes } else { c.versions_bytes.saturating_sub(key_bytes) };
+    /// Removes a key's versions at or after `since`, and returns their size.
+    fn remove_versions(&mut self, key: &Key, since: Index) -> usize {
+        let collection = &mut self.collection;
+        let mut removed_bytes = 0;
+        if let Some(history) = collection.histories.get(key) {
+            for version in history.since(since) {
+                collection.versions_bytes = collection.versions_bytes.saturating_sub(version.size_bytes());
+                collection.changes.remove(&change_of(key, version));
+                removed_bytes += version.size_bytes();
+            }
+        }
+        collection.histories.truncate(key, since);
+        removed_bytes
+    }
+
+    fn append_version(&mut self, key: &Key, version: KeyVersion) {
+        let is_event_readable = self.logged_from.is_some_and(|first| version.mod_revision >= first);
+        let collection = &mut self.collection;
+        collection.histories.push(key, |key, last| {
+            if last.is_some_and(|last| last.mod_revision >= version.mod_revision) {
+                collection.violation.get_or_insert(OUT_OF_ORDER);
+            }
+            collection.versions_bytes += version.borrowed().size_bytes();
+            let leaves_something_to_purge = last.is_some() || version.value.is_none();
+            if leaves_something_to_purge || is_event_readable {
+                collection.changes.insert(change_of(key, version.borrowed()));
+            }
+            version
+        });
+    }
+
+    /// Adds a key to the counters and to its lease.
+    fn count_key(&mut self, key: &Key) {
+        let collection = &mut self.collection;
+        let Some(history) = collection.histories.get(key) else { return };
+        collection.versions_bytes += KEY_BYTES + key.as_bytes().len();
+        let Some(live) = history.live() else { return };
+        let totals = KeyTotals::of(key, live);
+        collection.stored = collection.stored.and(totals);
+        let lease = live.lease;
+        if lease != LeaseId::NONE {
+            let attached = self.attached_totals(lease);
+            *attached = attached.and(totals);
+            self.collection.attachments.insert((lease, key.clone()));
+        }
+    }
+
+    /// The reverse of [`IncomingCollection::count_key`]. Returns whether the key has a history.
+    fn uncount_key(&mut self, key: &Key) -> bool {
+        let collection = &mut self.collection;
+        let Some(history) = collection.histories.get(key) else { return false };
+        collection.versions_bytes =
+            collection.versions_bytes.saturating_sub(KEY_BYTES + key.as_bytes().len());
         let Some(live) = history.live() else { return true };
-        let own = KeyTotals::of(key, live);
-        let count =
-            |totals: &mut KeyTotals| *totals = if is_added { totals.and(own) } else { totals.without(own) };
-        count(&mut c.stored);
-        if live.lease != LeaseId::NONE {
-            count(match c.leases.get_mut(&live.lease) {
-                Some(lease) => &mut lease.attached,
-                // Leases arrive after the keys, and take these totals over then.
-                None => self.unclaimed.entry(live.lease).or_default(),
-            });
-            if is_added {
-                c.attachments.insert((live.lease, key.clone()));
-            } else {
-                c.attachments.remove(&(live.lease, key.clone()));
-                self.unclaimed
-                    .extract_if(live.lease..=live.lease, |_, totals| totals.keys == 0)
-                    .for_each(drop);
+        let totals = KeyTotals::of(key, live);
+        collection.stored = collection.stored.without(totals);
+        let lease = live.lease;
+        if lease != LeaseId::NONE {
+            let attached = self.attached_totals(lease);
+            *attached = attached.without(totals);
+            self.collection.attachments.remove(&(lease, key.clone()));
+            if self.unclaimed.get(&lease).is_some_and(|unclaimed| unclaimed.keys == 0) {
+                self.unclaimed.remove(&lease);
             }
         }
         true
     }
 
+    /// The totals of the keys that are attached to a lease.
+    fn attached_totals(&mut self, id: LeaseId) -> &mut KeyTotals {
+        match self.collection.leases.get_mut(&id) {
+            Some(lease) => &mut lease.attached,
+            // Leases arrive after the keys, and take these totals over then.
+            None => self.unclaimed.entry(id).or_default(),
+        }
+    }
+
     /// Adds, replaces or removes a lease.
     pub(crate) fn install_lease(&mut self, id: LeaseId, lease: Option<Lease>) {
-        let former = self.collection.leases.remove(&id).map(|former| former.attached);
-        let attached = former.or_else(|| self.unclaimed.remove(&id)).unwrap_or_default();
+        let attached = match self.collection.leases.remove(&id) {
+            Some(former) => former.attached,
+            None => self.unclaimed.remove(&id).unwrap_or_default(),
+        };
         if let Some(lease) = lease {
             self.collection.leases.insert(id, Lease { attached, ..lease });
         } else if attached.keys > 0 {
@@ -124,7 +150,8 @@ impl IncomingCollection {
     /// Completes the collection from its metadata, and checks that its keys fit that.
     pub(crate) fn finish(mut self, metadata: &CollectionMetadata) -> Collection {
         for &(id, granted, ttl_s) in &metadata.leases {
-            self.install_lease(id, Some(Lease::new(granted, ttl_s, metadata.remaining_ms.get(&id).copied())));
+            let remaining_ms = metadata.remaining_ms.get(&id).copied();
+            self.install_lease(id, Some(Lease::new(granted, ttl_s, remaining_ms)));
         }
         self.set_compacted(metadata.compacted);
         let CollectionMetadata { revision, compacted, quota, .. } = *metadata;

@@ -37,8 +37,9 @@ impl EndedLeases {
     }
 }
 
-/// Adds the items that were removed meanwhile to a page of those that are left.
-fn merge<T: Ord + Clone>(
+/// Adds the items that were removed meanwhile to a page of those that are left, which begins after the item `after`. They are the
+/// `candidates` that fall into the page, and for which `has_existed` holds.
+fn add_removed<T: Ord + Clone>(
     mut page: Vec<T>,
     after: Option<T>,
     candidates: impl Iterator<Item = T>,
@@ -74,19 +75,19 @@ impl Collection {
         let left = self.leases_after(after).filter(|(_, lease)| lease.granted <= index);
         let ended = self.ended_leases.0.iter().filter(|lease| (lease.granted..lease.ended).contains(&index));
         let page = left.take(LEASE_PAGE_LEN).map(|(id, _)| id).collect();
-        merge(page, after, ended.map(|lease| lease.id), |_| true)
+        add_removed(page, after, ended.map(|lease| lease.id), |_| true)
     }
 
     /// A page of the keys that a lease had at a revision.
     pub fn lease_keys_at(&self, lease: LeaseId, revision: Index, after: Option<&Key>) -> Vec<Key> {
-        let had_lease = |key: &&Key| {
-            self.histories.get(key).and_then(|h| h.live_at(revision)).is_some_and(|v| v.lease == lease)
-        };
-        let attached = self.attached_keys(lease, after.cloned().unwrap_or_else(|| Key::new(b"")));
-        let page = attached.skip_while(|key| Some(*key) == after).filter(had_lease).take(LEASE_PAGE_LEN);
+        let had_lease =
+            |key: &&Key| self.version_at(key, revision).is_some_and(|version| version.lease == lease);
+        let first = after.cloned().unwrap_or_else(|| Key::new(b""));
+        let attached = self.attached_keys(lease, first).skip_while(|key| Some(*key) == after);
+        let page = attached.filter(had_lease).take(LEASE_PAGE_LEN);
         // A key that has left the lease since then has a later change.
         let changed = self.keys_changed_after(revision).take(CHANGES_MAX);
-        let keys = merge(page.collect(), after, changed, had_lease);
+        let keys = add_removed(page.collect(), after, changed, had_lease);
         keys.into_iter().cloned().collect()
     }
 

@@ -55,14 +55,16 @@ impl Collection {
         granted: Index,
         observer: &mut dyn Observer,
     ) {
-        if self.leases.get(&lease).is_some_and(|l| l.granted == granted) {
+        if self.leases.get(&lease).is_some_and(|found| found.granted == granted) {
             self.revoke_lease(index, lease, observer);
         }
     }
 
     /// Records the remaining time of the lease that the entry `granted` created, if it still exists.
     pub(crate) fn checkpoint_lease(&mut self, id: LeaseId, granted: Index, remaining_ms: Option<u64>) {
-        if let Some(lease) = self.leases.get_mut(&id).filter(|l| l.granted == granted) {
+        if let Some(lease) = self.leases.get_mut(&id)
+            && lease.granted == granted
+        {
             lease.remaining_ms = remaining_ms;
         }
     }
@@ -89,14 +91,14 @@ impl Collection {
         let Some(lease) = self.remove_lease(index, id, observer) else { return false };
         let mut pending = PendingRevision::new(index, observer);
         if lease.attached.keys <= IMMEDIATE_KEYS_MAX {
-            for key in self.lease_keys(id, Key::new(b"")).cloned().collect::<Vec<_>>() {
+            let keys: Vec<Key> = self.lease_keys(id, Key::new(b"")).cloned().collect();
+            for key in keys {
                 self.delete(&mut pending, &key);
             }
         } else {
             let first = self.lease_keys(id, Key::new(b"")).next().cloned();
             if let Some(first) = first {
-                // Keys that a deferred deletion of a range has taken still count as attached, but are gone
-                // already.
+                // Keys that a deferred deletion of a range has taken still count as attached, but are gone already.
                 let totals = lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted));
                 self.defer_deletion(&mut pending, DeletedKeys::Lease(id), first, totals);
             }

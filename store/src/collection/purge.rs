@@ -7,6 +7,9 @@
 //! Each log entry of a collection *purges* one batch of compacted revisions. The batches are part of the entry's frozen effect,
 //! because they decide when an empty collection is dropped. A replica frees a large batch later, in slices.
 //!
+//! So a revision passes three stages. It is *compacted* when reads no longer reach it, *purged* when a log entry has taken it
+//! into a batch, and *freed* when this replica has dropped its versions.
+//!
 //! Invariant: nothing is freed while a deletion is deferred, so the log of revisions names every key that has something to free.
 
 use super::write::Observer;
@@ -40,24 +43,33 @@ impl Collection {
 
     /// The revision to compact at, if the history exceeds `max`. Its size is known only while the collection is settled.
     pub fn retention_compaction_point(&self, max: HistoryLimits) -> Option<Index> {
-        let len = self.changes.revision_count();
-        // `over` is the number of the oldest revisions to compact.
-        let over = if !self.is_settled() {
+        if !self.is_settled() {
             return None;
-        } else if len > max.revisions {
-            // A tenth of the limit is left free, so that the next write does not need another compaction.
-            len - max.revisions / 10 * 9
-        } else if self.bytes().saturating_sub(self.data_bytes() + CHANGE_BYTES * self.len()) > max.bytes {
-            // The history is too large in bytes, so half of it is compacted. But a few revisions with very many changes may end
-            // with one bulk deletion, which must stay readable so that it can be undone. Then only one revision is compacted.
-            if len <= BULK_REVISIONS_MAX && self.changes.len() >= BULK_CHANGES_MIN { 1 } else { len / 2 }
-        } else {
-            return None;
+        }
+        let excess = self.excess_revisions(max)?;
+        let first_kept = match self.changes.nth_revision(excess) {
+            Some(revision) => revision,
+            None => self.changes.last()?.revision,
         };
-        self.changes
-            .nth_revision(over)
-            .or(self.changes.last().map(|last| last.revision))
-            .filter(|r| *r > self.compacted)
+        if first_kept > self.compacted { Some(first_kept) } else { None }
+    }
+
+    /// How many of the oldest revisions to compact, if the history exceeds `max`.
+    fn excess_revisions(&self, max: HistoryLimits) -> Option<usize> {
+        let revisions = self.changes.revision_count();
+        if revisions > max.revisions {
+            // A tenth of the limit is left free, so that the next write does not need another compaction.
+            return Some(revisions - max.revisions / 10 * 9);
+        }
+        let current_bytes = self.data_bytes() + CHANGE_BYTES * self.len();
+        if self.bytes().saturating_sub(current_bytes) <= max.bytes {
+            return None;
+        }
+        // The history is too large in bytes, so half of it is compacted. But a few revisions with very many changes may end
+        // with one bulk deletion, which must stay readable so that it can be undone. Then only one revision is compacted.
+        let may_end_with_bulk_deletion =
+            revisions <= BULK_REVISIONS_MAX && self.changes.len() >= BULK_CHANGES_MIN;
+        Some(if may_end_with_bulk_deletion { 1 } else { revisions / 2 })
     }
 
     /// Whether further log entries have to purge compacted history.
@@ -79,9 +91,12 @@ impl Collection {
     fn end_of_batch(&self) -> Index {
         let mut count = 0;
         for change in self.changes.since(self.purged).take_while(|change| change.revision < self.compacted) {
-            // Tombstones that are not stored yet count too, so that the batch is the same at every replica.
-            count +=
-                1 + if change.sub_revision == 0 { self.histories.unstored_at(change.revision) } else { 0 };
+            count += 1;
+            // Tombstones that are not stored yet count too, so that the batch is the same at every replica. They are added once,
+            // with the first change of their revision.
+            if change.sub_revision == 0 {
+                count += self.histories.unstored_at(change.revision);
+            }
             if count >= PURGE_BATCH_MAX {
                 return change.revision + 1;
             }
@@ -109,8 +124,9 @@ impl Collection {
                 continue;
             };
             *steps -= 1;
-            let (mut freed, is_gone) = self.histories.purge(&change.key, purge.compacted);
-            if is_gone {
+            let purged = self.histories.purge(&change.key, purge.compacted);
+            let mut freed = purged.bytes;
+            if purged.is_key_gone {
                 freed += KEY_BYTES + change.key.as_bytes().len();
                 observer.on_key_purged(&change.key);
             }

@@ -14,7 +14,7 @@ use core::cmp::Ordering;
 use ring::to_u64;
 use serde::{Deserialize, Serialize};
 
-/// An item that has not been copied.
+/// A key and its version, borrowed from the collection.
 type Found<'a> = (&'a Key, VersionRef<'a>);
 
 /// What a range read returns.
@@ -112,6 +112,11 @@ impl RangeQuery {
         if self.revision == 0 { Index::MAX } else { self.revision }
     }
 
+    /// The maximum number of keys to return, if there is one.
+    fn item_limit(&self) -> Option<usize> {
+        if self.limit == 0 { None } else { usize::try_from(self.limit).ok() }
+    }
+
     fn has_filters(&self) -> bool {
         self.create_revision != (0, 0) || self.mod_revision != (0, 0)
     }
@@ -122,15 +127,18 @@ impl RangeQuery {
         if self.limit == 0 || self.order != (RangeOrder { by: OrderBy::Key, is_descending: true }) {
             return 0;
         }
-        let (mut scan, mut missing) = (scan.clone(), usize::try_from(self.limit).unwrap_or(usize::MAX));
+        let mut scan = scan.clone();
+        // How many more matching keys the result needs.
+        let mut missing = usize::try_from(self.limit).unwrap_or(usize::MAX);
         for _ in 0..visits_max {
-            missing -= match scan.step(Direction::Descending, if self.has_filters() { 0 } else { missing }) {
-                Some(Scanned::Key(_, v)) => {
-                    usize::from(v.is_some_and(|v| self.matches_filters(v.create_revision, v.mod_revision)))
-                }
-                Some(Scanned::Run(keys)) => keys,
+            // A filter has to see each key, so then no run of present keys is passed in one step.
+            let run_keys_max = if self.has_filters() { 0 } else { missing };
+            match scan.step(Direction::Descending, run_keys_max) {
+                Some(Scanned::Key(_, Some(version))) if self.matches_filters(version) => missing -= 1,
+                Some(Scanned::Key(..)) => {}
+                Some(Scanned::Run(keys)) => missing -= keys,
                 None => break,
-            };
+            }
             if missing == 0 {
                 return scan.cursor.len();
             }
@@ -138,9 +146,11 @@ impl RangeQuery {
         0
     }
 
-    fn matches_filters(&self, created: Index, changed: Index) -> bool {
-        let is_in = |(min, max): (Index, Index), x: Index| x >= min && (max == 0 || x <= max);
-        is_in(self.create_revision, created) && is_in(self.mod_revision, changed)
+    fn matches_filters(&self, version: VersionRef<'_>) -> bool {
+        let is_within =
+            |(min, max): (Index, Index), revision: Index| revision >= min && (max == 0 || revision <= max);
+        is_within(self.create_revision, version.create_revision)
+            && is_within(self.mod_revision, version.mod_revision)
     }
 
     /// Sorts items into the requested order. The sort is stable, so ties stay in key order.
@@ -156,11 +166,11 @@ impl RangeQuery {
     pub fn sort_and_limit(&self, page: RangePage) -> RangeResult {
         let RangePage { mut items, count, matches, revision, next: _ } = page;
         self.sort(&mut items);
-        if let (1.., Ok(limit)) = (self.limit, usize::try_from(self.limit)) {
+        if let Some(limit) = self.item_limit() {
             items.truncate(limit);
         }
         if self.projection == Projection::Keys {
-            items.iter_mut().for_each(|i| i.value = None);
+            items.iter_mut().for_each(|item| item.value = None);
         }
         let returned = u64::try_from(items.len()).unwrap_or(u64::MAX);
         RangeResult {
@@ -240,26 +250,37 @@ impl Collection {
 
     /// Reads a whole range. Of a sorted one, it copies only the items within the limit.
     pub(super) fn range(&self, range: &RangeQuery) -> Result<RangeResult, StoreError> {
-        let all = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
-        // In key order the scan applies the limit itself, and without a limit every item is needed.
-        let (false, Ok(limit @ 1..)) = (range.order.is_key_order(), usize::try_from(range.limit)) else {
-            return Ok(range.sort_and_limit(self.page(range, all)?));
+        let unlimited = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
+        let page = match range.item_limit() {
+            Some(limit) if !range.order.is_key_order() => self.first_in_order(range, unlimited, limit)?,
+            // In key order the scan applies the limit itself, and without a limit every item is needed.
+            Some(_) | None => self.page(range, unlimited)?,
         };
+        Ok(range.sort_and_limit(page))
+    }
+
+    /// Like [`Collection::page`], but has only the first `limit` items in the order of the query.
+    fn first_in_order(
+        &self,
+        range: &RangeQuery,
+        budget: PageBudget,
+        limit: usize,
+    ) -> Result<RangePage, StoreError> {
         let keep_first = |found: &mut Vec<Found<'_>>| {
             found.sort_by(|a, b| range.order.compare(a, b));
             found.truncate(limit);
         };
-        let mut first = Vec::new();
-        let page = self.visit_page(range, all, &mut |found| {
-            first.push(found);
+        let mut candidates = Vec::new();
+        let page = self.visit_page(range, budget, &mut |found| {
+            candidates.push(found);
             // Sorting whenever the list has doubled bounds its memory at twice the limit.
-            if first.len() / 2 >= limit {
-                keep_first(&mut first);
+            if candidates.len() / 2 >= limit {
+                keep_first(&mut candidates);
             }
         })?;
-        keep_first(&mut first);
-        let items = first.into_iter().map(|(key, version)| version.item(key)).collect();
-        Ok(range.sort_and_limit(RangePage { items, ..page }))
+        keep_first(&mut candidates);
+        let items = candidates.into_iter().map(|(key, version)| version.item(key)).collect();
+        Ok(RangePage { items, ..page })
     }
 
     /// Like [`Collection::page`], but passes the items to `visit` instead of returning them.
@@ -274,27 +295,28 @@ impl Collection {
         // In any other order, the first items are known only after sorting.
         let limit = if range.order.is_key_order() && range.limit > 0 { range.limit } else { u64::MAX };
         let needs_value = range.projection == Projection::All || range.order.by == OrderBy::Value;
-        let (mut bytes, mut visits) = (0, 0);
+        let mut bytes = 0;
+        let mut visits = 0;
         let mut rest = self.scan(&range.span, range.read_revision());
         // A descending read with a limit returns the last keys, so those before them are only counted.
-        let counted = rest.split_to(range.keys_beyond_limit(&rest, budget.keys_max));
+        let only_counted = rest.split_to(range.keys_beyond_limit(&rest, budget.keys_max));
         // A filter has to see each key, so no run of present keys can be counted in one step.
         let run_keys_max = if range.has_filters() { 0 } else { usize::MAX };
-        for (mut scan, may_return) in [(counted, false), (rest, range.projection != Projection::Count)] {
+        for (mut scan, projection) in [(only_counted, Projection::Count), (rest, range.projection)] {
             while scan.cursor.len() > 0 {
                 if visits >= budget.keys_max || bytes >= budget.bytes_max {
                     page.next = scan.cursor.next().map(|stored| stored.key.clone());
                     return Ok(page);
                 }
                 visits += 1;
-                let is_returned = may_return && page.matches < limit;
+                let is_returned = projection != Projection::Count && page.matches < limit;
                 match scan.step(Direction::Ascending, if is_returned { 0 } else { run_keys_max }) {
                     Some(Scanned::Run(keys)) => {
                         page.count += to_u64(keys);
                         page.matches += to_u64(keys);
                     }
                     Some(Scanned::Key(key, Some(mut version))) => {
-                        let is_match = range.matches_filters(version.create_revision, version.mod_revision);
+                        let is_match = range.matches_filters(version);
                         page.count += 1;
                         page.matches += u64::from(is_match);
                         if is_match && is_returned {

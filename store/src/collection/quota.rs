@@ -7,7 +7,7 @@
 //! 1. No transaction raises the number of keys above the quota. Only a restore, or a lower quota, leaves more keys than that.
 //! 2. A transaction that deletes as many keys as it creates is never refused.
 
-use super::txn::TxnPlan;
+use super::txn::{PlannedOp, TxnPlan};
 use super::update::PlannedUpdate;
 use super::{Collection, KeyRange, Op, RangeEnd, StoreError};
 use crate::key::Key;
@@ -71,17 +71,8 @@ impl CollectionQuota {
 #[derive(Default)]
 struct KeyBalance {
     created: usize,
-    /// They may overlap.
+    /// The deleted ranges, which may overlap.
     deleted: Vec<KeyRange>,
-}
-
-/// The exclusive upper bound of a range, if it has one.
-fn end_of(span: &KeyRange) -> Option<Key> {
-    match &span.until {
-        RangeEnd::SingleKey => Some(span.from.successor()),
-        RangeEnd::Before(end) => Some(end.clone()),
-        RangeEnd::Unbounded => None,
-    }
 }
 
 impl Collection {
@@ -100,6 +91,7 @@ impl Collection {
         let mut balance = KeyBalance::default();
         self.add_to_balance(plan, &mut updates.iter(), &mut balance);
         let free = usize::try_from(quota_keys.saturating_sub(to_u64(self.len()))).unwrap_or(usize::MAX);
+        // The deleted keys are counted only if the free places are not enough.
         if balance.created <= free || balance.created - free <= self.count_covered(balance.deleted) {
             Ok(())
         } else {
@@ -114,16 +106,24 @@ impl Collection {
         balance: &mut KeyBalance,
     ) {
         let is_new = |key: &Key| self.live_version(key).is_none();
-        for (op, nested) in &plan.steps {
+        for PlannedOp { op, nested } in &plan.steps {
             match op {
                 Op::Range(_) => {}
                 Op::Put(put) => balance.created += usize::from(is_new(&put.key)),
                 Op::Delete { span, .. } => balance.deleted.push(span.clone()),
-                Op::Update(update) if updates.next().is_some_and(|planned| planned.value.is_some()) => {
-                    balance.created += usize::from(is_new(&update.key));
+                Op::Update(update) => {
+                    let leaves_value = updates.next().is_some_and(|planned| planned.value.is_some());
+                    if leaves_value {
+                        balance.created += usize::from(is_new(&update.key));
+                    } else {
+                        balance.deleted.push(KeyRange::one(update.key.clone()));
+                    }
                 }
-                Op::Update(update) => balance.deleted.push(KeyRange::one(update.key.clone())),
-                Op::Txn(_) => nested.iter().for_each(|plan| self.add_to_balance(plan, updates, balance)),
+                Op::Txn(_) => {
+                    if let Some(plan) = nested {
+                        self.add_to_balance(plan, updates, balance);
+                    }
+                }
             }
         }
     }
@@ -131,9 +131,12 @@ impl Collection {
     /// The number of keys that lie in at least one of these ranges.
     fn count_covered(&self, mut spans: Vec<KeyRange>) -> usize {
         spans.sort_by(|a, b| a.from.cmp(&b.from));
-        let (mut count, mut counted_until) = (0, Key::new(b""));
+        let mut count = 0;
+        // Each range is counted from where the earlier ones have ended.
+        let mut counted_until = Key::new(b"");
         for span in spans {
-            let (end, from) = (end_of(&span), span.from.max(counted_until.clone()));
+            let end = span.end();
+            let from = span.from.max(counted_until.clone());
             let Some(end) = end else {
                 return count + self.count_keys(&KeyRange { from, until: RangeEnd::Unbounded }, usize::MAX);
             };

@@ -25,11 +25,13 @@ impl Collection {
     /// Whether a range is as a transaction has read it.
     pub fn is_unchanged(&self, read: &RangeGuard) -> bool {
         let keys = usize::try_from(read.keys).unwrap_or(usize::MAX);
-        self.count_keys(&read.span, keys.saturating_add(1)) == keys
-            && read.revision.is_none_or(|revision| {
-                let mut newer = self.modified_since(&read.span, revision.saturating_add(1));
-                newer.all(|version| version.mod_revision <= revision)
-            })
+        // Counting one key more shows that the range has grown.
+        if self.count_keys(&read.span, keys.saturating_add(1)) != keys {
+            return false;
+        }
+        let Some(revision) = read.revision else { return true };
+        let mut possibly_newer = self.modified_since(&read.span, revision.saturating_add(1));
+        possibly_newer.all(|version| version.mod_revision <= revision)
     }
 
     /// The number of live keys in a range. Counting stops when they reach `keys_max`.

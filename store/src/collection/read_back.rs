@@ -46,7 +46,8 @@ fn reads_back_too_much(ops: &[Op]) -> bool {
     visit(ops, &mut |op| writes.extend(written(op)));
     writes.sort_unstable();
     // Reading each write once is always allowed, since that is no larger than the transaction itself.
-    let allowed_bytes = RESULT_BYTES_MAX + ring::to_u64(writes.iter().map(|(_, bytes)| bytes).sum());
+    let written_bytes: usize = writes.iter().map(|(_, bytes)| bytes).sum();
+    let allowed_bytes = RESULT_BYTES_MAX + ring::to_u64(written_bytes);
     let mut read_bytes = 0;
     for span in spans {
         let first = writes.partition_point(|(key, _)| **key < span.from);

@@ -8,7 +8,7 @@
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
 
 use super::revision_log::ChangedKey;
-use super::{CHANGE_BYTES, Collection, IMMEDIATE_KEYS_MAX, KEY_BYTES, VersionRef};
+use super::{CHANGE_BYTES, Collection, IMMEDIATE_KEYS_MAX, KEY_BYTES};
 use crate::record::Index;
 
 /// Changes that are examined to choose one compaction. A longer history takes several compactions.
@@ -31,11 +31,17 @@ impl Collection {
         for (examined, change) in self.changes.since(self.purged).enumerate() {
             if freed >= bytes || examined >= EXAMINED_MAX || change.revision == self.revision {
                 // A revision is compacted as a whole, so one that is partly counted is included.
-                let first = (change.revision + u64::from(change.sub_revision > 0)).max(self.compacted + 1);
-                return self.changes.since(first).next().map(|next| next.revision);
+                let is_partly_counted = change.sub_revision > 0;
+                let first_uncounted = if is_partly_counted { change.revision + 1 } else { change.revision };
+                let first_kept = first_uncounted.max(self.compacted + 1);
+                return self.changes.since(first_kept).next().map(|next| next.revision);
             }
-            let replaced = self.histories.get(&change.key).and_then(|h| h.at(change.revision)?.1);
-            freed += CHANGE_BYTES + replaced.map_or(0, VersionRef::size_bytes);
+            freed += CHANGE_BYTES;
+            if let Some(history) = self.histories.get(&change.key)
+                && let Some((_, Some(replaced))) = history.at(change.revision)
+            {
+                freed += replaced.size_bytes();
+            }
         }
         None
     }
@@ -73,13 +79,14 @@ impl Collection {
 
     /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision.
     pub fn has_pinned_tombstones(&self, bytes: usize) -> bool {
-        let deleted = self.changes.since(self.revision).filter_map(|ChangedKey { key, .. }| {
-            let tombstone = Some(self.histories.get(key)?.last()).filter(|v| v.value.is_none())?;
-            Some(KEY_BYTES + CHANGE_BYTES + key.as_bytes().len() + tombstone.size_bytes())
-        });
         let mut sum = (KEY_BYTES + CHANGE_BYTES) * self.histories.unstored_at(self.revision);
-        for tombstone_bytes in deleted {
-            sum += tombstone_bytes;
+        for ChangedKey { key, .. } in self.changes.since(self.revision) {
+            let Some(history) = self.histories.get(key) else { continue };
+            let last = history.last();
+            if last.value.is_some() {
+                continue;
+            }
+            sum += KEY_BYTES + CHANGE_BYTES + key.as_bytes().len() + last.size_bytes();
             if sum >= bytes {
                 return true;
             }

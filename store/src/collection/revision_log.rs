@@ -38,8 +38,15 @@ impl ChangedKey {
 #[derive(Clone, Debug, Default)]
 struct Chunk {
     changes: VecDeque<ChangedKey>,
-    /// The revisions that begin in it.
+    /// The number of revisions that begin in it.
     revisions: usize,
+}
+
+/// Where a change is, or would be inserted. After the last change, `chunk` is the number of chunks.
+#[derive(Clone, Copy)]
+struct Place {
+    chunk: usize,
+    offset: usize,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -62,22 +69,29 @@ impl RevisionLog {
         self.chunks.back()?.changes.back()
     }
 
-    /// The chunk and the position of the first change that is not before this one.
-    fn locate(&self, change: &ChangedKey) -> (usize, usize) {
-        // Watchers read near the end.
-        let is_recent =
+    /// The place of the first change that is not before this one.
+    fn locate(&self, change: &ChangedKey) -> Place {
+        // Watchers read near the end, so the last chunk is tried before the binary search.
+        let is_in_last_chunk =
             self.chunks.back().is_some_and(|last| last.changes[0] <= *change) && self.last() >= Some(change);
-        let at = if is_recent {
+        let chunk = if is_in_last_chunk {
             self.chunks.len() - 1
         } else {
             self.chunks.partition_point(|chunk| chunk.changes.back() < Some(change))
         };
-        (at, self.chunks.get(at).map_or(0, |chunk| chunk.changes.partition_point(|other| other < change)))
+        let offset = match self.chunks.get(chunk) {
+            Some(found) => found.changes.partition_point(|other| other < change),
+            None => 0,
+        };
+        Place { chunk, offset }
     }
 
     pub(super) fn iter_from(&self, first: &ChangedKey) -> impl Iterator<Item = &ChangedKey> + use<'_> {
-        let (at, mut position) = self.locate(first);
-        self.chunks.range(at..).flat_map(move |chunk| chunk.changes.range(core::mem::take(&mut position)..))
+        let Place { chunk: first_chunk, mut offset } = self.locate(first);
+        // `take` leaves 0, so the offset applies only to the first chunk.
+        self.chunks
+            .range(first_chunk..)
+            .flat_map(move |chunk| chunk.changes.range(core::mem::take(&mut offset)..))
     }
 
     /// The changes of this and all later revisions.
@@ -87,18 +101,19 @@ impl RevisionLog {
 
     /// The number of changes of one revision.
     pub(super) fn count(&self, revision: Index) -> usize {
-        let [start, end] =
-            [revision, revision.saturating_add(1)].map(|r| self.locate(&ChangedKey::start_of(r)));
-        self.chunks.range(start.0..end.0).map(|chunk| chunk.changes.len()).sum::<usize>() + end.1 - start.1
+        let start = self.locate(&ChangedKey::start_of(revision));
+        let end = self.locate(&ChangedKey::start_of(revision.saturating_add(1)));
+        let whole_chunks: usize =
+            self.chunks.range(start.chunk..end.chunk).map(|chunk| chunk.changes.len()).sum();
+        whole_chunks + end.offset - start.offset
     }
 
     /// The revision that has this many before it.
     pub(super) fn nth_revision(&self, mut earlier: usize) -> Option<Index> {
         for chunk in &self.chunks {
             if earlier < chunk.revisions {
-                return Some(
-                    chunk.changes.iter().filter(|change| change.begins_revision()).nth(earlier)?.revision,
-                );
+                let mut beginnings = chunk.changes.iter().filter(|change| change.begins_revision());
+                return beginnings.nth(earlier).map(|change| change.revision);
             }
             earlier -= chunk.revisions;
         }
@@ -108,59 +123,67 @@ impl RevisionLog {
     /// Adds a change, unless it is there already.
     pub(super) fn insert(&mut self, change: ChangedKey) {
         // Writes append, which needs no search and leaves the earlier chunks full.
-        let (at, position) = if self.last() < Some(&change) {
-            if self.chunks.back().is_none_or(|last| last.changes.len() == CHUNK_LEN_MAX) {
-                self.chunks.push_back(Chunk::default());
-            }
-            let at = self.chunks.len() - 1;
-            (at, self.chunks[at].changes.len())
-        } else {
-            self.locate(&change)
-        };
-        let chunk = &mut self.chunks[at];
-        if chunk.changes.get(position) == Some(&change) {
+        let place = if self.last() < Some(&change) { self.make_room_at_end() } else { self.locate(&change) };
+        let chunk = &mut self.chunks[place.chunk];
+        if chunk.changes.get(place.offset) == Some(&change) {
             return;
-        } else if chunk.changes.len() == CHUNK_LEN_MAX {
-            self.split(at);
+        }
+        if chunk.changes.len() == CHUNK_LEN_MAX {
+            self.split(place.chunk);
             return self.insert(change);
         }
         chunk.revisions += usize::from(change.begins_revision());
         self.revisions += usize::from(change.begins_revision());
         self.len += 1;
-        chunk.changes.insert(position, change);
+        chunk.changes.insert(place.offset, change);
     }
 
-    /// Both halves get new buffers, because either may never grow again.
-    fn split(&mut self, at: usize) {
-        let mut changes = core::mem::take(&mut self.chunks[at].changes).into_iter();
-        let mut half = || {
-            let changes: VecDeque<_> = changes.by_ref().take(CHUNK_LEN_MAX / 2).collect();
-            Chunk { revisions: changes.iter().filter(|change| change.begins_revision()).count(), changes }
+    /// Returns the place after the last change, in a new chunk if the last one is full.
+    fn make_room_at_end(&mut self) -> Place {
+        if self.chunks.back().is_none_or(|last| last.changes.len() == CHUNK_LEN_MAX) {
+            self.chunks.push_back(Chunk::default());
+        }
+        let chunk = self.chunks.len() - 1;
+        Place { chunk, offset: self.chunks[chunk].changes.len() }
+    }
+
+    /// Splits the full chunk at `index`. Both halves get new buffers, because either may never grow again.
+    fn split(&mut self, index: usize) {
+        let mut changes = core::mem::take(&mut self.chunks[index].changes).into_iter();
+        let mut next_half = || {
+            let half: VecDeque<_> = changes.by_ref().take(CHUNK_LEN_MAX / 2).collect();
+            let revisions = half.iter().filter(|change| change.begins_revision()).count();
+            Chunk { changes: half, revisions }
         };
-        self.chunks[at] = half();
-        self.chunks.insert(at + 1, half());
+        self.chunks[index] = next_half();
+        self.chunks.insert(index + 1, next_half());
     }
 
     pub(super) fn remove(&mut self, change: &ChangedKey) {
-        let (at, position) = self.locate(change);
-        if self.chunks.get(at).is_some_and(|chunk| chunk.changes[position] == *change) {
-            self.remove_at(at, position);
+        let place = self.locate(change);
+        if self.chunks.get(place.chunk).is_some_and(|chunk| chunk.changes[place.offset] == *change) {
+            self.remove_at(place);
         }
     }
 
     /// Removes the first change, if it is before this revision.
     pub(super) fn pop_before(&mut self, revision: Index) -> Option<ChangedKey> {
-        if self.chunks.front()?.changes[0].revision < revision { self.remove_at(0, 0) } else { None }
+        let first = &self.chunks.front()?.changes[0];
+        if first.revision >= revision {
+            return None;
+        }
+        self.remove_at(Place { chunk: 0, offset: 0 })
     }
 
-    fn remove_at(&mut self, at: usize, position: usize) -> Option<ChangedKey> {
-        let chunk = &mut self.chunks[at];
-        let change = chunk.changes.remove(position)?;
+    fn remove_at(&mut self, place: Place) -> Option<ChangedKey> {
+        let chunk = &mut self.chunks[place.chunk];
+        let change = chunk.changes.remove(place.offset)?;
         chunk.revisions -= usize::from(change.begins_revision());
         self.revisions -= usize::from(change.begins_revision());
         self.len -= 1;
+        // Buffers shrink once the whole log would fill less than a quarter of them.
         if chunk.changes.is_empty() {
-            self.chunks.remove(at);
+            self.chunks.remove(place.chunk);
         } else if self.len < chunk.changes.capacity() / 4 {
             chunk.changes.shrink_to_fit();
         }

@@ -4,7 +4,7 @@
 //! not enter it. A *deferred* deletion has taken effect, but has not stored all its tombstones, so the summaries still count
 //! its keys.
 
-use super::history::Histories;
+use super::history::{Deletion, Histories};
 use super::{Collection, KeyRange, KeyVersion, VersionRef};
 use crate::key::Key;
 use crate::packed_map::{Cursor, Direction, Passed, Summary};
@@ -14,7 +14,7 @@ use crate::record::Index;
 pub(super) enum Scanned<'a> {
     /// A key, with its version unless it was absent.
     Key(&'a Key, Option<VersionRef<'a>>),
-    /// A run of keys, of which so many were present.
+    /// A run of keys, with the number of those that were present.
     Run(usize),
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Scan<'a> {
     histories: &'a Histories,
     pub(super) cursor: Cursor<'a, KeyVersion<()>>,
     revision: Index,
-    /// The summaries of subtrees do not know of deferred deletions.
+    /// False if a deferred deletion may have taken keys of the range, which the summaries still count.
     has_exact_counts: bool,
 }
 
@@ -31,10 +31,11 @@ impl<'a> Scan<'a> {
     /// Passes the next key, or a run with at most `run_keys_max` present keys.
     #[inline]
     pub(super) fn step(&mut self, direction: Direction, run_keys_max: usize) -> Option<Scanned<'a>> {
-        let (revision, live_max) = (self.revision, if self.has_exact_counts { run_keys_max } else { 0 });
+        let revision = self.revision;
+        let live_max = if self.has_exact_counts { run_keys_max } else { 0 };
         // A summary counts the last versions, so it says nothing about a subtree that has changed since.
-        let skips = |summary: Summary| summary.newest <= revision && summary.live <= live_max;
-        Some(match self.cursor.step(direction, &skips)? {
+        let can_skip = |summary: Summary| summary.newest <= revision && summary.live <= live_max;
+        Some(match self.cursor.step(direction, &can_skip)? {
             Passed::Entry(stored) => {
                 Scanned::Key(stored.key, self.histories.history(stored).live_at(revision))
             }
@@ -65,20 +66,22 @@ impl<'a> Scan<'a> {
 impl Collection {
     /// Begins a scan of a range as it was at `revision`.
     pub(super) fn scan(&self, span: &KeyRange, revision: Index) -> Scan<'_> {
-        let has_exact_counts = !self
-            .histories
-            .deletions
-            .iter()
-            .any(|d| d.tombstone.mod_revision <= revision && d.may_touch(span));
+        let hides_keys =
+            |deletion: &Deletion| deletion.tombstone.mod_revision <= revision && deletion.may_touch(span);
+        let has_exact_counts = !self.histories.deletions.iter().any(hides_keys);
         Scan { histories: &self.histories, cursor: self.histories.cursor(span), revision, has_exact_counts }
     }
 
-    /// The keys in a range whose last stored version has a value. A scan may have to visit each of them.
+    /// The number of keys in a range whose last stored version has a value. A scan may have to visit each of them.
     pub(super) fn stored_keys(&self, span: &KeyRange) -> usize {
-        let (mut cursor, mut count) = (self.histories.cursor(span), 0);
+        let mut cursor = self.histories.cursor(span);
+        let mut count = 0;
         while let Some(passed) = cursor.step(Direction::Ascending, &|_| true) {
             count += match passed {
-                Passed::Entry(stored) => usize::from(stored.last().1.is_some()),
+                Passed::Entry(stored) => {
+                    let (_, value) = stored.last();
+                    usize::from(value.is_some())
+                }
                 Passed::Subtree(summary) => summary.live,
             };
         }
@@ -107,9 +110,11 @@ impl Collection {
         span: &KeyRange,
         revision: Index,
     ) -> impl Iterator<Item = VersionRef<'a>> + use<'a> {
-        let (histories, mut cursor) = (&self.histories, self.histories.cursor(span));
-        let skips = move |run: Summary| run.live == 0 || run.newest.max(histories.restored_at) < revision;
-        core::iter::from_fn(move || cursor.step(Direction::Ascending, &skips)).filter_map(|passed| {
+        let histories = &self.histories;
+        let mut cursor = histories.cursor(span);
+        // Restored keys count as modified by the restore, which their summaries do not show.
+        let can_skip = move |run: Summary| run.live == 0 || run.newest.max(histories.restored_at) < revision;
+        core::iter::from_fn(move || cursor.step(Direction::Ascending, &can_skip)).filter_map(|passed| {
             match passed {
                 Passed::Entry(stored) => histories.history(stored).live(),
                 Passed::Subtree(_) => None,

@@ -24,8 +24,9 @@ pub struct KeyHistoryChunk {
 impl KeyHistoryChunk {
     /// An upper bound of its encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
+        const LENGTHS_AND_REVISION_BYTES: usize = 24;
         let versions: usize = self.versions.iter().map(|version| version.borrowed().size_bytes()).sum();
-        24 + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
+        LENGTHS_AND_REVISION_BYTES + self.collection.as_bytes().len() + self.key.as_bytes().len() + versions
     }
 }
 
@@ -66,12 +67,13 @@ impl Collection {
     ) -> (KeyHistoryChunk, Option<Index>) {
         let history = self.histories.get(key);
         // Once the earlier versions are purged here, the receiver must drop them too: a tombstone may have followed.
-        let has_earlier = history.and_then(|h| h.since(0).next()).is_some_and(|v| v.mod_revision < since);
+        let oldest = history.and_then(|history| history.since(0).next());
+        let has_earlier = oldest.is_some_and(|oldest| oldest.mod_revision < since);
         let since = if has_earlier { since } else { 0 };
         let mut chunk =
             KeyHistoryChunk { collection: name.clone(), key: key.clone(), since, versions: Vec::new() };
         let mut bytes = 0;
-        for version in history.into_iter().flat_map(|h| h.since(since)) {
+        for version in history.into_iter().flat_map(|history| history.since(since)) {
             // A chunk has at least one version, however large, so that the snapshot advances.
             if bytes >= bytes_max && !chunk.versions.is_empty() {
                 return (chunk, Some(version.mod_revision));
@@ -92,18 +94,17 @@ impl Collection {
         self.histories.iter_from(start).map(|(key, history)| wire_bytes(key, history, 0))
     }
 
+    /// Without `with_leases`, the caller sends the leases like keys, because there are many.
     pub(crate) fn metadata(&self, name: &Key, with_leases: bool) -> CollectionMetadata {
-        // Many leases are sent like keys instead.
-        let listed = || self.leases().take(if with_leases { usize::MAX } else { 0 });
-        let leases = listed().map(|(id, l)| (id, l.granted, l.ttl_s)).collect();
-        let remaining_ms = listed().filter_map(|(id, l)| Some((id, l.remaining_ms?))).collect();
+        let listed_max = if with_leases { usize::MAX } else { 0 };
+        let listed = || self.leases().take(listed_max);
         CollectionMetadata {
             name: name.clone(),
             revision: self.revision,
             compacted: self.compacted,
-            leases,
-            remaining_ms,
-            ending_with_keys: listed().filter(|(_, l)| l.ends_with_keys).map(|(id, _)| id).collect(),
+            leases: listed().map(|(id, lease)| (id, lease.granted, lease.ttl_s)).collect(),
+            remaining_ms: listed().filter_map(|(id, lease)| Some((id, lease.remaining_ms?))).collect(),
+            ending_with_keys: listed().filter(|(_, lease)| lease.ends_with_keys).map(|(id, _)| id).collect(),
             quota: self.quota,
         }
     }

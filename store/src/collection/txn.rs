@@ -1,5 +1,8 @@
 //! Transactions on a collection: evaluate the comparisons, then run the success or the failure branch.
 //!
+//! A transaction has three phases. The *plan* chooses the branches. The *check* finds every error, and computes the values of
+//! updates. Only the *run* writes.
+//!
 //! Invariants:
 //! 1. All comparisons, including nested ones, see the state before the transaction. Each operation sees the
 //!    effects of the operations before it.
@@ -85,9 +88,9 @@ impl Txn {
 
     /// Whether no key is put twice, or both put and deleted. A key may change only once per revision.
     pub fn has_disjoint_writes(&self) -> bool {
-        [&self.success, &self.failure]
-            .into_iter()
-            .all(|ops| matches!(ops[..], [Op::Put(_)]) || write_set(ops).is_some())
+        // A single put is the usual case, and needs no set.
+        let is_disjoint = |ops: &[Op]| matches!(ops, [Op::Put(_)]) || WriteSet::of_ops(ops).is_some();
+        is_disjoint(&self.success) && is_disjoint(&self.failure)
     }
 
     /// Whether both branches only read.
@@ -104,7 +107,7 @@ impl Txn {
     pub fn is_allowed_when_full(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
             Op::Range(_) | Op::Delete { .. } => true,
-            Op::Txn(t) => t.is_allowed_when_full(),
+            Op::Txn(nested) => nested.is_allowed_when_full(),
             Op::Put(_) | Op::Update(_) => false,
         })
     }
@@ -124,54 +127,79 @@ impl Txn {
 
     /// An upper bound of its encoded comparisons and operations.
     pub fn size_bytes(&self) -> usize {
-        let value = |v: &Value| v.as_bytes().len();
-        let compares = self.compares.iter().map(|c| 24 + c.span.size_bytes() + c.target.size_bytes());
+        // The numbers bound the tags, lengths and numeric fields of each part.
+        let value_bytes = |value: &Value| value.as_bytes().len();
+        let compares =
+            self.compares.iter().map(|compare| 24 + compare.span.size_bytes() + compare.target.size_bytes());
         let ops = self.success.iter().chain(&self.failure).map(|op| match op {
-            Op::Range(r) => 80 + r.span.size_bytes(),
-            Op::Put(p) => 24 + p.key.as_bytes().len() + p.value.as_ref().map_or(0, value),
+            Op::Range(range) => 80 + range.span.size_bytes(),
+            Op::Put(put) => 24 + put.key.as_bytes().len() + put.value.as_ref().map_or(0, value_bytes),
             Op::Delete { span, .. } => 16 + span.size_bytes(),
-            Op::Txn(t) => 16 + t.size_bytes(),
-            Op::Update(u) => 48 + u.key.as_bytes().len() + u.change.size_bytes(),
+            Op::Txn(nested) => 16 + nested.size_bytes(),
+            Op::Update(update) => 48 + update.key.as_bytes().len() + update.change.size_bytes(),
         });
         compares.chain(ops).sum()
     }
 }
 
-/// The keys that `ops` may put and the ranges that it may delete, or `None` if a put overlaps another write.
-/// The two branches of a nested transaction exclude each other, so both may write the same key.
-fn write_set(ops: &[Op]) -> Option<(BTreeSet<Key>, Vec<KeyRange>)> {
-    let (mut keys, mut spans): (BTreeSet<Key>, Vec<KeyRange>) = (BTreeSet::new(), Vec::new());
-    for op in ops {
-        let (new_keys, new_spans) = match op {
-            Op::Range(_) => continue,
-            Op::Put(p) => ([p.key.clone()].into(), Vec::new()),
-            Op::Update(u) => ([u.key.clone()].into(), Vec::new()),
-            Op::Delete { span, .. } => (BTreeSet::new(), vec![span.clone()]),
-            Op::Txn(t) => {
-                let (mut keys, mut spans) = write_set(&t.success)?;
-                let other = write_set(&t.failure)?;
-                keys.extend(other.0);
-                spans.extend(other.1);
-                (keys, spans)
+/// What some operations may write.
+#[derive(Default)]
+struct WriteSet {
+    put_keys: BTreeSet<Key>,
+    deleted_spans: Vec<KeyRange>,
+}
+
+impl WriteSet {
+    /// `None` if a put overlaps another write.
+    fn of_ops(ops: &[Op]) -> Option<WriteSet> {
+        let mut all = WriteSet::default();
+        for op in ops {
+            let next = match op {
+                Op::Range(_) => continue,
+                Op::Put(put) => WriteSet::of_put(&put.key),
+                Op::Update(update) => WriteSet::of_put(&update.key),
+                Op::Delete { span, .. } => {
+                    WriteSet { put_keys: BTreeSet::new(), deleted_spans: vec![span.clone()] }
+                }
+                Op::Txn(nested) => {
+                    // The two branches exclude each other, so both may write the same key.
+                    let mut either = WriteSet::of_ops(&nested.success)?;
+                    either.extend(WriteSet::of_ops(&nested.failure)?);
+                    either
+                }
+            };
+            if !all.put_keys.is_disjoint(&next.put_keys)
+                || all.puts_into(&next.deleted_spans)
+                || next.puts_into(&all.deleted_spans)
+            {
+                return None;
             }
-        };
-        let overlaps = |keys: &BTreeSet<Key>, spans: &[KeyRange]| {
-            // Without the first test, many deletes would take quadratic time.
-            !keys.is_empty()
-                && spans.iter().any(|s| match &s.until {
-                    _ if s.is_empty() => false,
-                    RangeEnd::SingleKey => keys.contains(&s.from),
-                    RangeEnd::Before(end) => keys.range(&s.from..end).next().is_some(),
-                    RangeEnd::Unbounded => keys.range(&s.from..).next().is_some(),
-                })
-        };
-        if !keys.is_disjoint(&new_keys) || overlaps(&keys, &new_spans) || overlaps(&new_keys, &spans) {
-            return None;
+            all.extend(next);
         }
-        keys.extend(new_keys);
-        spans.extend(new_spans);
+        Some(all)
     }
-    Some((keys, spans))
+
+    fn of_put(key: &Key) -> WriteSet {
+        WriteSet { put_keys: BTreeSet::from([key.clone()]), deleted_spans: Vec::new() }
+    }
+
+    fn extend(&mut self, other: WriteSet) {
+        self.put_keys.extend(other.put_keys);
+        self.deleted_spans.extend(other.deleted_spans);
+    }
+
+    /// Whether it puts a key that lies in one of these ranges.
+    fn puts_into(&self, spans: &[KeyRange]) -> bool {
+        // Without this, many deletes would take quadratic time.
+        if self.put_keys.is_empty() {
+            return false;
+        }
+        spans.iter().filter(|span| !span.is_empty()).any(|span| match &span.until {
+            RangeEnd::SingleKey => self.put_keys.contains(&span.from),
+            RangeEnd::Before(end) => self.put_keys.range(&span.from..end).next().is_some(),
+            RangeEnd::Unbounded => self.put_keys.range(&span.from..).next().is_some(),
+        })
+    }
 }
 
 /// The result of one operation.
@@ -211,35 +239,51 @@ pub struct TxnResult {
     pub results: Vec<TxnOpResult>,
 }
 
+/// The bytes that are counted besides the returned items themselves.
+#[derive(Clone, Copy)]
+struct Overhead {
+    per_result: usize,
+    per_item: usize,
+}
+
 impl TxnResult {
     /// An upper bound of the encoded size of its results.
     pub fn size_bytes(&self) -> usize {
-        self.weigh(32, 8)
+        self.bytes_with(Overhead { per_result: 32, per_item: 8 })
     }
 
     /// Approximate memory of its results.
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.weigh(size_of::<TxnOpResult>(), 40)
+        self.bytes_with(Overhead { per_result: size_of::<TxnOpResult>(), per_item: 40 })
     }
 
-    /// The size of the returned items, with these overheads added.
-    fn weigh(&self, per_result: usize, per_item: usize) -> usize {
-        let of_items = |items: &[CollectionItem]| items.iter().map(|i| per_item + i.size_bytes()).sum();
-        let result_bytes = |done: &TxnOpResult| match done {
-            TxnOpResult::Range(r) => of_items(&r.items),
-            TxnOpResult::Put { previous } => of_items(previous.as_slice()),
-            TxnOpResult::Deleted { previous, .. } => of_items(previous),
-            TxnOpResult::Txn(t) => t.weigh(per_result, per_item),
+    /// The size of the returned items, with the overhead added.
+    fn bytes_with(&self, overhead: Overhead) -> usize {
+        let Overhead { per_result, per_item } = overhead;
+        let items_bytes =
+            |items: &[CollectionItem]| items.iter().map(|item| per_item + item.size_bytes()).sum();
+        let result_bytes = |result: &TxnOpResult| match result {
+            TxnOpResult::Range(range) => items_bytes(&range.items),
+            TxnOpResult::Put { previous } => items_bytes(previous.as_slice()),
+            TxnOpResult::Deleted { previous, .. } => items_bytes(previous),
+            TxnOpResult::Txn(nested) => nested.bytes_with(overhead),
             TxnOpResult::Updated { value, .. } => value.as_ref().map_or(0, |v| per_item + v.as_bytes().len()),
         };
-        self.results.iter().map(|done| per_result + result_bytes(done)).sum()
+        self.results.iter().map(|result| per_result + result_bytes(result)).sum()
     }
 }
 
 /// The operations to run, after all comparisons have been evaluated.
 pub(super) struct TxnPlan<'a> {
     succeeded: bool,
-    pub(super) steps: Vec<(&'a Op, Option<TxnPlan<'a>>)>,
+    pub(super) steps: Vec<PlannedOp<'a>>,
+}
+
+/// An operation of the chosen branch.
+pub(super) struct PlannedOp<'a> {
+    pub(super) op: &'a Op,
+    /// Its own plan, if it is a nested transaction.
+    pub(super) nested: Option<TxnPlan<'a>>,
 }
 
 /// Which keys count towards `KEYS_MAX`. The kind of the logged edit decides that, because the effect of a command never
@@ -286,8 +330,7 @@ impl TxnCheck<'_> {
 }
 
 impl Collection {
-    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail (invariant
-    /// 2).
+    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail (invariant 2).
     pub(super) fn txn(
         &mut self,
         mut pending: PendingRevision<'_>,
@@ -306,13 +349,13 @@ impl Collection {
         }
         checked?;
         self.check_key_quota(&plan, &check.updates.all)?;
-        let done = self.run(&plan, &mut pending, &mut check.updates.all.into_iter());
-        if done.is_err() {
+        let result = self.run(&plan, &mut pending, &mut check.updates.all.into_iter());
+        if result.is_err() {
             self.violate("a transaction failed after it had passed its check");
         }
         self.end_abandoned_leases(&mut pending);
         self.commit_revision(&pending);
-        done
+        result
     }
 
     /// The result that a read-only transaction would have as a log entry.
@@ -325,7 +368,7 @@ impl Collection {
     /// Runs a plan that only reads.
     fn read(&self, plan: &TxnPlan<'_>) -> Result<TxnResult, StoreError> {
         let mut results = Vec::with_capacity(plan.steps.len());
-        for (op, nested) in &plan.steps {
+        for PlannedOp { op, nested } in &plan.steps {
             if let Op::Range(range) = op {
                 results.push(TxnOpResult::Range(self.range(range)?));
             } else if let Some(plan) = nested {
@@ -339,42 +382,26 @@ impl Collection {
     fn plan<'a>(&self, txn: &'a Txn) -> TxnPlan<'a> {
         let succeeded = txn.noted_compares().all(|(compare, note)| self.holds(compare, note));
         let ops = if succeeded { &txn.success } else { &txn.failure };
-        let nested = |op: &'a Op| if let Op::Txn(t) = op { Some(self.plan(t)) } else { None };
-        TxnPlan { succeeded, steps: ops.iter().map(|op| (op, nested(op))).collect() }
+        let plan_op = |op: &'a Op| {
+            let nested = if let Op::Txn(nested) = op { Some(self.plan(nested)) } else { None };
+            PlannedOp { op, nested }
+        };
+        TxnPlan { succeeded, steps: ops.iter().map(plan_op).collect() }
     }
 
     /// Checks, before anything is written, that every operation will succeed within the limits.
     fn check(&self, plan: &TxnPlan<'_>, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
-        for (op, nested) in &plan.steps {
+        for PlannedOp { op, nested } in &plan.steps {
             match op {
-                Op::Range(r) => self.check_range(r, check)?,
-                Op::Put(p) => {
-                    let exists = || self.histories.get(&p.key).is_some_and(|h| h.live().is_some());
-                    // A put that keeps the value or the lease needs a key to take it from.
-                    if (p.value.is_none() || p.lease.is_none()) && !exists() {
-                        return Err(StoreError::KeyNotFound);
-                    }
-                    let is_new = |lease| check.new_leases.iter().any(|(id, _)| *id == lease);
-                    if p.lease
-                        .is_some_and(|l| l != LeaseId::NONE && !self.leases.contains_key(&l) && !is_new(l))
-                    {
-                        return Err(StoreError::LeaseNotFound);
-                    }
-                }
+                Op::Range(range) => self.check_range(range, check)?,
+                Op::Put(put) => self.check_put(put, check.new_leases)?,
                 Op::Delete { span, include_previous } => {
                     // A deletion counts towards the limits like a read of what it returns.
                     let projection = if *include_previous { Projection::All } else { Projection::Count };
                     let range = RangeQuery { projection, ..RangeQuery::of(span.clone()) };
                     self.check_range(&range, check)?;
                 }
-                Op::Update(update) => {
-                    let position =
-                        || check.txn.updates().iter().take_while(|u| !core::ptr::eq(**u, &**update)).count();
-                    let planned = self.plan_update(update, &mut check.updates, position)?;
-                    let returned = if update.change.returns_value() { planned.value.as_ref() } else { None };
-                    let result_bytes = returned.map_or(0, |value| value.as_bytes().len());
-                    check.spend(1, result_bytes)?;
-                }
+                Op::Update(update) => self.check_update(update, check)?,
                 Op::Txn(_) => {
                     if let Some(plan) = nested {
                         self.check(plan, check)?;
@@ -383,6 +410,33 @@ impl Collection {
             }
         }
         Ok(())
+    }
+
+    fn check_put(&self, put: &Put, new_leases: &[(LeaseId, u64)]) -> Result<(), StoreError> {
+        // A put that keeps the value or the lease needs a key to take it from.
+        let needs_key = put.value.is_none() || put.lease.is_none();
+        if needs_key && self.live_version(&put.key).is_none() {
+            return Err(StoreError::KeyNotFound);
+        }
+        if let Some(lease) = put.lease
+            && lease != LeaseId::NONE
+            && !self.leases.contains_key(&lease)
+            && !new_leases.iter().any(|(id, _)| *id == lease)
+        {
+            return Err(StoreError::LeaseNotFound);
+        }
+        Ok(())
+    }
+
+    fn check_update(&self, update: &Update, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
+        // A refusal names the update's position. Two updates may be equal, so it is found by its address.
+        let txn = check.txn;
+        let position =
+            || txn.updates().into_iter().take_while(|other| !core::ptr::eq(*other, update)).count();
+        let planned = self.plan_update(update, &mut check.updates, position)?;
+        let returned = if update.change.returns_value() { planned.value.as_ref() } else { None };
+        let result_bytes = returned.map_or(0, |value| value.as_bytes().len());
+        check.spend(1, result_bytes)
     }
 
     /// The limits never depend on the steps of a scan, which differ between replicas with the shape of their trees.
@@ -402,7 +456,8 @@ impl Collection {
         // With `StoredKeys`, a descending range counts the bytes of all its keys, so its limit is ignored (0).
         let limit =
             if check.limit == ScanLimit::StoredKeys && range.order.is_descending { 0 } else { range.limit };
-        let (budget, mut bytes) = (PageBudget { keys_max: u64::MAX, ..check.left }, 0);
+        let budget = PageBudget { keys_max: u64::MAX, ..check.left };
+        let mut bytes = 0;
         self.visit_page(&RangeQuery { limit, ..range.clone() }, budget, &mut |(key, version)| {
             bytes += version.item_bytes(key);
         })?;
@@ -417,24 +472,25 @@ impl Collection {
         updates: &mut impl Iterator<Item = PlannedUpdate>,
     ) -> Result<TxnResult, StoreError> {
         let mut results = Vec::with_capacity(plan.steps.len());
-        for (op, nested) in &plan.steps {
+        for PlannedOp { op, nested } in &plan.steps {
             results.push(match op {
-                Op::Range(r) => {
-                    let mut ranged = self.range(r)?;
+                Op::Range(range) => {
+                    let mut read = self.range(range)?;
                     // The read sees the transaction's earlier writes, whose revision is not the latest until
                     // the end.
                     if pending.changes > 0 {
-                        ranged.revision = pending.index;
+                        read.revision = pending.index;
                     }
-                    TxnOpResult::Range(ranged)
+                    TxnOpResult::Range(read)
                 }
-                Op::Put(p) => TxnOpResult::Put { previous: self.put(pending, p) },
+                Op::Put(put) => TxnOpResult::Put { previous: self.put(pending, put) },
                 Op::Delete { span, include_previous } => {
                     let mut previous = Vec::new();
                     if *include_previous {
                         previous.extend(self.live_versions(span).map(|(key, version)| version.item(key)));
                     }
-                    TxnOpResult::Deleted { count: ring::to_u64(self.delete_range(pending, span)), previous }
+                    let count = self.delete_range(pending, span);
+                    TxnOpResult::Deleted { count: ring::to_u64(count), previous }
                 }
                 Op::Txn(_) => match nested {
                     Some(plan) => TxnOpResult::Txn(self.run(plan, pending, updates)?),
@@ -455,15 +511,19 @@ impl Collection {
         update: &Update,
         planned: PlannedUpdate,
     ) -> TxnOpResult {
-        let (key, PlannedUpdate { value, unchanged_since }) = (update.key.clone(), planned);
-        let result = if update.change.returns_value() { value.clone() } else { None };
-        match (unchanged_since, value) {
+        let PlannedUpdate { value, unchanged_since } = planned;
+        let returned = if update.change.returns_value() { value.clone() } else { None };
+        if let Some(mod_revision) = unchanged_since {
             // An update that leaves the value as it is makes no version and no event.
-            (Some(_), _) => {}
-            (None, None) => _ = self.delete_range(pending, &KeyRange::one(key)),
-            (None, value) => _ = self.put(pending, &Put { key, value, lease: None, include_previous: false }),
+            return TxnOpResult::Updated { mod_revision, value: returned };
         }
-        TxnOpResult::Updated { mod_revision: unchanged_since.unwrap_or(pending.index), value: result }
+        let key = update.key.clone();
+        if value.is_some() {
+            self.put(pending, &Put { key, value, lease: None, include_previous: false });
+        } else {
+            self.delete_range(pending, &KeyRange::one(key));
+        }
+        TxnOpResult::Updated { mod_revision: pending.index, value: returned }
     }
 
     /// Returns the previous item, if there is one and the put asks for it.
@@ -476,15 +536,16 @@ impl Collection {
             pending.observer.on_lease_changed(id, None);
         }
         let mut previous = None;
-        self.write(pending, &put.key, |tombstone, before| {
+        self.write(pending, &put.key, |tombstone, live| {
             if put.include_previous {
-                previous = before.map(|b| b.item(&put.key));
+                previous = live.map(|live| live.item(&put.key));
             }
+            // The tombstone only supplies the revision and the sub-revision of this write.
             KeyVersion {
-                create_revision: before.map_or(tombstone.mod_revision, |b| b.create_revision),
-                version: before.map_or(0, |b| b.version).saturating_add(1),
-                lease: put.lease.or(before.map(|b| b.lease)).unwrap_or_default(),
-                value: put.value.clone().or_else(|| before?.value.map(ValueRef::to_value)),
+                create_revision: live.map_or(tombstone.mod_revision, |live| live.create_revision),
+                version: live.map_or(0, |live| live.version).saturating_add(1),
+                lease: put.lease.or(live.map(|live| live.lease)).unwrap_or(LeaseId::NONE),
+                value: put.value.clone().or_else(|| live?.value.map(ValueRef::to_value)),
                 ..tombstone
             }
         });

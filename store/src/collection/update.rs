@@ -31,19 +31,19 @@ impl Update {
         Update { key, change, value_bytes_max: u64::MAX }
     }
 
-    /// What it counts towards the limit of its transaction. This is part of a logged command's effect, so it never changes.
+    /// The bytes that it counts towards the limit of its transaction. This is part of a logged command's effect, so it never changes.
     fn counted_bytes(&self, current: Option<&Value>) -> usize {
+        let current_bytes = current.map_or(0, |value| value.as_bytes().len());
         let Change::Patch { patch, .. } = &self.change else {
-            return self.change.edited_bytes(current).max(current.map_or(0, |v| v.as_bytes().len()));
+            return self.change.edited_bytes(current).max(current_bytes);
         };
+        // A patch may pass over the document once for each of its levels or operations.
         let passes = match patch {
             Patch::Merge(value) => value.shape().depth,
             Patch::Operations(list) => list.items().map_or(0, Iterator::count),
         };
-        let largest = current.map_or(0, |v| v.as_bytes().len())
-            + self.change.size_bytes()
-            + patch.amplification_bytes();
-        largest.saturating_mul(passes.max(1))
+        let document_bytes_max = current_bytes + self.change.size_bytes() + patch.amplification_bytes();
+        document_bytes_max.saturating_mul(passes.max(1))
     }
 }
 
@@ -81,25 +81,24 @@ impl Collection {
         planned: &'a mut PlannedUpdates,
         position: impl FnOnce() -> usize,
     ) -> Result<&'a PlannedUpdate, StoreError> {
-        let live = self.live_version(&update.key);
-        let record = live.map_or_else(Record::default, |v| Record {
-            version: v.mod_revision,
-            value: v.value.map(ValueRef::to_value),
-        });
+        let record = match self.live_version(&update.key) {
+            Some(live) => Record { version: live.mod_revision, value: live.value.map(ValueRef::to_value) },
+            None => Record::default(),
+        };
         planned.counted_bytes =
             planned.counted_bytes.saturating_add(update.counted_bytes(record.value.as_ref()));
         // A single update may do whatever it may do to a plain key.
         if planned.counted_bytes > WORK_BYTES_MAX && !planned.all.is_empty() {
             return Err(StoreError::TooMuchUpdated);
         }
-        let value =
-            match update.change.apply(&record, update.value_bytes_max.try_into().unwrap_or(usize::MAX)) {
-                ChangeOutcome::Write(value) => value,
-                ChangeOutcome::Unchanged => record.value.clone(),
-                ChangeOutcome::Refused(refusal) => {
-                    return Err(StoreError::Refused { update: position(), refusal, version: record.version });
-                }
-            };
+        let value_bytes_max = usize::try_from(update.value_bytes_max).unwrap_or(usize::MAX);
+        let value = match update.change.apply(&record, value_bytes_max) {
+            ChangeOutcome::Write(value) => value,
+            ChangeOutcome::Unchanged => record.value.clone(),
+            ChangeOutcome::Refused(refusal) => {
+                return Err(StoreError::Refused { update: position(), refusal, version: record.version });
+            }
+        };
         let unchanged_since = if value == record.value { Some(record.version) } else { None };
         Ok(planned.all.push_mut(PlannedUpdate { value, unchanged_since }))
     }

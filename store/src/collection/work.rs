@@ -6,7 +6,8 @@
 
 use super::purge::PURGE_BATCH_MAX;
 use super::{
-    Collection, Compare, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeGuard, RangeOrder, Txn,
+    Collection, Compare, CompareNote, KEYS_MAX, KeyRange, LeaseId, Op, OrderBy, RangeEnd, RangeGuard,
+    RangeOrder, Txn,
 };
 use crate::record::Index;
 
@@ -24,8 +25,8 @@ const DELETE_BYTES: usize = 512;
 const COMPARED_PER_BYTE: usize = 16;
 /// The most keys that pending entries are taken to add to a range.
 const ADDED_KEYS_MAX: usize = 4096;
-/// The deleted keys that a scan may visit for each live one.
-const RUN_KEYS: usize = 64;
+/// The deleted keys that a scan may visit for each live one, because it skips them only in whole subtrees.
+const VISITS_PER_LIVE_KEY: usize = 64;
 /// The least that a put adds to the size of an entry.
 const PUT_BYTES_MIN: usize = 24;
 
@@ -60,73 +61,92 @@ impl Txn {
     }
 }
 
+/// The work of sorting one key into this order.
+fn sort_bytes(order: RangeOrder) -> usize {
+    if order == RangeOrder::default() {
+        // A scan yields the keys in this order.
+        0
+    } else if order.by == OrderBy::Value {
+        2 * SORT_BYTES
+    } else {
+        SORT_BYTES
+    }
+}
+
 /// Bounds the work of one transaction.
 struct Estimate<'a> {
     collection: &'a Collection,
     /// Keys that may be added to any range before it is scanned.
-    added: usize,
+    added_keys: usize,
     /// What the entries before the transaction may write.
     pending_bytes: usize,
 }
 
 impl Estimate<'_> {
-    /// An upper bound of the keys that a scan of a range visits. Deleted keys are skipped only in runs.
-    fn keys(&self, span: &KeyRange) -> usize {
+    /// An upper bound of the keys that a scan of a range visits.
+    fn visited_keys(&self, span: &KeyRange) -> usize {
         if span.until == RangeEnd::SingleKey {
             return 0;
         }
         let with_deleted = self.collection.histories.cursor(span).len();
-        self.added
-            + if with_deleted <= RUN_KEYS {
-                with_deleted
-            } else {
-                with_deleted.min(RUN_KEYS * (1 + self.collection.stored_keys(span)))
-            }
+        if with_deleted <= VISITS_PER_LIVE_KEY {
+            return self.added_keys + with_deleted;
+        }
+        let live = self.collection.stored_keys(span);
+        self.added_keys + with_deleted.min(VISITS_PER_LIVE_KEY * (1 + live))
     }
 
-    fn txn(&self, txn: &Txn) -> usize {
+    /// An upper bound of the keys that a comparison visits.
+    fn compared_keys(&self, compare: &Compare, note: Option<&CompareNote>) -> usize {
+        let all = self.visited_keys(&compare.span);
+        // A note limits the scan to the keys that have changed.
+        let Some(note) = note else { return all };
+        // While a deletion is deferred, the log of revisions lacks some of those.
+        if self.collection.is_deleting() {
+            return all;
+        }
+        let changed =
+            self.collection.changes.since(note.revision.saturating_add(1)).take(ADDED_KEYS_MAX).count();
+        // The key that has violated the comparison may change, and the keys from there on must then be scanned.
+        let unchecked = match note.rest.clone() {
+            Some(from) => self.visited_keys(&KeyRange { from, ..compare.span.clone() }),
+            None => 0,
+        };
+        all.min(unchecked + VISITS_PER_LIVE_KEY * (1 + self.added_keys + changed))
+    }
+
+    fn txn_bytes(&self, txn: &Txn) -> usize {
         let mut bytes = 0_usize;
         for (compare, note) in txn.noted_compares() {
-            let mut keys = self.keys(&compare.span);
-            // A note limits the scan to the keys that have changed. While a deletion is deferred, the log of revisions lacks some of them.
-            if let Some(note) = note
-                && !self.collection.is_deleting()
-            {
-                let changed = self.collection.changes.since(note.revision.saturating_add(1));
-                // The key that has violated the comparison may change, and the keys from there on must then be scanned.
-                let rest =
-                    note.rest.clone().map_or(0, |from| self.keys(&KeyRange { from, ..compare.span.clone() }));
-                keys = keys.min(rest + RUN_KEYS * (1 + self.added + changed.take(ADDED_KEYS_MAX).count()));
-            }
+            let keys = self.compared_keys(compare, note);
             bytes = bytes.saturating_add(keys.saturating_mul(compare.key_work_bytes()));
         }
         // Only one branch runs, but it is not known yet which.
-        bytes.saturating_add(self.branch(&txn.success).max(self.branch(&txn.failure)))
+        bytes.saturating_add(self.branch_bytes(&txn.success).max(self.branch_bytes(&txn.failure)))
     }
 
-    fn branch(&self, ops: &[Op]) -> usize {
+    fn branch_bytes(&self, ops: &[Op]) -> usize {
+        ops.iter().map(|op| self.op_bytes(op)).fold(0, usize::saturating_add)
+    }
+
+    fn op_bytes(&self, op: &Op) -> usize {
         // An operation that would scan more fails.
         let scanned_max = usize::try_from(KEYS_MAX).unwrap_or(usize::MAX);
-        let op_bytes = |op: &Op| match op {
+        match op {
             Op::Put(_) => 0,
             Op::Update(update) => {
                 update.change.work_bytes(self.collection.value(&update.key), self.pending_bytes)
             }
-            Op::Txn(nested) => self.txn(nested),
-            Op::Delete { span, .. } => self.keys(span).min(scanned_max) * (READ_BYTES + DELETE_BYTES),
+            Op::Txn(nested) => self.txn_bytes(nested),
+            Op::Delete { span, .. } => self.visited_keys(span).min(scanned_max) * (READ_BYTES + DELETE_BYTES),
             Op::Range(range) => {
-                let sorts = if range.order.by == OrderBy::Value {
-                    2
-                } else {
-                    usize::from(range.order != RangeOrder::default())
-                };
                 // Keys that are deleted now may have been present at an earlier revision.
-                let past =
+                let past_keys =
                     if range.revision == 0 { 0 } else { self.collection.histories.cursor(&range.span).len() };
-                self.keys(&range.span).max(past).min(scanned_max) * (READ_BYTES + sorts * SORT_BYTES)
+                let keys = self.visited_keys(&range.span).max(past_keys).min(scanned_max);
+                keys * (READ_BYTES + sort_bytes(range.order))
             }
-        };
-        ops.iter().map(op_bytes).fold(0, usize::saturating_add)
+        }
     }
 }
 
@@ -134,15 +154,16 @@ impl Collection {
     /// The work of a transaction, if the entries before it may write up to `pending_bytes`.
     pub fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
         // Large pending entries are mostly values, so their share is limited.
-        let added = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(ADDED_KEYS_MAX);
-        Estimate { collection: self, added, pending_bytes }.txn(txn)
+        let added_keys = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(ADDED_KEYS_MAX);
+        Estimate { collection: self, added_keys, pending_bytes }.txn_bytes(txn)
     }
 
     /// The work of [`Collection::check_compares`] from its start.
     pub fn compare_work_bytes(&self, txn: &Txn) -> usize {
-        let estimate = Estimate { collection: self, added: 0, pending_bytes: 0 };
-        txn.sum_compares(&|c| {
-            if c.scans() { estimate.keys(&c.span).saturating_mul(c.key_work_bytes()) } else { 0 }
+        let estimate = Estimate { collection: self, added_keys: 0, pending_bytes: 0 };
+        txn.sum_compares(&|compare| {
+            let keys = if compare.scans() { estimate.visited_keys(&compare.span) } else { 0 };
+            keys.saturating_mul(compare.key_work_bytes())
         })
     }
 
@@ -151,7 +172,7 @@ impl Collection {
         if read.revision.is_none() && !self.is_deleting() {
             return COUNT_BYTES;
         }
-        let keys = Estimate { collection: self, added: 0, pending_bytes: 0 }.keys(&read.span);
+        let keys = Estimate { collection: self, added_keys: 0, pending_bytes: 0 }.visited_keys(&read.span);
         COUNT_BYTES + keys.saturating_mul(COMPARE_BYTES)
     }
 
@@ -167,9 +188,12 @@ impl Collection {
 
     /// The work of the batch that is purged after a compaction at `first`. A replay does all of it at once.
     pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
-        let purged =
-            self.changes.since(self.purged).take_while(|change| change.revision < first.max(self.compacted));
-        let last = purged.take(PURGE_BATCH_MAX).enumerate().last();
-        DELETE_BYTES * last.map_or(0, |(earlier, last)| earlier + self.changes.count(last.revision))
+        let compacted = first.max(self.compacted);
+        let unpurged = self.changes.since(self.purged).take_while(|change| change.revision < compacted);
+        let Some((earlier_changes, last)) = unpurged.take(PURGE_BATCH_MAX).enumerate().last() else {
+            return 0;
+        };
+        // A batch includes all of its last revision.
+        DELETE_BYTES * (earlier_changes + self.changes.count(last.revision))
     }
 }

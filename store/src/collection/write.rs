@@ -32,7 +32,7 @@ impl Observer for Unobserved {
 /// A revision under construction.
 pub(super) struct PendingRevision<'a> {
     pub(super) index: Index,
-    /// The sub-revision of the next change.
+    /// The number of changes so far, which is the sub-revision of the next one.
     pub(super) changes: u32,
     /// Whether its commit also writes plain keys.
     pub(super) is_joint: bool,
@@ -55,7 +55,7 @@ impl PendingRevision<'_> {
         }
     }
 
-    /// The tombstone of the next change.
+    /// Counts another change, and returns a tombstone with its revision and sub-revision.
     pub(super) fn next_tombstone(&mut self) -> KeyVersion<()> {
         let sub_revision = if self.is_joint { self.changes | JOINT_BIT } else { self.changes };
         self.changes = self.changes.saturating_add(1);
@@ -86,15 +86,22 @@ impl Collection {
             self.store_tombstone(key, pending.observer);
         }
         let tombstone = pending.next_tombstone().with_value(None);
-        let mut left = LeaseId::NONE;
+        // The lease that this write takes the key away from.
+        let mut left_lease = LeaseId::NONE;
         self.store(key, pending.observer, |live| {
             let version = build(tombstone, live);
-            left = live.map(|live| live.lease).filter(|lease| *lease != version.lease).unwrap_or_default();
+            if let Some(live) = live
+                && live.lease != version.lease
+            {
+                left_lease = live.lease;
+            }
             version
         });
         // A later operation of this revision may attach another key, so the lease is not ended yet.
-        if left != LeaseId::NONE && self.leases.get(&left).is_some_and(|lease| lease.ends_with_keys) {
-            pending.left_leases.insert(left);
+        if left_lease != LeaseId::NONE
+            && self.leases.get(&left_lease).is_some_and(|lease| lease.ends_with_keys)
+        {
+            pending.left_leases.insert(left_lease);
         }
     }
 
@@ -117,8 +124,7 @@ impl Collection {
         }
     }
 
-    /// Appends the version that `build` makes from the key's live one, and updates all that is derived from
-    /// it.
+    /// Appends the version that `build` makes from the key's live one, and updates all that is derived from it.
     fn store(
         &mut self,
         key: &Key,
@@ -134,16 +140,19 @@ impl Collection {
             }
             observer.on_key_written(key, revision, live);
             self.changes.insert(ChangedKey { revision, sub_revision: version.place(), key: key.clone() });
-            self.versions_bytes += version.borrowed().size_bytes()
-                + if last.is_none() { KEY_BYTES + key.as_bytes().len() } else { 0 };
+            self.versions_bytes += version.borrowed().size_bytes();
+            if last.is_none() {
+                self.versions_bytes += KEY_BYTES + key.as_bytes().len();
+            }
+
+            // The replaced version leaves the totals and its lease.
             if let Some(before) = live {
                 let totals = KeyTotals::of(key, before);
                 self.stored = self.stored.without(totals);
                 // A deferred tombstone can be older than the lease that now has this ID. That lease never counted this key.
-                if let Some(former) = self
-                    .leases
-                    .get_mut(&before.lease)
-                    .filter(|l| before.lease != LeaseId::NONE && l.granted <= revision)
+                if before.lease != LeaseId::NONE
+                    && let Some(former) = self.leases.get_mut(&before.lease)
+                    && former.granted <= revision
                 {
                     former.attached = former.attached.without(totals);
                 }
@@ -151,6 +160,8 @@ impl Collection {
                     self.attachments.remove(&(before.lease, key.clone()));
                 }
             }
+
+            // The new version joins them, unless it is a tombstone.
             if version.value.is_some() {
                 let totals = KeyTotals::of(key, version.borrowed());
                 self.stored = self.stored.and(totals);
