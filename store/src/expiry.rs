@@ -8,6 +8,10 @@
 //! failover or a stall. The exception is a forward jump of the leader's clock that is too short to detect (under a
 //! second), which counts as running time.
 //!
+//! Each timer has a *check* in a queue that is ordered by time. A renewal moves only the timer's deadline, so that it is cheap. For
+//! example, a lease of 10 s that is granted at 0 s and renewed at 7 s keeps its check at 10 s. That check finds the deadline of
+//! 17 s, and is queued again for then. A check whose key or lease is gone removes its timer.
+//!
 //! Invariants:
 //! 1. Nothing expires before its TTL has passed since it was created or its last renewal was acknowledged.
 //! 2. If the remaining time of a lease was proposed, its next renewal is acknowledged only once that is logged too.
@@ -25,7 +29,7 @@ use core::time::Duration;
 use key_ages::KeyStarts;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use upkeep::{Started, logged_times};
+use upkeep::{StartProgress, logged_times};
 
 /// A proposed expiry that has not been applied is proposed again after this interval.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,11 +71,34 @@ struct ExpiryTimer {
     renewal_index: Index,
 }
 
-/// A checkpoint of the leases that is being logged in rounds, as of the time `at`. With `only_long`, it leaves out the leases
-/// whose TTL is within the checkpoint interval.
+/// When to look at a timer. Checks are ordered by their time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Check {
+    at: Time,
+    expiring: Expiring,
+}
+
+/// The revision that a collection had at some time.
+#[derive(Clone, Copy, Debug)]
+struct RevisionSample {
+    at: Time,
+    revision: Index,
+}
+
+/// A compaction that is proposed again, because each of its entries purges one batch of history.
+#[derive(Debug)]
+struct ScheduledPurge {
+    at: Time,
+    /// The compaction revision.
+    first: Index,
+}
+
+/// A checkpoint of the leases that is being logged in rounds.
 #[derive(Debug)]
 struct LeasePass {
+    /// The time from which the remaining times are counted.
     at: Time,
+    /// Whether it leaves out the leases whose TTL is not long.
     only_long: bool,
     /// The collection and the ID of the last lease that was visited.
     after: Option<(Key, LeaseId)>,
@@ -79,31 +106,31 @@ struct LeasePass {
 
 /// The revisions that a node has sampled in its earlier terms as the leader.
 #[derive(Debug, Default)]
-pub struct EarlierSamples(BTreeMap<Key, VecDeque<(Time, Index)>>);
+pub struct EarlierSamples(BTreeMap<Key, VecDeque<RevisionSample>>);
 
 /// The expiry timers of one partition at its leader.
 #[derive(Debug)]
 pub struct ExpiryTimers {
     timers: BTreeMap<Expiring, ExpiryTimer>,
     /// When to check each timer. A renewal does not update this queue, so the deadline may be later.
-    checks: BTreeSet<(Time, Expiring)>,
+    checks: BTreeSet<Check>,
     /// Set while some keys or leases may lack their timers.
-    starting: Option<Started>,
+    starting: Option<StartProgress>,
     /// The last check that the search for obsolete timers has examined.
-    swept_up_to: Option<(Time, Expiring)>,
+    swept_up_to: Option<Check>,
     lease_pass: Option<LeasePass>,
     key_starts: KeyStarts,
     /// The remaining times of longer TTLs are logged at this interval.
     checkpoint_interval: Duration,
     next_checkpoint: Option<Time>,
-    /// The last deadline of a key with such a TTL.
+    /// The last deadline of a key with a long TTL.
     long_keys_until: Time,
-    /// The last deadline of a lease with such a TTL.
+    /// The last deadline of a lease with a long TTL.
     long_leases_until: Time,
     /// Samples of each collection's revision over time, for time-based compaction.
-    revision_samples: BTreeMap<Key, VecDeque<(Time, Index)>>,
-    /// Collections with compacted history still to purge: when to continue, and the compaction revision.
-    purges: BTreeMap<Key, (Time, Index)>,
+    revision_samples: BTreeMap<Key, VecDeque<RevisionSample>>,
+    /// Collections with compacted history still to purge.
+    purges: BTreeMap<Key, ScheduledPurge>,
 }
 
 impl ExpiryTimers {
@@ -146,7 +173,12 @@ impl ExpiryTimers {
             }
         }
         for (name, staged) in records.collections().staged() {
-            timers.run(now, Expiring::Restore(name, staged.revision()), RESTORE_IDLE_MAX, RESTORE_IDLE_MAX);
+            timers.set_timer(
+                now,
+                Expiring::Restore(name, staged.revision()),
+                RESTORE_IDLE_MAX,
+                RESTORE_IDLE_MAX,
+            );
         }
         timers
     }
@@ -175,13 +207,19 @@ impl ExpiryTimers {
         if let Expiring::Key(_, version) = expiring {
             self.key_starts.record(now, version);
         }
-        self.run(now, expiring, ttl, ttl);
+        self.set_timer(now, expiring, ttl, ttl);
         let mut steps = IMMEDIATE_STEPS;
         self.sweep(records, &mut steps);
     }
 
     /// Starts or restarts a timer that has `left` of its `ttl` to run.
-    fn run(&mut self, now: Time, expiring: Expiring, ttl: Duration, left: Duration) -> &mut ExpiryTimer {
+    fn set_timer(
+        &mut self,
+        now: Time,
+        expiring: Expiring,
+        ttl: Duration,
+        left: Duration,
+    ) -> &mut ExpiryTimer {
         let deadline = now + left;
         // A new leader restarts a TTL from its last logged time, so a long one has to be logged as it runs.
         if ttl > self.checkpoint_interval {
@@ -193,10 +231,11 @@ impl ExpiryTimers {
             }
         }
         let timer = self.timers.entry(expiring).or_insert_with_key(|expiring| {
-            self.checks.insert((deadline, expiring.clone()));
+            self.checks.insert(Check { at: deadline, expiring: expiring.clone() });
             ExpiryTimer { deadline, is_proposed: false, is_checkpointed: false, renewal_index: 0 }
         });
-        (timer.deadline, timer.is_proposed) = (deadline, false);
+        timer.deadline = deadline;
+        timer.is_proposed = false;
         timer
     }
 
@@ -206,7 +245,7 @@ impl ExpiryTimers {
             Some(timer) if timer.is_proposed => None,
             Some(timer) => Some(timer.deadline.since(now)),
             // A new leader starts its timers in slices, and may not have reached this one.
-            None => logged_times(records, expiring).map(|(ttl, left)| left.unwrap_or(ttl)),
+            None => logged_times(records, expiring).map(|logged| logged.remaining.unwrap_or(logged.ttl)),
         }
     }
 
@@ -224,7 +263,8 @@ impl ExpiryTimers {
     /// Records that the entry at the log index `index` says that this lease was renewed.
     pub fn on_renewal_proposed(&mut self, lease: &Expiring, index: Index) {
         if let Some(timer) = self.timers.get_mut(lease) {
-            (timer.is_checkpointed, timer.renewal_index) = (false, index);
+            timer.is_checkpointed = false;
+            timer.renewal_index = index;
         }
     }
 
@@ -236,56 +276,62 @@ impl ExpiryTimers {
     /// Samples a collection's revision, unless the last sample is recent.
     pub fn sample_revision(&mut self, now: Time, name: &Key, revision: Index, retention: Duration) {
         let samples = self.revision_samples.entry(name.clone()).or_default();
-        if samples.back().is_none_or(|(at, _)| now.since(*at) >= retention / SAMPLES_PER_RETENTION) {
-            samples.push_back((now, revision));
+        if samples.back().is_none_or(|last| now.since(last.at) >= retention / SAMPLES_PER_RETENTION) {
+            samples.push_back(RevisionSample { at: now, revision });
         }
     }
 
     /// Schedules another purge of a collection's history before revision `first`.
     pub fn schedule_purge(&mut self, now: Time, name: &Key, first: Index) {
-        self.purges.entry(name.clone()).or_insert((now + PURGE_INTERVAL, first));
+        self.purges.entry(name.clone()).or_insert(ScheduledPurge { at: now + PURGE_INTERVAL, first });
     }
 
     /// When the next compaction is due.
     pub fn next_compaction(&self, retention: Duration) -> Option<Time> {
-        let samples = self.revision_samples.values().filter_map(|a| a.front()).map(|(at, _)| *at + retention);
-        samples.chain(self.purges.values().map(|(at, _)| *at)).min()
+        let oldest_samples = self.revision_samples.values().filter_map(VecDeque::front);
+        let compactions = oldest_samples.map(|sample| sample.at + retention);
+        let purges = self.purges.values().map(|purge| purge.at);
+        compactions.chain(purges).min()
     }
 
     /// When the next expiry or checkpoint may be due.
     pub fn next_deadline(&self) -> Option<Time> {
-        self.checks.first().map(|check| check.0).into_iter().chain(self.next_checkpoint).min()
+        let next_check = self.checks.first().map(|check| check.at);
+        next_check.into_iter().chain(self.next_checkpoint).min()
     }
 
     /// The number of timers that have to be checked, as far as one round goes.
     pub fn due_checks(&self, now: Time) -> usize {
-        self.checks.iter().take(SKIPPED_CHECKS_MAX).take_while(|check| check.0 <= now).count()
+        self.checks.iter().take(SKIPPED_CHECKS_MAX).take_while(|check| check.at <= now).count()
     }
 
     /// Whether an expiry or a checkpoint is due.
     pub fn is_due(&mut self, now: Time, records: &Records) -> bool {
-        self.has_expired(now, records, &mut 0) || self.next_checkpoint.is_some_and(|at| at <= now)
+        let mut skipped = 0;
+        self.has_expired(now, records, &mut skipped) || self.next_checkpoint.is_some_and(|at| at <= now)
     }
 
-    /// Skips the checks of timers that were renewed or are obsolete. Returns whether the next one has expired.
+    /// Skips the checks of timers that were renewed or are obsolete. Returns whether the timer of the next check has expired.
     fn has_expired(&mut self, now: Time, records: &Records, skipped: &mut usize) -> bool {
         while *skipped < SKIPPED_CHECKS_MAX
-            && let Some((_, expiring)) = self.checks.first().filter(|check| check.0 <= now)
+            && let Some(check) = self.checks.first()
+            && check.at <= now
         {
-            let deadline = match self.timers.get(expiring) {
-                Some(timer) if still_exists(records, expiring) => Some(timer.deadline),
+            let deadline = match self.timers.get(&check.expiring) {
+                Some(timer) if still_exists(records, &check.expiring) => Some(timer.deadline),
                 Some(_) | None => None,
             };
             if deadline.is_some_and(|deadline| deadline <= now) {
                 return true;
             }
             *skipped += 1;
-            match (self.checks.pop_first(), deadline) {
-                // The timer was renewed, which does not move its check.
-                (Some((_, expiring)), Some(deadline)) => _ = self.checks.insert((deadline, expiring)),
-                // What the timer was for has been overwritten or has ended.
-                (Some((_, expiring)), None) => _ = self.timers.remove(&expiring),
-                (None, _) => {}
+            let Some(Check { expiring, .. }) = self.checks.pop_first() else { break };
+            if let Some(deadline) = deadline {
+                // The timer was renewed, which has not moved its check.
+                self.checks.insert(Check { at: deadline, expiring });
+            } else {
+                // Its key was overwritten, or its lease or restore has ended.
+                self.timers.remove(&expiring);
             }
         }
         false
@@ -293,15 +339,20 @@ impl ExpiryTimers {
 
     /// The commands that expire what was due at `at`, until they reach `bytes_max`. The rest stays due.
     pub fn expiries(&mut self, at: Time, records: &Records, bytes_max: usize) -> Vec<Command> {
-        let (mut keys, mut due, mut bytes, mut skipped) = (Vec::new(), Vec::new(), 0, 0);
+        let mut commands = Vec::new();
+        // All plain keys share one command.
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        let mut skipped = 0;
         while bytes < bytes_max
             && self.has_expired(at, records, &mut skipped)
-            && let Some((_, expiring)) = self.checks.pop_first()
+            && let Some(Check { expiring, .. }) = self.checks.pop_first()
             && let Some(timer) = self.timers.get_mut(&expiring)
         {
             // The proposal can be lost, so the timer stays and fires again.
-            (timer.is_proposed, timer.deadline) = (true, at + RETRY_INTERVAL);
-            self.checks.insert((timer.deadline, expiring.clone()));
+            timer.is_proposed = true;
+            timer.deadline = at + RETRY_INTERVAL;
+            self.checks.insert(Check { at: timer.deadline, expiring: expiring.clone() });
             let command = match expiring {
                 Expiring::Key(key, version) => {
                     bytes += expired_key_bytes(&key);
@@ -314,12 +365,12 @@ impl ExpiryTimers {
                 Expiring::Restore(collection, restore) => Command::ExpireRestore { collection, restore },
             };
             bytes += command.size_bytes() + records.work_bytes(&command) / WORK_PER_ROUND_BYTE;
-            due.push(command);
+            commands.push(command);
         }
         if !keys.is_empty() {
-            due.push(Command::Expire { keys });
+            commands.push(Command::Expire { keys });
         }
-        due
+        commands
     }
 
     /// Whether the periodic checkpoint was due at `at`. If so, the next one is scheduled while there are long TTLs.
@@ -327,14 +378,17 @@ impl ExpiryTimers {
         if self.next_checkpoint.take_if(|due| *due <= at).is_none() {
             return false;
         }
-        let has_long = self.has_long_keys(at, records)
-            || self.long_leases_until > at && records.collections().leases_after(None).next().is_some();
+        let has_long = self.has_long_keys(at, records) || self.has_long_leases(at, records);
         self.next_checkpoint = if has_long { Some(at + self.checkpoint_interval) } else { None };
         true
     }
 
     fn has_long_keys(&self, at: Time, records: &Records) -> bool {
         self.long_keys_until > at && !records.expiring().is_empty()
+    }
+
+    fn has_long_leases(&self, at: Time, records: &Records) -> bool {
+        self.long_leases_until > at && records.collections().leases_after(None).next().is_some()
     }
 
     /// The commands that log the remaining times as of `at`: of all TTLs, or `only_long` ones. The caller proposes them, and
@@ -347,7 +401,9 @@ impl ExpiryTimers {
         bytes_max: usize,
     ) -> Vec<Command> {
         let mut commands = Vec::new();
-        if self.has_long_keys(at, records) || !only_long && !records.expiring().is_empty() {
+        let has_keys_to_log =
+            if only_long { self.has_long_keys(at, records) } else { !records.expiring().is_empty() };
+        if has_keys_to_log {
             let ages = self.key_starts.ages(at, bytes_max / KeyAge::BYTES);
             if !ages.is_empty() {
                 commands.push(Command::CheckpointKeyAges { ages });
@@ -355,7 +411,8 @@ impl ExpiryTimers {
         }
         // A pass that is still running continues from its position, and covers short TTLs if either request wants them.
         let pass = self.lease_pass.get_or_insert(LeasePass { at, only_long, after: None });
-        (pass.at, pass.only_long) = (at, only_long && pass.only_long);
+        pass.at = at;
+        pass.only_long = only_long && pass.only_long;
         commands.extend(self.more_checkpoints(records, bytes_max));
         commands
     }
@@ -370,7 +427,7 @@ impl ExpiryTimers {
         let Some(LeasePass { at, only_long, mut after }) = self.lease_pass.take() else { return Vec::new() };
         let mut leases = records.collections().leases_after(after.take());
         let mut round = BTreeMap::<&Key, Vec<LeaseCheckpoint>>::new();
-        for (name, id, lease) in leases.by_ref().take(bytes_max.div_ceil(LeaseCheckpoint::BYTES).max(1)) {
+        for (name, id, lease) in leases.by_ref().take(checkpoints_in(bytes_max)) {
             after = Some((name.clone(), id));
             let ttl = Duration::from_secs(lease.ttl_s);
             if only_long && ttl <= self.checkpoint_interval {
@@ -392,7 +449,9 @@ impl ExpiryTimers {
                 });
             }
         }
-        self.lease_pass = leases.next().map(|_| LeasePass { at, only_long, after });
+        if leases.next().is_some() {
+            self.lease_pass = Some(LeasePass { at, only_long, after });
+        }
         round
             .into_iter()
             .map(|(name, leases)| Command::CheckpointLeases { collection: name.clone(), leases })
@@ -403,42 +462,49 @@ impl ExpiryTimers {
     pub fn compactions(&mut self, now: Time, records: &Records, retention: Duration) -> Vec<Command> {
         let mut due = Vec::new();
         for (name, samples) in &mut self.revision_samples {
-            let mut first = None;
-            while let Some((_, revision)) = samples.pop_front_if(|(at, _)| *at + retention <= now) {
-                first = Some(revision);
+            // The newest sample that is older than the retention.
+            let mut outdated = None;
+            while let Some(sample) = samples.pop_front_if(|sample| sample.at + retention <= now) {
+                outdated = Some(sample.revision);
             }
-            if let Some(first) = first {
-                let last = records.collections().get(name).revision();
-                // The later revisions need a sample too, or they would never be compacted if the collection stays idle.
-                if samples.is_empty() && first < last {
-                    samples.push_back((now, last));
-                }
-                // Compacting past the latest revision lets an empty collection be dropped.
-                let first = if first == last { first + 1 } else { first };
-                due.push(Command::Compact { collection: name.clone(), first });
+            let Some(outdated) = outdated else { continue };
+            let latest = records.collections().get(name).revision();
+            // The later revisions need a sample too, or they would never be compacted if the collection stays idle.
+            if samples.is_empty() && outdated < latest {
+                samples.push_back(RevisionSample { at: now, revision: latest });
             }
+            // Compacting past the latest revision lets an empty collection be dropped.
+            let first = if outdated == latest { latest + 1 } else { outdated };
+            due.push(Command::Compact { collection: name.clone(), first });
         }
         self.revision_samples.retain(|_, samples| !samples.is_empty());
-        let purges = self.purges.extract_if(.., |_, (at, _)| *at <= now);
-        due.extend(purges.map(|(collection, (_, first))| Command::Compact { collection, first }));
+        let purges = self.purges.extract_if(.., |_, purge| purge.at <= now);
+        due.extend(purges.map(|(collection, purge)| Command::Compact { collection, first: purge.first }));
         due
     }
 }
 
 /// The commands that log these checkpoints of one collection, with about `bytes_max` of them in each.
 pub fn lease_checkpoints(collection: &Key, leases: &[LeaseCheckpoint], bytes_max: usize) -> Vec<Command> {
-    let batches = leases.chunks(bytes_max.div_ceil(LeaseCheckpoint::BYTES).max(1));
+    let batches = leases.chunks(checkpoints_in(bytes_max));
     batches
         .map(|batch| Command::CheckpointLeases { collection: collection.clone(), leases: batch.to_vec() })
         .collect()
 }
 
+/// The number of lease checkpoints that take about this many bytes, and at least one.
+fn checkpoints_in(bytes: usize) -> usize {
+    bytes.div_ceil(LeaseCheckpoint::BYTES).max(1)
+}
+
 /// Whether this very key, lease or restore exists, and not only a later one with its name.
 fn still_exists(records: &Records, expiring: &Expiring) -> bool {
     match expiring {
-        Expiring::Key(key, version) => records.expiring().get(key).is_some_and(|(v, _)| v == version),
+        Expiring::Key(key, version) => {
+            records.expiring().get(key).is_some_and(|(started, _)| started == version)
+        }
         Expiring::Lease(name, id, granted) => {
-            records.collections().get(name).lease(*id).is_some_and(|l| l.granted == *granted)
+            records.collections().get(name).lease(*id).is_some_and(|lease| lease.granted == *granted)
         }
         Expiring::Restore(name, restore) => records.collections().is_staged(name, *restore),
     }

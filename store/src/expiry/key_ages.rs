@@ -3,6 +3,9 @@
 //! A new leader resumes each TTL from its logged age. Later writes have higher versions, so no time is needed for each key: a
 //! *step* covers a range of versions, and has a time by which all their TTLs had begun.
 //!
+//! With the steps `(up to version 10, at 1 s)` and `(up to version 25, at 4 s)`, the key with version 12 is at least 2 s old at 6 s.
+//! Merging the two leaves only the second, so the keys up to version 10 then seem 3 s younger.
+//!
 //! Neighbouring steps are merged as they age, so their number grows with the logarithm of the oldest age.
 //!
 //! Invariants:
@@ -17,19 +20,30 @@ use ring::Time;
 
 /// Writes within this time share a step.
 const STEP_MS: u64 = 50;
+/// See invariant 2.
 const PRECISION: i64 = 32;
 /// Steps are merged when there are this many. At full precision, those of ten years are fewer.
 const STEPS_MAX: usize = 2048;
 
 #[derive(Clone, Copy, Debug)]
 struct Step {
+    /// The highest version that it covers.
     up_to: Index,
     /// Negative for a time before the start of this node's clock.
     began_ms: i64,
 }
 
+impl Step {
+    /// Zero if its time, which was rounded up, is still ahead.
+    fn age_ms(self, now_ms: i64) -> u64 {
+        u64::try_from(now_ms.saturating_sub(self.began_ms)).unwrap_or(0)
+    }
+}
+
 #[derive(Debug, Default)]
-pub(super) struct KeyStarts(Vec<Step>);
+pub(super) struct KeyStarts {
+    steps: Vec<Step>,
+}
 
 fn signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
@@ -41,34 +55,35 @@ impl KeyStarts {
         let now_ms = signed(now.0.div_ceil(1000));
         let step = |age: &KeyAge| Step { up_to: age.up_to, began_ms: now_ms - signed(age.age_ms) };
         let earlier = logged.iter().filter(|age| age.up_to < applied).map(step);
-        KeyStarts(earlier.chain([Step { up_to: applied, began_ms: now_ms }]).collect())
+        KeyStarts { steps: earlier.chain([Step { up_to: applied, began_ms: now_ms }]).collect() }
     }
 
     /// Records that the key with the latest version begins now.
     pub(super) fn record(&mut self, now: Time, version: Index) {
         // Rounding up makes a key seem younger, so it never expires early (invariant 1).
         let began_ms = signed(now.0.div_ceil(1000).next_multiple_of(STEP_MS));
-        match self.0.last_mut() {
+        match self.steps.last_mut() {
             Some(last) if last.up_to >= version => {}
+            // The write shares the last step.
             Some(last) if last.began_ms >= began_ms => last.up_to = version,
-            Some(_) | None => self.0.push(Step { up_to: version, began_ms }),
+            Some(_) | None => self.steps.push(Step { up_to: version, began_ms }),
         }
-        if self.0.len() >= STEPS_MAX {
-            self.0 = self.merged(began_ms, PRECISION);
+        if self.steps.len() >= STEPS_MAX {
+            self.steps = self.merged(began_ms, PRECISION);
         }
     }
 
     /// A lower bound of the age of the TTL that a version has started, also if its key is gone.
     pub(super) fn age_ms(&self, now: Time, version: Index) -> u64 {
-        let step = self.0.get(self.0.partition_point(|step| step.up_to < version));
-        step.and_then(|step| u64::try_from(signed(now.0 / 1000).saturating_sub(step.began_ms)).ok())
-            .unwrap_or(0)
+        let covering = self.steps.partition_point(|step| step.up_to < version);
+        let Some(step) = self.steps.get(covering) else { return 0 };
+        step.age_ms(signed(now.0 / 1000))
     }
 
     /// The steps without those whose keys lose little by taking the time of the next.
     fn merged(&self, now_ms: i64, precision: i64) -> Vec<Step> {
         let mut kept: Vec<Step> = Vec::new();
-        for step in &self.0 {
+        for step in &self.steps {
             // The keys of the last kept step began after `before`. So merging that step into this one takes at most the time
             // between `before` and this step from their age.
             if let [.., before, _] = kept[..]
@@ -84,16 +99,14 @@ impl KeyStarts {
 
     /// The ages at `at`, with less precision if there would be more than `count_max`.
     pub(super) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
-        let (now_ms, mut precision) = (signed(at.0 / 1000), PRECISION);
+        let now_ms = signed(at.0 / 1000);
+        let mut precision = PRECISION;
         let mut steps = self.merged(now_ms, precision);
         while steps.len() > count_max && precision > 1 {
             precision /= 2;
             steps = self.merged(now_ms, precision);
         }
-        let age = |step: &Step| {
-            let age_ms = u64::try_from(now_ms.saturating_sub(step.began_ms)).ok().filter(|ms| *ms > 0)?;
-            Some(KeyAge { up_to: step.up_to, age_ms })
-        };
-        steps.iter().map_while(age).collect()
+        let ages = steps.iter().map(|step| KeyAge { up_to: step.up_to, age_ms: step.age_ms(now_ms) });
+        ages.take_while(|age| age.age_ms > 0).collect()
     }
 }

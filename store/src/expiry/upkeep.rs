@@ -13,24 +13,35 @@ use core::ops::Bound;
 use core::time::Duration;
 use ring::Time;
 
+/// The steps that starting one timer counts. Examining one in a sweep counts one.
+const STEPS_PER_START: usize = 2;
+
 /// The last key or lease that has had its turn. Keys come first.
 #[derive(Debug)]
-pub(super) enum Started {
+pub(super) enum StartProgress {
     Keys(Option<Key>),
     Leases(Option<(Key, LeaseId)>),
 }
 
-/// The TTL of a key or lease, and what was last logged as remaining of it.
-pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<(Duration, Option<Duration>)> {
+/// What the log says about the TTL of a key or lease.
+pub(super) struct LoggedTimes {
+    pub(super) ttl: Duration,
+    /// What was last logged as remaining of it.
+    pub(super) remaining: Option<Duration>,
+}
+
+pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<LoggedTimes> {
     match expiring {
-        Expiring::Key(key, _) => Some((
-            Duration::from_millis(records.expiring().get(key)?.1),
-            records.logged_ttl_ms(key).map(Duration::from_millis),
-        )),
+        Expiring::Key(key, _) => {
+            let (_version, ttl_ms) = records.expiring().get(key)?;
+            let remaining = records.logged_ttl_ms(key).map(Duration::from_millis);
+            Some(LoggedTimes { ttl: Duration::from_millis(*ttl_ms), remaining })
+        }
         Expiring::Lease(name, id, _) => {
-            records.collections().get(name).lease(*id).map(|lease| {
-                (Duration::from_secs(lease.ttl_s), lease.remaining_ms.map(Duration::from_millis))
-            })
+            let collection = records.collections().get(name);
+            let lease = collection.lease(*id)?;
+            let remaining = lease.remaining_ms.map(Duration::from_millis);
+            Some(LoggedTimes { ttl: Duration::from_secs(lease.ttl_s), remaining })
         }
         Expiring::Restore(..) => None,
     }
@@ -46,38 +57,39 @@ impl ExpiryTimers {
     /// Starts and removes timers until the steps are used up.
     pub fn settle(&mut self, now: Time, records: &Records, steps: &mut usize) {
         while *steps > 0
-            && let Some(started) = self.starting.take()
+            && let Some(progress) = self.starting.take()
         {
-            *steps = steps.saturating_sub(2);
-            self.starting = self.start_next(now, records, started);
+            *steps = steps.saturating_sub(STEPS_PER_START);
+            self.starting = self.start_next(now, records, progress);
         }
         self.sweep(records, steps);
     }
 
     /// Gives every key and lease that has no timer its turn.
     pub fn start_missing(&mut self) {
-        self.starting = Some(Started::Keys(None));
+        self.starting = Some(StartProgress::Keys(None));
     }
 
-    fn start_next(&mut self, now: Time, records: &Records, started: Started) -> Option<Started> {
-        match started {
-            Started::Keys(last) => {
+    /// Starts the timer of the next key or lease. Returns the new progress, or `None` when all have had their turn.
+    fn start_next(&mut self, now: Time, records: &Records, progress: StartProgress) -> Option<StartProgress> {
+        match progress {
+            StartProgress::Keys(last) => {
                 let after = last.map_or(Bound::Unbounded, Bound::Excluded);
                 let Some((key, (version, _))) = records.expiring().range((after, Bound::Unbounded)).next()
                 else {
-                    return Some(Started::Leases(None));
+                    return Some(StartProgress::Leases(None));
                 };
                 self.resume(now, records, &Expiring::Key(key.clone(), *version));
-                Some(Started::Keys(Some(key.clone())))
+                Some(StartProgress::Keys(Some(key.clone())))
             }
-            Started::Leases(last) => {
+            StartProgress::Leases(last) => {
                 let (name, id, lease) = records.collections().leases_after(last).next()?;
                 // Reserved names sort last. They are the staged copies of restores, whose leases do not run yet.
                 if name.is_reserved() {
                     return None;
                 }
                 self.resume(now, records, &Expiring::Lease(name.clone(), id, lease.granted));
-                Some(Started::Leases(Some((name.clone(), id))))
+                Some(StartProgress::Leases(Some((name.clone(), id))))
             }
         }
     }
@@ -85,9 +97,10 @@ impl ExpiryTimers {
     /// Starts the timer of a key or lease from what was logged, unless it is running.
     pub fn resume(&mut self, now: Time, records: &Records, expiring: &Expiring) {
         if !self.timers.contains_key(expiring)
-            && let Some((ttl, left)) = logged_times(records, expiring)
+            && let Some(LoggedTimes { ttl, remaining }) = logged_times(records, expiring)
         {
-            self.run(now, expiring.clone(), ttl, left.unwrap_or(ttl)).is_checkpointed = left.is_some();
+            let timer = self.set_timer(now, expiring.clone(), ttl, remaining.unwrap_or(ttl));
+            timer.is_checkpointed = remaining.is_some();
         }
     }
 
@@ -108,10 +121,13 @@ impl ExpiryTimers {
         while *steps > 0 && self.has_stale_timers(records, STALE_TIMERS_MAX) {
             *steps -= 1;
             let after = self.swept_up_to.take().map_or(Bound::Unbounded, Bound::Excluded);
+            // After the last check this is `None`, so the next step begins with the first again.
             self.swept_up_to = self.checks.range((after, Bound::Unbounded)).next().cloned();
-            if let Some(check) = self.swept_up_to.as_ref().filter(|check| !still_exists(records, &check.1)) {
+            if let Some(check) = &self.swept_up_to
+                && !still_exists(records, &check.expiring)
+            {
                 self.checks.remove(check);
-                self.timers.remove(&check.1);
+                self.timers.remove(&check.expiring);
             }
         }
     }
