@@ -10,6 +10,14 @@ use paxos::MessageLimits;
 use ring::members::ZonePreference;
 use ring::{NodeId, Profile, Zone};
 
+/// The number of replicas of each partition, unless the operator chooses another.
+pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
+/// In one loop iteration, finds may do `slice_work_bytes` divided by this.
+const FIND_SLICE_DIVISOR: usize = 16;
+/// The work of one step in which a replica settles.
+const SETTLE_STEP_WORK_BYTES: usize = 4 << 10;
+/// A slice has this many such steps, however small it is.
+const SETTLE_STEPS_MIN: usize = 16;
 /// A write is large if this many of its size reach a partition's limit on undecided entries.
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
@@ -184,13 +192,13 @@ impl Config {
 
     /// The most work that finds do in one loop iteration.
     pub(crate) fn find_slice_bytes(&self) -> usize {
-        (self.slice_work_bytes / 16).max(1)
+        (self.slice_work_bytes / FIND_SLICE_DIVISOR).max(1)
     }
 
     /// The steps of one slice in which replicas settle, that is, do the bookkeeping that large entries have left for later.
     /// Each step takes about as long as writing a key.
     pub(crate) fn settle_steps(&self) -> usize {
-        (self.slice_work_bytes >> 12).max(16)
+        (self.slice_work_bytes / SETTLE_STEP_WORK_BYTES).max(SETTLE_STEPS_MIN)
     }
 
     /// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
@@ -200,8 +208,9 @@ impl Config {
 
     /// The size limit of a collection's history. It includes the unused part of a quota, so that a deletion from a full collection fits.
     pub fn collection_history_bytes_max(&self, quota_bytes: Option<u64>, data_bytes: u64) -> usize {
-        let bytes =
-            quota_bytes.map_or(u64::MAX, |quota| quota.saturating_add(quota.saturating_sub(data_bytes)));
+        let Some(quota_bytes) = quota_bytes else { return self.history_bytes_max };
+        let unused_bytes = quota_bytes.saturating_sub(data_bytes);
+        let bytes = quota_bytes.saturating_add(unused_bytes);
         self.history_bytes_max.min(usize::try_from(bytes).unwrap_or(usize::MAX))
     }
 
@@ -235,7 +244,7 @@ impl Config {
 impl Default for Config {
     fn default() -> Config {
         Config {
-            replication_factor: 3,
+            replication_factor: REPLICATION_FACTOR_DEFAULT,
             partitions: 1024,
             successors: 14,
             #[cfg(feature = "test-hooks")]

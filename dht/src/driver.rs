@@ -18,17 +18,17 @@ use ring::{NodeRef, RingId, Time};
 use std::net::SocketAddr;
 use store::defragment::Heap;
 
-/// A state machine that consumes inputs and emits effects. [`DhtNode`] documents each method.
+/// A state machine that consumes inputs and emits effects. [`DhtNode`] is the real one, and tests substitute others.
 ///
-/// Tests substitute other cores. No method has a default, so that a wrapper cannot drop an input by omission.
+/// Only the query [`Core::ring_level`] has a default. No input has one, so that a wrapper cannot drop it by omission.
 pub trait Core {
     /// How many operations may be in flight, and how long each may take.
     fn operation_limits(&self) -> (usize, Duration);
 
-    /// Announces the next few messages. It has no effect except on speed.
+    /// Loads what the next few messages need into the CPU's cache. It has no effect except on speed.
     fn prefetch(&self, messages: &[Message]);
 
-    /// Whether it works in slices, whose timeouts must be kept to less than a millisecond.
+    /// Whether a long job continues at the next timeout, which the driver must then keep to within a millisecond.
     fn needs_exact_timeout(&self) -> bool;
 
     /// Handles a request from a client or from the process itself.
@@ -52,7 +52,7 @@ pub trait Core {
     /// Returns the next batch for the WAL, if none is in flight.
     fn poll_write(&mut self) -> Option<WriteBatch>;
 
-    /// The batch in flight is durable.
+    /// The batch in flight is durable. `end_position` grows by the disk space that each batch takes.
     fn handle_synced(&mut self, now: Time, end_position: u64);
 
     /// Sets whether the disk is nearly full.
@@ -64,13 +64,13 @@ pub trait Core {
     /// Files of the WAL have vanished, so no further batch becomes durable.
     fn set_disk_gone(&mut self);
 
-    /// The batches up to this one are damaged, and have to become obsolete.
+    /// The batches up to this one are damaged, so the core has to write their state again from memory.
     fn rewrite_wal(&mut self, last_batch: u64);
 
-    /// Whether the whole WAL has to be checked now.
+    /// Whether the driver has to start a *scrub* now, which reads the whole WAL to find damage.
     fn poll_scrub(&mut self) -> bool;
 
-    /// That check has ended.
+    /// The scrub that [`Core::poll_scrub`] has asked for has ended.
     fn handle_scrubbed(&mut self, has_damage: bool);
 
     /// How long the WAL can get with the current data.

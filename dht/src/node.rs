@@ -32,7 +32,7 @@ use crate::admin::rates::CollectionRates;
 use crate::admin::removal::Removals;
 use crate::admin::upgrade::Upgrade;
 use crate::backup::Backups;
-use crate::config::Config;
+use crate::config::{Config, REPLICATION_FACTOR_DEFAULT};
 use crate::context::Context;
 use crate::context::memory::MemoryUsage;
 use crate::context::restore_wait;
@@ -140,7 +140,7 @@ pub struct DhtNode {
     next_claims: Time,
     next_load_report: Time,
     /// The number of members that were gone at the last periodic check.
-    gone: usize,
+    members_gone: usize,
     /// Whether memory was full at the last periodic check.
     was_full: bool,
     /// The last periodic search for abandoned client sessions, or the start.
@@ -171,13 +171,12 @@ impl DhtNode {
         let info = MemberInfo { client_addr, profile, leadership, ..MemberInfo::new(me) };
         let members = Members::new(detector, info, rng.next_u64());
         // Invalid settings are rejected where they are parsed. Here they fall back to the defaults.
-        let partitions = Space::new(config.replication_factor)
-            .or_else(|| Space::new(3))
-            .and_then(|s| {
-                Partitions::new(s, config.partitions)
-                    .or_else(|| Partitions::new(s, Partitions::COUNT_DEFAULT))
-            })
-            .expect("the default replication factor and partition count are valid");
+        let space = Space::new(config.replication_factor)
+            .or_else(|| Space::new(REPLICATION_FACTOR_DEFAULT))
+            .expect("the default replication factor is valid");
+        let partitions = Partitions::new(space, config.partitions)
+            .or_else(|| Partitions::new(space, Partitions::COUNT_DEFAULT))
+            .expect("the default partition count is valid");
         DhtNode {
             ctx: Context::new(me, config, partitions, members, rng, now),
             replicas: Replicas::default(),
@@ -219,7 +218,7 @@ impl DhtNode {
             claim_history: ClaimHistory::default(),
             next_claims: now,
             next_load_report: now,
-            gone: 0,
+            members_gone: 0,
             was_full: false,
             sessions_swept_at: now,
             needs_flush: false,
@@ -329,9 +328,9 @@ impl DhtNode {
         // A retired sender was removed or has left for good. A durable node accepts only greetings from a member until that
         // member has confirmed that the node's data directory is current. Any node accepts only greetings from a durable sender
         // at an unexpected address, which may be a second process with its id.
-        let is_dropped = ctx.peers.retired.contains(&from.id)
-            || (ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from))
-                && !matches!(message, Message::Greeting(_));
+        let needs_greeting = || ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from);
+        let is_greeting = matches!(message, Message::Greeting(_));
+        let is_dropped = ctx.peers.retired.contains(&from.id) || (needs_greeting() && !is_greeting);
         if is_dropped && ctx.phase != Phase::Left {
             greetings::greet_unless_recent(ctx, from);
             self.joining.on_dropped(ctx, from, message);
@@ -607,20 +606,18 @@ impl DhtNode {
     fn not_ready(&self) -> Option<Failure> {
         // A leaving node that has handed everything over already sends its clients to other nodes.
         let phase = if self.leaving.is_drained(&self.ctx) { Phase::Left } else { self.ctx.phase };
-        (!matches!(phase, Phase::Member | Phase::Leaving)).then_some(Failure::NotReady { phase })
+        if matches!(phase, Phase::Member | Phase::Leaving) { None } else { Some(Failure::NotReady { phase }) }
     }
 
     fn begin_transaction(&mut self, id: RequestId, request: TxRequest) {
-        match self.admission_failure() {
-            None => {
-                if let Some(part) = request.collection() {
-                    self.rates.count(&part.name);
-                }
-                self.tx.set_core_usage(self.memory_usage());
-                self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
-            }
-            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+        if let Some(failure) = self.admission_failure() {
+            return self.ctx.reply(id, Reply::Failed(failure));
         }
+        if let Some(part) = request.collection() {
+            self.rates.count(&part.name);
+        }
+        self.tx.set_core_usage(self.memory_usage());
+        self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
     }
 
     fn begin_point(&mut self, id: RequestId, request: PointRequest) {
@@ -676,8 +673,12 @@ impl DhtNode {
         // A follower read fails while the ring is restored, and the ring's own collection must not.
         let is_follower_read = !collection.is_ring_collection()
             && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
-        let operation = if is_follower_read { GatewayOp::FollowerRead } else { GatewayOp::Query };
-        self.begin_operation(id, invalid, partition, operation(collection, query));
+        let operation = if is_follower_read {
+            GatewayOp::FollowerRead(collection, query)
+        } else {
+            GatewayOp::Query(collection, query)
+        };
+        self.begin_operation(id, invalid, partition, operation);
     }
 
     fn begin_stale_read(&mut self, id: RequestId, target: StaleTarget, staleness: Staleness) {
@@ -685,29 +686,34 @@ impl DhtNode {
             self.rates.count_range(name, range);
         }
         // A gateway that is full of operations which wait for a quorum can still serve this.
-        let (ctx, name) = (&self.ctx, target.name());
-        let partition = if let StaleTarget::Keys(query) = &target {
-            limits::check_key_query(ctx, query)
-        } else {
-            limits::check(&ctx.config, name, None).map_or_else(|| Ok(ctx.partition(name)), Err)
+        if let Some(failure) = self.not_ready() {
+            return self.ctx.reply(id, Reply::Failed(failure));
+        }
+        let partition = match self.check_stale_target(&target) {
+            Ok(partition) => partition,
+            Err(failure) => return self.ctx.reply(id, Reply::Failed(failure)),
         };
-        match self.not_ready().map_or(partition, Err) {
-            Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
-            Ok(partition) => {
-                let (ctx, replicas, gateway) = (&mut self.ctx, &mut self.replicas, &mut self.gateway);
-                self.stale_reads.begin(
-                    Components { ctx, replicas, gateway },
-                    id,
-                    partition,
-                    target,
-                    staleness,
-                );
-            }
+        let node =
+            Components { ctx: &mut self.ctx, replicas: &mut self.replicas, gateway: &mut self.gateway };
+        self.stale_reads.begin(node, id, partition, target, staleness);
+    }
+
+    /// The partition of a stale read, if the read is within the limits.
+    fn check_stale_target(&self, target: &StaleTarget) -> Result<PartitionId, Failure> {
+        if let StaleTarget::Keys(query) = target {
+            return limits::check_key_query(&self.ctx, query);
+        }
+        match limits::check(&self.ctx.config, target.name(), None) {
+            Some(failure) => Err(failure),
+            None => Ok(self.ctx.partition(target.name())),
         }
     }
 
     fn begin_key_query(&mut self, id: RequestId, query: Box<KeyQuery>) {
-        match self.not_ready().map_or_else(|| limits::check_key_query(&self.ctx, &query), Err) {
+        if let Some(failure) = self.not_ready() {
+            return self.ctx.reply(id, Reply::Failed(failure));
+        }
+        match limits::check_key_query(&self.ctx, &query) {
             Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Keys(query)),
             Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
@@ -736,7 +742,10 @@ impl DhtNode {
     }
 
     fn begin_find(&mut self, id: RequestId, query: Box<FindQuery>) {
-        match self.not_ready().map_or_else(|| limits::check_find(&self.ctx, &query), Err) {
+        if let Some(failure) = self.not_ready() {
+            return self.ctx.reply(id, Reply::Failed(failure));
+        }
+        match limits::check_find(&self.ctx, &query) {
             Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Find(query)),
             Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
@@ -744,7 +753,7 @@ impl DhtNode {
 
     fn begin_history_read(&mut self, id: RequestId, read: HistoryRead) {
         let ctx = &self.ctx;
-        let (partition, invalid) = match &read {
+        let (partition, mut invalid) = match &read {
             HistoryRead::Key(query) => {
                 (ctx.partition(&query.key), limits::check(&ctx.config, &query.key, None))
             }
@@ -752,7 +761,9 @@ impl DhtNode {
             // The caller has counted the partitions of a ring that this node is no longer in.
             HistoryRead::Summary(partition) => (*partition, Some(Failure::NotReady { phase: ctx.phase })),
         };
-        let invalid = invalid.or((!ctx.ring_has(Capability::History)).then_some(Failure::UpgradeNotFinished));
+        if invalid.is_none() && !ctx.ring_has(Capability::History) {
+            invalid = Some(Failure::UpgradeNotFinished);
+        }
         self.begin_operation(id, invalid, partition, GatewayOp::History(Box::new(HistoryOp::Read(read))));
     }
 
@@ -782,10 +793,13 @@ impl DhtNode {
 
     /// Why this node takes no further operation now, if so.
     fn admission_failure(&self) -> Option<Failure> {
-        self.not_ready().or((self.gateway.count() >= self.ctx.config.operations_max).then_some(Failure::Busy))
+        if let Some(failure) = self.not_ready() {
+            return Some(failure);
+        }
+        if self.gateway.count() >= self.ctx.config.operations_max { Some(Failure::Busy) } else { None }
     }
 
-    /// Starts a client's operation, unless it has to be rejected immediately.
+    /// Starts a client's operation, unless it has to be rejected immediately. `invalid` is the limit that it violates, if any.
     fn begin_operation(
         &mut self,
         id: RequestId,
@@ -793,18 +807,14 @@ impl DhtNode {
         partition: PartitionId,
         operation: GatewayOp,
     ) {
-        let failure = self.admission_failure().or(invalid);
-        let ctx = &mut self.ctx;
-        match failure {
-            Some(f) => ctx.reply(id, Reply::Failed(f)),
-            None => {
-                if !matches!(operation, GatewayOp::Find(_)) {
-                    self.finds.on_other_operation(ctx.now);
-                }
-                let is_edit = matches!(operation, GatewayOp::Query(_, Query::Txn(_)));
-                let waiter = if is_edit { Waiter::ReadOnlyEdit(id) } else { Waiter::Client(id) };
-                self.gateway.begin(ctx, waiter, partition, operation);
-            }
+        if let Some(failure) = self.admission_failure().or(invalid) {
+            return self.ctx.reply(id, Reply::Failed(failure));
         }
+        if !matches!(operation, GatewayOp::Find(_)) {
+            self.finds.on_other_operation(self.ctx.now);
+        }
+        let is_read_only_edit = matches!(operation, GatewayOp::Query(_, Query::Txn(_)));
+        let waiter = if is_read_only_edit { Waiter::ReadOnlyEdit(id) } else { Waiter::Client(id) };
+        self.gateway.begin(&mut self.ctx, waiter, partition, operation);
     }
 }

@@ -24,13 +24,14 @@ impl DhtNode {
         }
         self.next_claims = self.ctx.now + CLAIMS_INTERVAL;
         self.update_room();
-        let (claims, lacks_index) = (self.claims(), self.finds.has_dropped_index());
-        self.ctx.members.update_me(self.ctx.now, |m| {
-            if let Some(leadership) =
-                m.leadership.as_mut().filter(|l| l.claims != claims || l.lacks_index != lacks_index)
-            {
+        let claims = self.claims();
+        let lacks_index = self.finds.has_dropped_index();
+        self.ctx.members.update_me(self.ctx.now, |me| {
+            let Some(leadership) = &mut me.leadership else { return };
+            if leadership.claims != claims || leadership.lacks_index != lacks_index {
                 let leadership = Arc::make_mut(leadership);
-                (leadership.claims, leadership.lacks_index) = (claims, lacks_index);
+                leadership.claims = claims;
+                leadership.lacks_index = lacks_index;
             }
         });
     }

@@ -29,12 +29,21 @@ pub(super) struct Configuration {
     pub(super) is_unclaimed: bool,
 }
 
+/// The latest claim of one partition that this node has seen.
+#[derive(Clone, Debug)]
+struct LastClaim {
+    /// `None` if it has seen no claim.
+    members: Option<Arc<[NodeId]>>,
+    /// When the claim was last seen. Without a claim, the time since which one is expected.
+    at: Time,
+}
+
 /// The last claim of each partition, which bridges a change of its leader.
 #[derive(Debug, Default)]
 pub(super) struct ClaimHistory {
     ring: Option<RingId>,
-    /// By partition: the members, and the running time of the claim. Without a claim, the time since which one is expected.
-    last: Vec<(Option<Arc<[NodeId]>>, Time)>,
+    /// Indexed by partition.
+    last: Vec<LastClaim>,
     joined_at: Time,
 }
 
@@ -42,14 +51,14 @@ impl ClaimHistory {
     /// Records the present claims.
     pub(super) fn update(&mut self, ctx: &Context) {
         if self.ring != ctx.ring {
-            let last = vec![(None, ctx.running_time); ctx.partitions.all().len()];
+            let last = vec![LastClaim { members: None, at: ctx.running_time }; ctx.partitions.all().len()];
             *self = ClaimHistory { ring: ctx.ring, last, joined_at: ctx.running_time };
         }
-        let do_all_claim = do_all_claim(ctx);
+        let has_all_claims = has_all_claims(ctx);
         for (last, members) in self.last.iter_mut().zip(claimed_members(ctx)) {
             // An unclaimed partition may have a leader whose claims have not arrived, and which changes its members without notice.
-            if members.is_some() || !do_all_claim {
-                *last = (members, ctx.running_time);
+            if members.is_some() || !has_all_claims {
+                *last = LastClaim { members, at: ctx.running_time };
             }
         }
     }
@@ -61,20 +70,19 @@ impl ClaimHistory {
             return;
         }
         let failover_time = ctx.timeout(Timing::Failover);
-        let are_all_claimed = do_all_claim(ctx)
-            && self
-                .last
-                .iter()
-                .all(|(members, at)| members.is_some() && ctx.running_time.since(*at) < failover_time);
+        let is_current =
+            |last: &LastClaim| last.members.is_some() && ctx.running_time.since(last.at) < failover_time;
+        let are_all_claimed = has_all_claims(ctx) && self.last.iter().all(is_current);
         let claimed: BTreeSet<NodeId> =
-            self.last.iter().filter_map(|(members, _)| members.as_deref()).flatten().copied().collect();
+            self.last.iter().filter_map(|last| last.members.as_deref()).flatten().copied().collect();
         if are_all_claimed {
             // A node that returns with an old directory finds such a member dead long after the others have replaced it.
             ctx.members.end_grace_periods(|id| !claimed.contains(&id));
         }
-        let own = replicas.iter().flat_map(|p| &p.log.members().nodes).map(|n| n.id);
+        let in_local_replicas = replicas.iter().flat_map(|p| &p.log.members().nodes).map(|n| n.id);
+        let on_hash_ring = ctx.hash_ring().iter().map(|(_, n)| n.id);
         let needed: BTreeSet<NodeId> =
-            claimed.into_iter().chain(own).chain(ctx.hash_ring().iter().map(|(_, n)| n.id)).collect();
+            claimed.into_iter().chain(in_local_replicas).chain(on_hash_ring).collect();
         ctx.members.set_replaced(|id| are_all_claimed && !needed.contains(&id));
     }
 
@@ -85,7 +93,7 @@ impl ClaimHistory {
         if self.ring != ctx.ring {
             return None;
         }
-        let claimed = self.last.get(id.index())?.0.as_ref()?;
+        let claimed = self.last.get(id.index())?.members.as_ref()?;
         if claimed.iter().all(|id| ctx.member(*id).is_live()) {
             return None;
         }
@@ -110,7 +118,7 @@ pub(super) fn live_claims(ctx: &Context) -> impl Iterator<Item = (NodeRef, &Clai
 }
 
 /// Whether this node has the claims of every member. After a restart it has only those that gossip has brought since.
-pub(super) fn do_all_claim(ctx: &Context) -> bool {
+pub(super) fn has_all_claims(ctx: &Context) -> bool {
     ctx.members.in_ring().all(|m| claims_of(m).is_some())
 }
 
@@ -148,16 +156,23 @@ pub(super) fn claimants(ctx: &Context) -> Vec<Option<NodeRef>> {
 pub(super) fn claimed_out_of_reach(ctx: &Context) -> BTreeSet<PartitionId> {
     let unreached: Vec<&MemberInfo> = ctx.members.out_of_reach(ctx.now).map(|m| &m.info).collect();
     let is_reached = |id: NodeId| ctx.member(id).is_live() && unreached.iter().all(|m| m.node.id != id);
-    let groups = unreached.iter().filter_map(|m| claims_of(m)).flat_map(|c| c.groups(ctx.partitions.count()));
-    // Without a quorum, the claimant serves no other node either.
-    let groups = groups
-        .filter(|(members, _)| 2 * members.iter().filter(|id| is_reached(**id)).count() > members.len());
-    let mut partitions: BTreeSet<PartitionId> = groups.flat_map(|(_, partitions)| partitions).collect();
-    if !partitions.is_empty() {
-        for (_, claims) in live_claims(ctx).filter(|(node, _)| is_reached(node.id)) {
-            for id in claims.groups(ctx.partitions.count()).flat_map(|(_, partitions)| partitions) {
-                partitions.remove(&id);
-            }
+    let is_majority_reached =
+        |members: &[NodeId]| 2 * members.iter().filter(|id| is_reached(**id)).count() > members.len();
+    let mut partitions: BTreeSet<PartitionId> = unreached
+        .iter()
+        .filter_map(|m| claims_of(m))
+        .flat_map(|claims| claims.groups(ctx.partitions.count()))
+        // Without a quorum, the claimant serves no other node either.
+        .filter(|(members, _)| is_majority_reached(members))
+        .flat_map(|(_, partitions)| partitions)
+        .collect();
+    if partitions.is_empty() {
+        return partitions;
+    }
+    // A member within reach may claim some of them too.
+    for (_, claims) in live_claims(ctx).filter(|(node, _)| is_reached(node.id)) {
+        for id in claims.groups(ctx.partitions.count()).flat_map(|(_, partitions)| partitions) {
+            partitions.remove(&id);
         }
     }
     partitions
@@ -176,26 +191,27 @@ impl DhtNode {
     /// The configuration of every partition, in order.
     pub(super) fn configurations(&self) -> Vec<Configuration> {
         let (ctx, history) = (&self.ctx, &self.claim_history);
-        let (do_all_claim, failover_time) = (do_all_claim(ctx), ctx.timeout(Timing::Failover));
+        let has_all_claims = has_all_claims(ctx);
+        let failover_time = ctx.timeout(Timing::Failover);
         let configuration = |(partition, claimed): (PartitionId, Option<Arc<[NodeId]>>)| {
             let replica = self.replicas.get(partition);
-            let own = replica.filter(|p| p.log.is_member(&ctx.process));
+            let voting_replica = replica.filter(|p| p.log.is_member(&ctx.process));
             let has_leader = claimed.is_some()
-                || own.and_then(|p| p.log.leader()).is_some_and(|n| ctx.member(n.id).is_live());
+                || voting_replica.and_then(|p| p.log.leader()).is_some_and(|n| ctx.member(n.id).is_live());
             let last = if history.ring == ctx.ring { history.last.get(partition.index()) } else { None };
-            let is_overdue = last.is_some_and(|(_, at)| ctx.running_time.since(*at) >= failover_time);
+            let is_overdue = last.is_some_and(|last| ctx.running_time.since(last.at) >= failover_time);
             // The best source comes first: a replica in which this node votes, a present claim, the last claim, any local
             // replica.
-            let known = own
+            let known = voting_replica
                 .map(local_members)
                 .or(claimed)
-                .or_else(|| last?.0.clone())
+                .or_else(|| last?.members.clone())
                 .or_else(|| replica.map(local_members));
             Configuration {
                 partition,
                 is_presumed: known.is_none(),
                 members: known.unwrap_or_else(|| ids(&ctx.remote_members(partition))),
-                is_unclaimed: do_all_claim && is_overdue && !has_leader,
+                is_unclaimed: has_all_claims && is_overdue && !has_leader,
             }
         };
         ctx.partitions.all().zip(claimed_members(ctx)).map(configuration).collect()

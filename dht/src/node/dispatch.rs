@@ -27,7 +27,7 @@ use messages::collections::{QueryData, QueryResult};
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
 use messages::sweep::SweepReply;
-use ring::members::{GONE_AFTER, Member, MemberEvent, MembersOutput};
+use ring::members::{GONE_AFTER, MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
 use store::history::Scope;
 use store::{CommandResult, EditResult};
@@ -439,7 +439,8 @@ impl DhtNode {
     /// Handles `first` and all further outputs of the member table. One message can report hundreds of nodes,
     /// so the placement is refreshed only once, at the end.
     fn drain_member_outputs(&mut self, first: MembersOutput) {
-        let (mut next, mut has_events) = (Some(first), false);
+        let mut next = Some(first);
+        let mut has_events = false;
         while let Some(output) = next {
             has_events |= matches!(output, MembersOutput::Event(_));
             match output {
@@ -454,102 +455,118 @@ impl DhtNode {
     }
 
     fn on_member_event(&mut self, event: MemberEvent) {
-        type MakeEvent = fn(NodeRef) -> Event;
-        let (id, make_event): (NodeId, Option<MakeEvent>) = match event {
-            MemberEvent::Up(id) | MemberEvent::Refuted(id) => (id, Some(Event::MemberUp)),
-            MemberEvent::Updated(id) => (id, None),
-            MemberEvent::Suspected(id) => (id, Some(Event::MemberSuspected)),
-            MemberEvent::Dead(id) => (id, Some(Event::MemberDead)),
-            MemberEvent::Left(id) => (id, Some(Event::MemberLeft)),
-        };
-        let ctx = &mut self.ctx;
-        let node = ctx.members.get(id).map(|m| m.info.node);
-        if let (Some(node), Some(make_event)) = (node, make_event) {
-            ctx.emit(make_event(node));
-        }
-        if matches!(event, MemberEvent::Up(_) | MemberEvent::Refuted(_)) {
-            self.greetings.schedule(ctx, Duration::ZERO);
-            self.replicas.on_node_back(ctx);
-            if ctx.peers.retired.contains(&id) {
-                // Stale gossip, after the member table has forgotten that it left.
-                ctx.members.retire(ctx.now, id);
-            } else if id.is_durable() {
-                // The hash ring may not change, but leadership has to move back.
-                ctx.recheck_placement();
-            }
-        }
-        if matches!(event, MemberEvent::Up(_) | MemberEvent::Dead(_) | MemberEvent::Left(_)) {
-            ctx.store_node();
-        }
-        if let (MemberEvent::Up(_), Some(node)) = (event, node) {
-            // A memory-only process returns from a restart with a new id at its old address.
-            let is_predecessor = |m: &Member| m.info.node.addr == node.addr && m.info.node.id != id;
-            if !id.is_durable() && ctx.members.iter().any(is_predecessor) {
-                ctx.record_restart(node);
-            }
-            // Earlier members at the same address may be dead, and a probe can now prove it.
-            let at_address = ctx.members.iter().map(|m| m.info.node).filter(|n| n.addr == node.addr);
-            let before: Vec<NodeRef> =
-                at_address.filter(|n| n.id != id && !ctx.process.is_dead(n.id)).collect();
-            for n in before {
-                self.death_proofs.start_probing(ctx, n);
-                // Do not rely on the earlier member until it responds again.
-                ctx.members.connection_lost(ctx.now, n.id);
-            }
-        }
-        if matches!(event, MemberEvent::Suspected(_) | MemberEvent::Dead(_) | MemberEvent::Left(_)) {
-            self.replicas.on_node_lost(ctx, id);
-            self.gateway.on_node_lost(ctx, id);
-            self.sweeps.on_node_lost(ctx, id);
-            self.snapshots.on_node_lost(ctx, id);
-            self.snapshot_sender.on_node_lost(ctx, &mut self.replicas, id);
-            if let Some(node) = node
-                && !matches!(event, MemberEvent::Left(_))
-            {
-                self.death_proofs.start_probing(ctx, node);
-            }
-        }
         match event {
-            MemberEvent::Dead(_) | MemberEvent::Left(_) => self.routing.on_node_lost(ctx, id),
-            MemberEvent::Refuted(_) => {
-                let info = ctx.members.get(id).map(|m| m.info.clone());
-                info.iter().for_each(|info| self.routing.introduce(ctx, info));
+            MemberEvent::Updated(_) => {}
+            MemberEvent::Up(id) => {
+                let node = self.report_member(id, Event::MemberUp);
+                self.on_member_reachable(id);
+                self.ctx.store_node();
+                if let Some(node) = node {
+                    self.check_predecessors(node);
+                }
             }
-            MemberEvent::Up(_) | MemberEvent::Updated(_) | MemberEvent::Suspected(_) => {}
+            MemberEvent::Refuted(id) => {
+                self.report_member(id, Event::MemberUp);
+                self.on_member_reachable(id);
+                if let Some(info) = self.ctx.members.get(id).map(|m| m.info.clone()) {
+                    self.routing.introduce(&mut self.ctx, &info);
+                }
+            }
+            MemberEvent::Suspected(id) => {
+                let node = self.report_member(id, Event::MemberSuspected);
+                self.on_member_unreachable(id);
+                if let Some(node) = node {
+                    self.death_proofs.start_probing(&mut self.ctx, node);
+                }
+            }
+            MemberEvent::Dead(id) => {
+                let node = self.report_member(id, Event::MemberDead);
+                self.ctx.store_node();
+                self.on_member_unreachable(id);
+                if let Some(node) = node {
+                    self.death_proofs.start_probing(&mut self.ctx, node);
+                }
+                self.routing.on_node_lost(&mut self.ctx, id);
+            }
+            MemberEvent::Left(id) => {
+                self.report_member(id, Event::MemberLeft);
+                self.ctx.store_node();
+                self.on_member_unreachable(id);
+                self.routing.on_node_lost(&mut self.ctx, id);
+                self.on_member_left(id);
+            }
         }
-        if matches!(event, MemberEvent::Left(_)) {
-            // A member's own statement that it no longer votes is as good as a proof of death.
-            if ctx.process.prove_dead(id) {
-                self.replicas.on_proved_dead(ctx, id);
-            }
-            if id.is_durable() {
-                greetings::retire(ctx, &mut self.replicas, id);
-            }
-            self.replicas.close_all_dead_sessions(ctx);
+    }
+
+    /// Emits an event about a member and returns that member, unless the member table has forgotten it.
+    fn report_member(&mut self, id: NodeId, make_event: fn(NodeRef) -> Event) -> Option<NodeRef> {
+        let node = self.ctx.members.get(id)?.info.node;
+        self.ctx.emit(make_event(node));
+        Some(node)
+    }
+
+    fn on_member_reachable(&mut self, id: NodeId) {
+        let ctx = &mut self.ctx;
+        self.greetings.schedule(ctx, Duration::ZERO);
+        self.replicas.on_node_back(ctx);
+        if ctx.peers.retired.contains(&id) {
+            // Stale gossip, after the member table has forgotten that it left.
+            ctx.members.retire(ctx.now, id);
+        } else if id.is_durable() {
+            // The hash ring may not change, but leadership has to move back.
+            ctx.recheck_placement();
         }
+    }
+
+    /// Looks for earlier members at the address of a node that has come up.
+    fn check_predecessors(&mut self, node: NodeRef) {
+        let ctx = &mut self.ctx;
+        let is_predecessor = |other: &NodeRef| other.addr == node.addr && other.id != node.id;
+        // A memory-only process returns from a restart with a new id at its old address.
+        if !node.id.is_durable() && ctx.members.iter().any(|m| is_predecessor(&m.info.node)) {
+            ctx.record_restart(node);
+        }
+        // They may be dead, and a probe can now prove it.
+        let predecessors = ctx.members.iter().map(|m| m.info.node).filter(is_predecessor);
+        let unproved: Vec<NodeRef> = predecessors.filter(|n| !ctx.process.is_dead(n.id)).collect();
+        for predecessor in unproved {
+            self.death_proofs.start_probing(ctx, predecessor);
+            // Do not rely on the earlier member until it responds again.
+            ctx.members.connection_lost(ctx.now, predecessor.id);
+        }
+    }
+
+    fn on_member_unreachable(&mut self, id: NodeId) {
+        let ctx = &mut self.ctx;
+        self.replicas.on_node_lost(ctx, id);
+        self.gateway.on_node_lost(ctx, id);
+        self.sweeps.on_node_lost(ctx, id);
+        self.snapshots.on_node_lost(ctx, id);
+        self.snapshot_sender.on_node_lost(ctx, &mut self.replicas, id);
+    }
+
+    fn on_member_left(&mut self, id: NodeId) {
+        let ctx = &mut self.ctx;
+        // A member's own statement that it no longer votes is as good as a proof of death.
+        if ctx.process.prove_dead(id) {
+            self.replicas.on_proved_dead(ctx, id);
+        }
+        if id.is_durable() {
+            greetings::retire(ctx, &mut self.replicas, id);
+        }
+        self.replicas.close_all_dead_sessions(ctx);
     }
 
     /// Gossips and balances this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
     pub(super) fn periodic_maintenance(&mut self) {
         self.maintain_claims();
-        let ctx = &mut self.ctx;
-        if ctx.now < self.next_load_report || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
+        if self.ctx.now < self.next_load_report || !matches!(self.ctx.phase, Phase::Member | Phase::Leaving) {
             return;
         }
-        self.next_load_report = ctx.now + LOAD_REPORT_INTERVAL;
-        self.death_proofs.probe_replaced(ctx);
-        let gone = ctx.members.iter().filter(|m| ctx.member(m.info.node.id).is_gone()).count();
-        // `self.gone` is the count of the previous round, so a lower count means that a member has returned.
-        self.gateway.doubt_sessions_after_outage(ctx, gone < self.gone);
-        // A session may be opened after its gateway has restarted, by an entry that was still undecided.
-        // Leadership may also pass from a node that does not know of a death yet to one that has swept already.
-        let is_sweep_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
-        if is_sweep_due {
-            self.sessions_swept_at = ctx.now;
-        }
-        if core::mem::replace(&mut self.gone, gone) < gone || is_sweep_due {
-            self.replicas.close_all_dead_sessions(ctx);
-        }
+        self.next_load_report = self.ctx.now + LOAD_REPORT_INTERVAL;
+        self.death_proofs.probe_replaced(&mut self.ctx);
+        self.maintain_sessions();
+        let ctx = &mut self.ctx;
         self.greetings.maintain(ctx);
         layout_record::adopt_applied(ctx, &self.replicas);
         self.removals.maintain(ctx, &mut self.replicas);
@@ -559,33 +576,71 @@ impl DhtNode {
         self.rates.maintain(ctx.now);
         self.finds.maintain(ctx, &mut self.replicas);
         self.replicas.request_repairs(ctx);
-        let (keys, bytes) = (ring::to_u64(self.replicas.keys()), ring::to_u64(self.replicas.memory_bytes()));
+        self.balance_and_report_load();
+        self.ctx.refresh_placement();
+        if self.joining.rebootstrap_if_lost(&mut self.ctx, &mut self.replicas) {
+            self.forget_ring();
+        }
+    }
+
+    /// Closes the client sessions of gateways that are gone, and doubts this node's own after an outage.
+    fn maintain_sessions(&mut self) {
+        let ctx = &mut self.ctx;
+        let gone_now = ctx.members.iter().filter(|m| ctx.member(m.info.node.id).is_gone()).count();
+        let gone_before = core::mem::replace(&mut self.members_gone, gone_now);
+        let has_member_returned = gone_now < gone_before;
+        self.gateway.doubt_sessions_after_outage(ctx, has_member_returned);
+        // A session may be opened after its gateway has restarted, by an entry that was still undecided.
+        // Leadership may also pass from a node that does not know of a death yet to one that has swept already.
+        let is_sweep_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
+        if is_sweep_due {
+            self.sessions_swept_at = ctx.now;
+        }
+        if gone_now > gone_before || is_sweep_due {
+            self.replicas.close_all_dead_sessions(ctx);
+        }
+    }
+
+    /// Runs a round of the load balancer, and brings this node's entry in the member table up to date.
+    fn balance_and_report_load(&mut self) {
+        let ctx = &mut self.ctx;
+        let keys = ring::to_u64(self.replicas.keys());
+        let bytes = ring::to_u64(self.replicas.memory_bytes());
         let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         self.replicas.reserve_health_room(ctx);
         self.replicas.sample_sizes(ctx);
         // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
         let is_full_now = self.replicas.is_full(ctx);
-        let is_full = core::mem::replace(&mut self.was_full, is_full_now) && is_full_now;
-        let (late_ms, packet_bytes) =
-            (self.monitor.scheduling_delay_ms(ctx.now), self.monitor.packet_bytes_max(ctx));
-        let (room, disputed) = (&mut self.snapshots.room, self.verifier.alarms.disputed());
-        self.balancer.maintain(ctx, &mut self.replicas, &mut self.rebalancer, room, &disputed);
+        let is_full = self.was_full && is_full_now;
+        self.was_full = is_full_now;
+        let scheduling_delay_ms = self.monitor.scheduling_delay_ms(ctx.now);
+        let packet_bytes_max = self.monitor.packet_bytes_max(ctx);
+
+        let disputed = self.verifier.alarms.disputed();
+        self.balancer.maintain(
+            ctx,
+            &mut self.replicas,
+            &mut self.rebalancer,
+            &mut self.snapshots.room,
+            &disputed,
+        );
         let load = self.balancer.load(ctx, &self.replicas);
         let load = self.snapshots.room.reported(load, self.replicas.overhead_bytes());
-        let Figures { keys, bytes, load } = self.monitor.figures(ctx, Figures { keys, bytes, load });
+        let figures = self.monitor.figures(ctx, Figures { keys, bytes, load });
         ctx.members.set_relay_candidates(self.routing.neighbours());
         ctx.end_restart_delays();
         let health = self.check_health();
         let ctx = &mut self.ctx;
-        ctx.members.update_me(ctx.now, |m| {
-            m.health = health;
-            (m.keys, m.bytes, m.replicas, m.is_full) = (keys, bytes, replicas, is_full);
-            (m.scheduling_delay_ms, m.packet_bytes_max, m.load) = (late_ms, packet_bytes, load);
+        ctx.members.update_me(ctx.now, |me| {
+            me.health = health;
+            me.keys = figures.keys;
+            me.bytes = figures.bytes;
+            me.load = figures.load;
+            me.replicas = replicas;
+            me.is_full = is_full;
+            me.scheduling_delay_ms = scheduling_delay_ms;
+            me.packet_bytes_max = packet_bytes_max;
         });
-        ctx.refresh_placement();
-        if self.joining.rebootstrap_if_lost(ctx, &mut self.replicas) {
-            self.forget_ring();
-        }
     }
 }
 

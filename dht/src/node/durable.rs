@@ -44,7 +44,7 @@ impl DhtNode {
         }
         let retired = replay.predecessor.into_iter().collect();
         let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, retired, ..NodeRecord::default() });
-        check(&config, &stored, me)?;
+        check_may_run(&config, &stored, me)?;
         let mut node = DhtNode::new(config, me, client_addr, seed, now);
         node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);
         let ctx = &mut node.ctx;
@@ -66,9 +66,11 @@ impl DhtNode {
         node.joining.bootstrap.restore_history(stored.bootstrapped);
         if stored.ring.is_some() {
             replay.apply_deferred();
-            for (id, r) in &replay.replicas {
-                journal.pin(*id, Some(r.pin));
-                journal.replay_work.extend((r.work_bytes > 0).then_some((*id, r.work_bytes)));
+            for (id, replica) in &replay.replicas {
+                journal.pin(*id, Some(replica.pin));
+                if replica.work_bytes > 0 {
+                    journal.replay_work.insert(*id, replica.work_bytes);
+                }
             }
         } else {
             // Any replicas are of a new ring that was still on probation, the wait before it first serves. They are dropped.
@@ -105,11 +107,11 @@ impl DhtNode {
         self.joining.bootstrap.restore_ring(founders, founder_profiles, info.replaced);
         self.joining.become_member(ctx, false);
         self.replicas.restore_removals(ring.removed_at);
-        for mut r in replay.replicas.into_values() {
-            if ring.independent.contains(r.partition.id) {
-                r.partition.provenance = Provenance::Independent;
+        for mut replica in replay.replicas.into_values() {
+            if ring.independent.contains(replica.partition.id) {
+                replica.partition.provenance = Provenance::Independent;
             }
-            self.replicas.restore(ctx, r.partition, r.is_damaged);
+            self.replicas.restore(ctx, replica.partition, replica.is_damaged);
         }
         addresses.into_iter().for_each(|addr| greetings::greet_address(ctx, addr));
         Ok(())
@@ -184,8 +186,36 @@ impl DhtNode {
         u64::try_from(3 * self.replicas.bytes() + self.ctx.config.wal_slack_bytes).unwrap_or(u64::MAX)
     }
 
+    /// This node's own state, as it is written to the WAL.
     fn node_record(&self) -> NodeRecord {
         let ctx = &self.ctx;
+        // A partition may need a memory-only member's proof of death for its quorum. The others can be forgotten.
+        let memory_only_voters = self.replicas.memory_only_members();
+        let is_proof_needed = |id: &NodeId| {
+            (memory_only_voters.contains(id) || ctx.members.get(*id).is_some())
+                && !ctx.peers.retired.contains(id)
+        };
+        NodeRecord {
+            id: ctx.me.id,
+            boots: ctx.boots.marks.clone(),
+            is_outdated: false,
+            has_left: false,
+            feature_level: ctx.peers.feature_level,
+            ring: self.ring_record(|id| memory_only_voters.contains(&id)),
+            bootstrapped: self.joining.bootstrap.history().collect(),
+            dead: ctx.process.dead().filter(is_proof_needed).collect(),
+            retired: ctx.peers.retired.iter().copied().collect(),
+            machine_zone: ctx.machine_zone(ctx.me.id).cloned(),
+        }
+    }
+
+    /// What this node stores about its ring, if it is a member of one.
+    fn ring_record(&self, is_memory_only_voter: impl Fn(NodeId) -> bool) -> Option<RingRecord> {
+        let ctx = &self.ctx;
+        if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
+            return None;
+        }
+        let info = self.joining.bootstrap.ring_info(ctx)?;
         // The grace period of an absent member starts again after a restart.
         let entry = |m: &Member| {
             let is_kept = m.is_in_ring() || m.is_in_grace_period(ctx.now, ctx.config.replace_after);
@@ -198,16 +228,11 @@ impl DhtNode {
                 ..m.info.clone()
             }
         };
-        // A partition may need a memory-only member's proof of death for its quorum. The others can be forgotten.
-        let voters = self.replicas.memory_only_members();
         let is_stored = |m: &&Member| {
             let id = m.info.node.id;
-            m.is_in_ring() || m.is_absent() || voters.contains(&id) && !ctx.process.is_dead(id)
+            m.is_in_ring() || m.is_absent() || (is_memory_only_voter(id) && !ctx.process.is_dead(id))
         };
-        let is_proof_needed = |id: &NodeId| voters.contains(id) || ctx.members.get(*id).is_some();
-        let is_member = matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving);
-        let info = if is_member { self.joining.bootstrap.ring_info(ctx) } else { None };
-        let ring = info.map(|info| RingRecord {
+        Some(RingRecord {
             info,
             position: ctx.members.me().position,
             founders: self.joining.bootstrap.founders().to_vec(),
@@ -220,23 +245,7 @@ impl DhtNode {
             // it.
             layouts: ctx.peers.feature_level.includes(Level::L5).then(|| (ctx.founding_layout, ctx.layout())),
             first_version: ctx.first_version,
-        });
-        NodeRecord {
-            id: ctx.me.id,
-            boots: ctx.boots.marks.clone(),
-            is_outdated: false,
-            has_left: false,
-            feature_level: ctx.peers.feature_level,
-            ring,
-            bootstrapped: self.joining.bootstrap.history().collect(),
-            dead: ctx
-                .process
-                .dead()
-                .filter(|id| is_proof_needed(id) && !ctx.peers.retired.contains(id))
-                .collect(),
-            retired: ctx.peers.retired.iter().copied().collect(),
-            machine_zone: ctx.machine_zone(ctx.me.id).cloned(),
-        }
+        })
     }
 }
 
@@ -250,7 +259,7 @@ fn outdate(mut member: MemberInfo) -> MemberInfo {
     member
 }
 
-fn check(config: &Config, stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
+fn check_may_run(config: &Config, stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
     if stored.id != me.id {
         Err(RestoreError::WrongNode(stored.id))
     } else if !config.feature_level_max().includes(stored.feature_level) {

@@ -12,7 +12,7 @@
 //! 1. Until a node is filled, lack of room does not excuse the replica of an under-replicated partition.
 //! 2. A partition counts as under-replicated unless there is evidence that it is not.
 
-use super::configurations::{Configuration, do_all_claim, live_claims};
+use super::configurations::{Configuration, has_all_claims, live_claims};
 use super::{DhtNode, health};
 use crate::context::Context;
 use crate::rebalance::room::FillStage;
@@ -33,6 +33,14 @@ pub(super) struct MissingReplicas {
     has_loss: bool,
 }
 
+/// The partitions that keep a filling node unready, because they lack a replica or may lack one.
+#[derive(Debug, Default)]
+struct Endangered {
+    partitions: BTreeSet<PartitionId>,
+    /// Whether one of them is known to be under-replicated.
+    has_loss: bool,
+}
+
 /// Whether a node has started without the replicas that an earlier process may have held.
 fn has_started_empty(ctx: &Context) -> bool {
     ctx.me.id.kind() != NodeKind::Gateway && ctx.boots.current().boot == 0
@@ -40,7 +48,8 @@ fn has_started_empty(ctx: &Context) -> bool {
 
 /// Whether fewer of a partition's members are up than it should have copies.
 fn is_short(ctx: &Context, c: &Configuration, is_up: fn(MemberCondition) -> bool) -> bool {
-    c.members.iter().filter(|id| is_up(ctx.member(**id))).count() < ctx.copies().min(ctx.hash_ring().len())
+    let members_up = c.members.iter().filter(|id| is_up(ctx.member(**id))).count();
+    members_up < ctx.copies().min(ctx.hash_ring().len())
 }
 
 impl DhtNode {
@@ -58,20 +67,15 @@ impl DhtNode {
         let is_missing = |id: &PartitionId| !self.is_member_of(*id);
         // Without overrides, the computed placement is the target, and lists this node's partitions directly.
         if ctx.placement.overrides().iter().next().is_none() {
-            return ctx
-                .placement
-                .computed()
-                .partitions_on(ctx.me.id)
-                .into_iter()
-                .filter(is_missing)
-                .collect();
+            let placed_here = ctx.placement.computed().partitions_on(ctx.me.id);
+            return placed_here.into_iter().filter(is_missing).collect();
         }
         let is_target = |id: &PartitionId| ctx.target_members(*id).iter().any(|n| n.id == ctx.me.id);
         ctx.partitions.all().filter(is_missing).filter(is_target).collect()
     }
 
-    /// The partitions that keep a filling node unready, and whether one of them is known to be under-replicated.
-    fn endangered(&self, targets: &BTreeSet<PartitionId>) -> (BTreeSet<PartitionId>, bool) {
+    /// `targets` are the partitions that this node should hold, and does not.
+    fn endangered(&self, targets: &BTreeSet<PartitionId>) -> Endangered {
         let ctx = &self.ctx;
         // Of a leader whose claims are missing, this node knows only how many of its partitions lack a member.
         let is_any_short = ctx.hash_ring().len() <= ctx.copies()
@@ -79,24 +83,25 @@ impl DhtNode {
         let is_quiet = |id| !ctx.member(id).is_responsive();
         // A presumed partition is in doubt if no member claims it although all claims have arrived, or if this node has just
         // joined and a silent member may turn out to have failed.
-        let expects_news = do_all_claim(ctx)
-            || self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_quiet(m.info.node.id));
-        let (mut endangered, mut has_loss) = (BTreeSet::new(), false);
+        let expects_news = has_all_claims(ctx)
+            || (self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_quiet(m.info.node.id)));
+        let mut endangered = Endangered::default();
         // Beside durable members, a memory-only node can have held only the replicas that the placement leaves to it.
         let awaits_only_targets = ctx.placement.has_durable() && !ctx.me.id.is_durable();
         for c in self.configurations() {
-            if self.is_member_of(c.partition) || awaits_only_targets && !targets.contains(&c.partition) {
+            if self.is_member_of(c.partition) || (awaits_only_targets && !targets.contains(&c.partition)) {
                 continue;
             }
             // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be (invariant 2).
-            let (is_lost, is_doubtful) = match c.is_presumed {
-                true => (is_any_short, expects_news),
-                false => (is_short(ctx, &c, |m| m.is_running()), is_short(ctx, &c, |m| m.is_responsive())),
-            };
-            has_loss |= is_lost;
-            endangered.extend((is_lost || is_doubtful || c.is_unclaimed).then_some(c.partition));
+            let is_lost = if c.is_presumed { is_any_short } else { is_short(ctx, &c, |m| m.is_running()) };
+            let is_doubtful =
+                if c.is_presumed { expects_news } else { is_short(ctx, &c, |m| m.is_responsive()) };
+            endangered.has_loss |= is_lost;
+            if is_lost || is_doubtful || c.is_unclaimed {
+                endangered.partitions.insert(c.partition);
+            }
         }
-        (endangered, has_loss)
+        endangered
     }
 
     /// The replicas that this node lacks. An impaired node takes none.
@@ -109,15 +114,14 @@ impl DhtNode {
             return MissingReplicas::default();
         }
         let targets = self.missing_targets();
-        let (endangered, has_loss) =
-            if self.is_filling() { self.endangered(&targets) } else { Default::default() };
+        let endangered = if self.is_filling() { self.endangered(&targets) } else { Endangered::default() };
         let (refused, expected): (BTreeSet<PartitionId>, _) =
             targets.into_iter().partition(|id| self.snapshots.is_refused(ctx, *id));
         MissingReplicas {
-            awaited: expected.union(&endangered).count(),
+            awaited: expected.union(&endangered.partitions).count(),
             refused: refused.len(),
-            awaited_without_room: refused.intersection(&endangered).count(),
-            has_loss,
+            awaited_without_room: refused.intersection(&endangered.partitions).count(),
+            has_loss: endangered.has_loss,
         }
     }
 
@@ -133,8 +137,10 @@ impl DhtNode {
         }
         let (ctx, room) = (&self.ctx, &mut self.snapshots.room);
         let is_open = room.stage == FillStage::Restoring
-            || !ctx.placement.has_durable() && live_claims(ctx).any(|(_, claims)| claims.is_restoring);
-        if core::mem::replace(&mut room.is_reserve_open, is_open) != is_open {
+            || (!ctx.placement.has_durable() && live_claims(ctx).any(|(_, claims)| claims.is_restoring));
+        if room.is_reserve_open != is_open {
+            room.is_reserve_open = is_open;
+            // The senders of snapshots learn of the reserve from this node's load.
             self.next_load_report = ctx.now;
         }
     }

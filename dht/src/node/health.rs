@@ -4,7 +4,7 @@
 //! operation's deadline. A replica is *stopped* if it has violated an invariant. A leader *claims* its partitions by gossip.
 
 use super::DhtNode;
-use super::configurations::{claimants, claimed_out_of_reach, do_all_claim};
+use super::configurations::{claimants, claimed_out_of_reach, has_all_claims};
 use crate::context::Context;
 use crate::partition::Partition;
 use messages::api::AvailabilityStatus;
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 impl DhtNode {
     /// A stopped replica's node still answers pings, so its followers learn only from gossip that it does not lead.
     pub(super) fn react_to_stopped_replicas(&mut self) {
-        let stopped: Vec<(PartitionId, NodeRef)> = listed(&self.ctx, |h| &h.stopped).collect();
+        let stopped: Vec<(PartitionId, NodeRef)> = reported_items(&self.ctx, |h| &h.stopped).collect();
         for (id, node) in stopped {
             self.replicas.on_replica_stopped(&mut self.ctx, id, node.id);
         }
@@ -24,11 +24,11 @@ impl DhtNode {
     /// The partitions in which this node finds no leader, although one serves the other nodes.
     fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
         // A stuck partition fails for all nodes, and is reported as stuck instead.
-        let is_shared = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
+        let fails_for_all = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
         let mut unserved: BTreeSet<PartitionId> =
-            self.overdue_replicas().filter(|p| !is_shared(p)).map(|p| p.id).collect();
+            self.overdue_replicas().filter(|p| !fails_for_all(p)).map(|p| p.id).collect();
         // If all claims are known, a partition that no member claims has no leader for the other nodes either.
-        if !unserved.is_empty() && do_all_claim(&self.ctx) {
+        if !unserved.is_empty() && has_all_claims(&self.ctx) {
             let claimed = claimants(&self.ctx);
             unserved.retain(|id| claimed[id.index()].is_some());
         }
@@ -43,19 +43,18 @@ impl DhtNode {
             let other = ctx.member_info(other)?.node;
             Some((node.min(other), node.max(other)))
         };
-        let refused = |(node, h): (NodeRef, &Health)| {
-            Some((node, usize::try_from(h.replicas_refused).ok().filter(|n| *n > 0)?))
+        let relayed_links: BTreeSet<(NodeRef, NodeRef)> =
+            reported_items(ctx, |h| &h.relayed).filter_map(link).collect();
+        let refused = |(node, health): (NodeRef, &Health)| {
+            let count = usize::try_from(health.replicas_refused).ok()?;
+            if count > 0 { Some((node, count)) } else { None }
         };
-        let stuck: Vec<(PartitionId, NodeRef)> = listed(ctx, |h| &h.stuck).collect();
+        let stuck: Vec<(PartitionId, NodeRef)> = reported_items(ctx, |h| &h.stuck).collect();
         AvailabilityStatus {
             impaired: ctx.live_members().filter_map(|m| Some((m.node, ctx.impairment(m)?))).collect(),
-            relayed_links: listed(ctx, |h| &h.relayed)
-                .filter_map(link)
-                .collect::<BTreeSet<_>>()
-                .into_iter()
-                .collect(),
+            relayed_links: relayed_links.into_iter().collect(),
             replicas_refused: reports(ctx).filter_map(refused).collect(),
-            stopped: listed(ctx, |h| &h.stopped).collect(),
+            stopped: reported_items(ctx, |h| &h.stopped).collect(),
             diverged: self.verifier.alarms.recently_diverged(ctx.now),
             disputed: self.verifier.alarms.disputed(),
             partitions_unserved: self.unserved_count(&stuck),
@@ -71,7 +70,7 @@ pub(super) fn reports(ctx: &Context) -> impl Iterator<Item = (NodeRef, &Health)>
 }
 
 /// The items of one list in all reports, each with the member that reports it.
-fn listed<T: Copy + 'static>(
+fn reported_items<T: Copy + 'static>(
     ctx: &Context,
     list: fn(&Health) -> &Vec<T>,
 ) -> impl Iterator<Item = (T, NodeRef)> {

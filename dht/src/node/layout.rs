@@ -39,42 +39,56 @@ struct Moves {
     lost: u64,
 }
 
-/// The number of partitions that do not have their target members, and the moves of each node.
-fn compare(
-    ctx: &Context,
-    placement: &Placement,
-    configurations: &[Configuration],
-) -> (usize, BTreeMap<NodeId, Moves>) {
-    let (mut pending, mut moves) = (0, BTreeMap::<NodeId, Moves>::new());
+/// What separates the present members of the partitions from a placement.
+#[derive(Debug, Default)]
+struct Differences {
+    /// The number of partitions that do not have their target members.
+    partitions_pending: usize,
+    moves: BTreeMap<NodeId, Moves>,
+}
+
+fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration]) -> Differences {
+    let mut differences = Differences::default();
     for c in configurations {
         let targets = placement.overridden(c.partition, ctx.placement.overrides().members(c.partition));
         // If the members are only presumed from the placement, nothing shows that the partition has arrived there.
         let mut is_pending = c.is_presumed;
         for id in c.members.iter() {
-            let (own, is_lost) = (moves.entry(*id).or_default(), targets.iter().all(|n| n.id != *id));
-            (own.held, own.lost) = (own.held + 1, own.lost + u64::from(is_lost));
-            is_pending |= is_lost;
+            let moves = differences.moves.entry(*id).or_default();
+            moves.held += 1;
+            if targets.iter().all(|n| n.id != *id) {
+                moves.lost += 1;
+                is_pending = true;
+            }
         }
         for new in targets.iter().filter(|n| !c.members.contains(&n.id)) {
-            moves.entry(new.id).or_default().gained += 1;
+            differences.moves.entry(new.id).or_default().gained += 1;
             is_pending = true;
         }
-        pending += usize::from(is_pending);
+        if is_pending {
+            differences.partitions_pending += 1;
+        }
     }
-    (pending, moves)
+    differences
 }
 
 /// What the layout `wanted` requires. Sizes are estimated from the mean replica.
 fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> LayoutReport {
-    let (before, computed) = (ctx.layout(), ctx.placement.computed());
-    let changed = (wanted != before).then(|| computed.with_layout(wanted));
-    let (partitions_pending, moves) = compare(ctx, changed.as_ref().unwrap_or(computed), configurations);
-    let of = |m: &MemberInfo| moves.get(&m.node.id).copied().unwrap_or_default();
-    let bytes = ctx.live_holders().map(|m| m.load.data_bytes).fold(0, u64::saturating_add);
-    let replica_bytes = bytes / ctx.live_holders().map(|m| of(m).held).sum::<u64>().max(1);
+    let before = ctx.layout();
+    let computed = ctx.placement.computed();
+    let changed = if wanted == before { None } else { Some(computed.with_layout(wanted)) };
+    let Differences { partitions_pending, moves } =
+        compare(ctx, changed.as_ref().unwrap_or(computed), configurations);
+    let moves_of = |m: &MemberInfo| moves.get(&m.node.id).copied().unwrap_or_default();
+
+    let total_bytes = ctx.live_holders().map(|m| m.load.data_bytes).fold(0, u64::saturating_add);
+    let total_replicas: u64 = ctx.live_holders().map(|m| moves_of(m).held).sum();
+    let replica_bytes = total_bytes / total_replicas.max(1);
     let forecast = |m: &MemberInfo| {
-        let [gained, lost] = [of(m).gained, of(m).lost].map(|count| count.saturating_mul(replica_bytes));
-        Forecast { node: m.node, data_bytes: m.load.data_bytes.saturating_add(gained).saturating_sub(lost) }
+        let gained_bytes = moves_of(m).gained.saturating_mul(replica_bytes);
+        let lost_bytes = moves_of(m).lost.saturating_mul(replica_bytes);
+        let data_bytes = m.load.data_bytes.saturating_add(gained_bytes).saturating_sub(lost_bytes);
+        Forecast { node: m.node, data_bytes }
     };
     let replicas_to_copy = moves.values().map(|m| usize::try_from(m.gained).unwrap_or(0)).sum();
     LayoutReport {
@@ -89,7 +103,7 @@ fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> Layo
         partitions_pending,
         replicas_to_copy,
         bytes_to_copy: to_u64(replicas_to_copy).saturating_mul(replica_bytes),
-        receivers: ctx.live_holders().filter(|m| of(m).gained > 0).map(forecast).collect(),
+        receivers: ctx.live_holders().filter(|m| moves_of(m).gained > 0).map(forecast).collect(),
         outdated: ctx
             .live_holders()
             .filter(|m| !ctx.layout_of(m).has_settings_of(before))
@@ -110,12 +124,19 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
         return Some(LayoutRefusal::Impaired(f.node));
     }
     // A member that has reported no load yet cannot be judged, and is left out.
-    let used = |f: &Forecast| {
-        let load = ctx.member_info(f.node.id).map(|m| m.load).filter(|load| *load != Load::default())?;
-        Some((Load { data_bytes: f.data_bytes, ..load }.per_mille_with(0), f.node))
+    let used_per_mille = |forecast: &Forecast| {
+        let load = ctx.member_info(forecast.node.id)?.load;
+        if load == Load::default() {
+            return None;
+        }
+        let load_after = Load { data_bytes: forecast.data_bytes, ..load };
+        Some((load_after.per_mille_with(0), forecast.node))
     };
-    let (per_mille, node) = report.receivers.iter().filter_map(used).max()?;
-    (per_mille > LayoutReport::USED_PER_MILLE_MAX).then_some(LayoutRefusal::TooFull(node, per_mille))
+    let (per_mille, fullest) = report.receivers.iter().filter_map(used_per_mille).max()?;
+    if per_mille > LayoutReport::USED_PER_MILLE_MAX {
+        return Some(LayoutRefusal::TooFull(fullest, per_mille));
+    }
+    None
 }
 
 /// The layout that results from a change.

@@ -7,7 +7,7 @@ use super::DhtNode;
 use super::configurations::claimants;
 use crate::partition::Partition;
 use messages::api::{KeyLocation, PartitionView, ScannedKey};
-use ring::{NodeRef, Offset, PartitionId, Position, Slot};
+use ring::{NodeRef, PartitionId, Position, Slot};
 use store::{Key, RecordRef};
 
 /// The most keys in one page of a scan.
@@ -15,14 +15,28 @@ const SCAN_MAX: usize = 1000;
 /// The most bytes in such a page, unless it has only one key. A full node has little memory for responses.
 const SCAN_BYTES_MAX: usize = 1 << 20;
 
-/// A record that a scan has found, with its position and key.
-type HeldRecord<'a> = ((Position, &'a Key), &'a Partition, RecordRef<'a>);
+/// A scan drops the records beyond its page whenever it holds this many.
+const HELD_MAX: usize = 4 * SCAN_MAX;
+
+/// A record that a scan has found.
+struct HeldRecord<'a> {
+    position: Position,
+    key: &'a Key,
+    partition: &'a Partition,
+    record: RecordRef<'a>,
+}
+
+impl<'a> HeldRecord<'a> {
+    fn sort_key(&self) -> (Position, &'a Key) {
+        (self.position, self.key)
+    }
+}
 
 /// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
 fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
     let has_more = held.len() > SCAN_MAX;
     if has_more {
-        held.select_nth_unstable_by_key(SCAN_MAX, |(sort_key, ..)| *sort_key);
+        held.select_nth_unstable_by_key(SCAN_MAX, HeldRecord::sort_key);
         held.truncate(SCAN_MAX);
     }
     has_more
@@ -36,13 +50,11 @@ impl DhtNode {
             Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
             None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),
         };
-        let is_member = |n: &NodeRef| members.contains(n);
         let mut others = members.iter().filter(|n| !targets.contains(n));
         // A target that is a member keeps its slot. The slot of any other target goes to a member that is not a target.
-        let mut slots: Vec<NodeRef> = targets
-            .iter()
-            .filter_map(|n| Some(*n).filter(is_member).or_else(|| others.next().copied()))
-            .collect();
+        let occupant =
+            |target: &NodeRef| if members.contains(target) { Some(*target) } else { others.next().copied() };
+        let mut slots: Vec<NodeRef> = targets.iter().filter_map(occupant).collect();
         slots.extend(others);
         slots
     }
@@ -54,10 +66,15 @@ impl DhtNode {
 
     /// Whether a scan finds this node's replica in a slot of the key space. Clients ask only for the slots with which the ring
     /// was created, so further members share those.
+    ///
+    /// For example, with three slots, the members A to E are in the slots 0, 1, 2, 0 and 1. With only A and B, the slots have
+    /// A, B and A.
     fn answers_for(&self, id: PartitionId, slot: Slot) -> bool {
-        let (members, slots) = (self.members_by_slot(id), usize::from(self.ctx.partitions.space().factor()));
-        let places = members.iter().cycle().take(members.len().max(slots));
-        places.skip(slot.into()).step_by(slots).any(|n| *n == self.ctx.me)
+        let members = self.members_by_slot(id);
+        let slot_count = usize::from(self.ctx.partitions.space().factor());
+        let places = members.iter().cycle().take(members.len().max(slot_count));
+        let mut in_slot = places.skip(slot.into()).step_by(slot_count);
+        in_slot.any(|n| *n == self.ctx.me)
     }
 
     pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
@@ -100,40 +117,48 @@ impl DhtNode {
             for p in self.replicas.iter() {
                 let extent = self.ctx.partitions.extent(p.id);
                 let (lo, hi) = (space.position(slot, extent.lo), space.position(slot, extent.hi));
-                if hi < from
-                    || lo > to
-                    || after.is_some_and(|(a, _)| hi < *a)
-                    || !self.answers_for(p.id, slot)
-                {
+                let is_out_of_range =
+                    hi < from || lo > to || after.is_some_and(|(position, _)| hi < *position);
+                if is_out_of_range || !self.answers_for(p.id, slot) {
                     continue;
-                } else if held.len() >= SCAN_MAX {
+                }
+                if held.len() >= SCAN_MAX {
                     // Partitions are visited in the order of their positions.
                     has_more = true;
                     break;
                 }
                 for (key, record) in p.records.iter() {
-                    let offset: Offset = self.ctx.partitions.locate(key.as_bytes()).2;
-                    let sort_key = (space.position(slot, offset), key);
-                    if sort_key.0 < from || sort_key.0 > to || after.is_some_and(|a| sort_key <= (a.0, &a.1))
-                    {
+                    let (_, _, offset) = self.ctx.partitions.locate(key.as_bytes());
+                    let position = space.position(slot, offset);
+                    let is_on_earlier_page = |(last_position, last_key): &(Position, Key)| {
+                        (position, key) <= (*last_position, last_key)
+                    };
+                    if position < from || position > to || after.is_some_and(is_on_earlier_page) {
                         continue;
                     }
-                    held.push((sort_key, p, record));
+                    held.push(HeldRecord { position, key, partition: p, record });
                     // A partition's keys are not in the order of their positions, so all are visited. This bounds the memory
                     // for that.
-                    if held.len() >= 4 * SCAN_MAX {
+                    if held.len() >= HELD_MAX {
                         has_more |= keep_first_page(&mut held);
                     }
                 }
             }
         }
         has_more |= keep_first_page(&mut held);
-        held.sort_unstable_by_key(|(sort_key, ..)| *sort_key);
-        let view = |((position, key), p, r): HeldRecord<'_>| {
-            let ttl = p.ttl(&self.ctx, key);
-            Some(ScannedKey { position, key: key.clone(), value: r.to_value()?, version: r.version, ttl })
+        held.sort_unstable_by_key(HeldRecord::sort_key);
+        let view = |HeldRecord { position, key, partition, record }: HeldRecord<'_>| {
+            let ttl = partition.ttl(&self.ctx, key);
+            Some(ScannedKey {
+                position,
+                key: key.clone(),
+                value: record.to_value()?,
+                version: record.version,
+                ttl,
+            })
         };
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for scanned in held.into_iter().filter_map(view) {
             bytes += scanned.key.as_bytes().len() + scanned.value.as_bytes().len();
             if bytes > SCAN_BYTES_MAX && !page.is_empty() {

@@ -49,6 +49,17 @@ const SLOW_DISK_HOLD_FACTOR: u32 = 10;
 const FIGURES_PER_SECOND: usize = 12;
 /// A change is large if it exceeds this part of the memory that was free.
 const LARGE_CHANGE_DIVISOR: u64 = 100;
+/// A change of the leader load is large if it exceeds this part of the reported one.
+const LARGE_LEADER_CHANGE_DIVISOR: u32 = 8;
+
+/// How long a replica has been waiting for progress (see [`is_waiting`]).
+#[derive(Clone, Copy, Debug)]
+struct Standstill {
+    /// The replica's decided index.
+    chosen: Index,
+    /// The running time since which that has not changed.
+    since: Time,
+}
 
 /// The part of a node's entry that every write changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,9 +73,11 @@ impl Figures {
     /// Whether other members could decide differently than by the `reported` figures.
     fn differ_much(self, reported: Figures) -> bool {
         let free = |f: Figures| f.load.data_bytes_max.saturating_sub(f.load.data_bytes);
+        let memory_change = free(self).abs_diff(free(reported));
+        let leader_change = self.load.leader_load.abs_diff(reported.load.leader_load);
         (self.keys == 0) != (reported.keys == 0)
-            || free(self).abs_diff(free(reported)) > free(reported) / LARGE_CHANGE_DIVISOR
-            || self.load.leader_load.abs_diff(reported.load.leader_load) > reported.load.leader_load / 8
+            || memory_change > free(reported) / LARGE_CHANGE_DIVISOR
+            || leader_change > reported.load.leader_load / LARGE_LEADER_CHANGE_DIVISOR
     }
 }
 
@@ -84,14 +97,14 @@ pub(super) struct Monitor {
     sampled_at: Time,
     /// How late timers fire, as a moving average over about ten samples.
     delay: Duration,
-    reported_ms: u16,
+    reported_delay_ms: u16,
     /// The packet size limit of each peer whose connection has one.
     packet_limits: BTreeMap<NodeId, u16>,
     impaired_since: Option<Time>,
     /// The rounds of maintenance since the figures were last brought up to date.
     figures_age: usize,
-    /// The replicas that have no leader or lead undecided entries: the decided index, and since when it has stood.
-    waiting: BTreeMap<PartitionId, (Index, Time)>,
+    /// The replicas that have no leader or lead undecided entries.
+    waiting: BTreeMap<PartitionId, Standstill>,
 }
 
 impl Monitor {
@@ -113,14 +126,14 @@ impl Monitor {
 
     /// The delay to gossip. It is rounded to a power of two, because every change is sent to the whole ring.
     pub(super) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
-        let late = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
-        let late = if late < NORMAL_DELAY_MS { 0 } else { late.next_power_of_two() / 2 };
+        let delay_ms = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
+        let delay_ms = if delay_ms < NORMAL_DELAY_MS { 0 } else { delay_ms.next_power_of_two() / 2 };
         // A higher delay is reported at once, and a lower one only after `DELAY_HOLD`.
-        if late >= self.reported_ms || !self.delayed.check(now, DELAY_HOLD) {
-            self.reported_ms = late;
+        if delay_ms >= self.reported_delay_ms || !self.delayed.check(now, DELAY_HOLD) {
+            self.reported_delay_ms = delay_ms;
             self.delayed.impose(now);
         }
-        self.reported_ms
+        self.reported_delay_ms
     }
 
     /// Chooses the figures to gossip, once a second. Every change reaches the whole ring, so in a large ring a small change
@@ -163,8 +176,11 @@ impl Monitor {
     /// When the verdict of a stalled disk ends or, without that verdict, when the sync in flight would count as a stall.
     pub(super) fn next_disk_check(&self, ctx: &Context) -> Option<Time> {
         let stall_after = ctx.config.disk_stall_after;
-        let end = self.stalled.holds.then(|| self.stalled.observed_at + stall_after * SLOW_DISK_HOLD_FACTOR);
-        end.or_else(|| Some(ctx.journal.as_ref()?.in_flight.as_ref()?.1 + stall_after))
+        if self.stalled.holds {
+            return Some(self.stalled.observed_at + stall_after * SLOW_DISK_HOLD_FACTOR);
+        }
+        let (_, issued_at) = ctx.journal.as_ref()?.in_flight.as_ref()?;
+        Some(*issued_at + stall_after)
     }
 
     /// Whether this node has caught up since it started, and since it was last considered dead.
@@ -231,24 +247,36 @@ impl DhtNode {
         }
     }
 
-    /// Measures this node's lasting faults, and returns them for gossip.
-    pub(super) fn check_health(&mut self) -> Option<Arc<Health>> {
+    /// Notes which replicas wait for progress, and since when they have made none.
+    fn track_waiting_replicas(&mut self) {
         let (ctx, monitor) = (&self.ctx, &mut self.monitor);
-        let stands_since = |p: &Partition| {
-            monitor.waiting.get(&p.id).filter(|w| w.0 == p.log.chosen()).map_or(ctx.running_time, |w| w.1)
+        let standstill = |p: &Partition| match monitor.waiting.get(&p.id) {
+            Some(known) if known.chosen == p.log.chosen() => *known,
+            Some(_) | None => Standstill { chosen: p.log.chosen(), since: ctx.running_time },
         };
         let waiting = self.replicas.iter().filter(|p| is_waiting(ctx, p));
-        monitor.waiting = waiting.map(|p| (p.id, (p.log.chosen(), stands_since(p)))).collect();
+        monitor.waiting = waiting.map(|p| (p.id, standstill(p))).collect();
+    }
 
+    /// Measures this node's lasting faults, and returns them for gossip.
+    pub(super) fn check_health(&mut self) -> Option<Arc<Health>> {
+        self.track_waiting_replicas();
+        let ctx = &self.ctx;
         let impairment = ctx.impairment(ctx.members.me());
-        monitor.impaired_since = impairment.map(|_| monitor.impaired_since.unwrap_or(ctx.now));
-        let impaired_for = monitor.impaired_since.map(|since| ctx.now.since(since));
+        if impairment.is_some() {
+            self.monitor.impaired_since.get_or_insert(ctx.now);
+        } else {
+            self.monitor.impaired_since = None;
+        }
+        let wants_replacement =
+            self.monitor.impaired_since.is_some_and(|since| ctx.now.since(since) >= ctx.config.replace_after);
+        // For each under-replicated partition, how many more members it can lose.
         let short: Vec<usize> =
             self.led_off_target().into_iter().filter_map(|id| self.spare_members_if_short(id)).collect();
         let relayed_for = ctx.timeout(Timing::BrokenLink);
         let health = Health {
             impairment,
-            wants_replacement: impaired_for >= Some(ctx.config.replace_after),
+            wants_replacement,
             replicas_refused: count(self.missing_replicas().refused),
             partitions_short: count(short.len()),
             short_tolerates: short.iter().min().map_or(0, |spare| u8::try_from(*spare).unwrap_or(u8::MAX)),
@@ -263,11 +291,15 @@ impl DhtNode {
 
     /// The replicas that have been waiting for longer than any operation does.
     pub(super) fn overdue_replicas(&self) -> impl Iterator<Item = &Partition> {
-        self.monitor.waiting.iter().filter_map(|(id, (chosen, since))| {
-            let is_overdue = self.ctx.running_time.since(*since) >= self.ctx.config.operation_deadline;
-            self.replicas
-                .get(*id)
-                .filter(|p| is_overdue && p.log.chosen() == *chosen && is_waiting(&self.ctx, p))
+        self.monitor.waiting.iter().filter_map(|(id, standstill)| {
+            let p = self.replicas.get(*id)?;
+            let is_overdue =
+                self.ctx.running_time.since(standstill.since) >= self.ctx.config.operation_deadline;
+            if is_overdue && p.log.chosen() == standstill.chosen && is_waiting(&self.ctx, p) {
+                Some(p)
+            } else {
+                None
+            }
         })
     }
 
@@ -290,7 +322,8 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         let before = ctx.members.me().health.as_ref().map(|h| h.relayed.clone()).unwrap_or_default();
         let broken = relayed.iter().filter(|id| !before.contains(id));
-        for id in broken.chain(before.iter().filter(|id| !relayed.contains(id))) {
+        let healed = before.iter().filter(|id| !relayed.contains(id));
+        for id in broken.chain(healed) {
             if let Some(to) = ctx.member_info(*id).map(|m| m.node) {
                 let via = if relayed.contains(id) { ctx.members.relay_to(*id) } else { None };
                 ctx.emit(Event::LinkRelayed { to, via });

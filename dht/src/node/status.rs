@@ -6,7 +6,7 @@
 
 use crate::admin::{listing, removal};
 use crate::context::Context;
-use crate::node::configurations::{Configuration, do_all_claim, local_members};
+use crate::node::configurations::{Configuration, has_all_claims, local_members};
 use crate::node::{DhtNode, health};
 use crate::partition::Partition;
 use core::time::Duration;
@@ -35,18 +35,22 @@ struct FaultTolerance {
 impl FaultTolerance {
     /// The fault tolerance of one partition with these members.
     fn of(ctx: &Context, members: &[NodeId]) -> FaultTolerance {
-        let full = ctx.copies().min(ctx.hash_ring().len());
+        let wanted = ctx.copies().min(ctx.hash_ring().len());
         let is_missed = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
-        let count =
-            |is: fn(MemberCondition) -> bool| members.iter().filter(|id| is(ctx.member(**id))).count();
-        let (healthy, voting) = (count(|m| m.takes_replicas()), count(|m| m.votes(Vote::Eventually)));
-        let (quorum, dead) = (members.len() / 2 + 1, count(|m| m.is_proved_dead));
+        let count = |accepts: fn(MemberCondition) -> bool| {
+            members.iter().filter(|id| accepts(ctx.member(**id))).count()
+        };
+        let healthy = count(|m| m.takes_replicas());
+        let voting = count(|m| m.votes(Vote::Eventually));
+        let dead = count(|m| m.is_proved_dead);
+        let quorum = members.len() / 2 + 1;
         // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
-        let is_available = voting >= quorum || dead > 0 && dead < quorum && voting + dead == members.len();
-        // Silent memory-only members leave the hash ring, and so lower `full`, even if their partitions cannot replace them.
+        let can_drop_dead = dead > 0 && dead < quorum && voting + dead == members.len();
+        let is_available = voting >= quorum || can_drop_dead;
+        // Silent memory-only members leave the hash ring, and so lower `wanted`, even if their partitions cannot replace them.
         // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
         FaultTolerance {
-            under_replicated: usize::from(voting < full || !is_available || members.iter().any(is_missed)),
+            under_replicated: usize::from(voting < wanted || !is_available || members.iter().any(is_missed)),
             without_quorum: usize::from(!is_available),
             tolerated: healthy.saturating_sub(quorum),
             unclaimed: 0,
@@ -64,64 +68,89 @@ impl FaultTolerance {
     }
 }
 
-/// The partitions that still wait for an absent member, and the failures that they tolerate, judged by the replicas that the
-/// live members report. Each node has its own grace period, so this node's target placement may be ahead of a leader's.
-fn left_with_absent_members(ctx: &Context, configurations: &[Configuration]) -> Option<(usize, usize)> {
-    let sizes = configurations.iter().map(|c| c.members.len());
+/// An estimate of the partitions that still wait for an absent member.
+#[derive(Clone, Copy, Debug)]
+struct AbsenceEstimate {
+    partitions: usize,
+    /// The further failures that they tolerate.
+    tolerated: usize,
+}
+
+/// Judges by the numbers of replicas that the live members report, and returns `None` if no partition seems to wait. Each node
+/// has its own grace period, so this node's target placement may be ahead of a leader's.
+///
+/// For example, if the live members report 60 replicas too few and two members are absent, at least 30 partitions wait.
+fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<AbsenceEstimate> {
     // Each member is counted by itself, so that a replica which it has yet to drop does not make up for another's.
-    let mut held: BTreeMap<_, _> = ctx.members.in_ring().map(|m| (m.node.id, 0..m.replicas)).collect();
-    let expected = configurations.iter().flat_map(|c| c.members.iter());
-    let missing = expected.filter(|id| held.get_mut(*id).and_then(Iterator::next).is_none()).count();
-    let (size, absent) = (sizes.min()?, ctx.members.absent().count().min(missing));
-    (absent > 0).then(|| {
-        (missing.div_ceil(absent).min(configurations.len()), size.saturating_sub(absent + size / 2 + 1))
+    let mut unmatched: BTreeMap<NodeId, u32> =
+        ctx.members.in_ring().map(|m| (m.node.id, m.replicas)).collect();
+    let mut missing_replicas: usize = 0;
+    for member in configurations.iter().flat_map(|c| c.members.iter()) {
+        match unmatched.get_mut(member) {
+            Some(0) | None => missing_replicas += 1,
+            Some(replicas) => *replicas -= 1,
+        }
+    }
+    let fewest_members = configurations.iter().map(|c| c.members.len()).min()?;
+    let absent = ctx.members.absent().count().min(missing_replicas);
+    if absent == 0 {
+        return None;
+    }
+    let quorum = fewest_members / 2 + 1;
+    Some(AbsenceEstimate {
+        partitions: missing_replicas.div_ceil(absent).min(configurations.len()),
+        tolerated: fewest_members.saturating_sub(absent + quorum),
     })
 }
 
 impl DhtNode {
     /// How many more members a local replica's partition can lose, if it is under-replicated.
     pub(super) fn spare_members_if_short(&self, id: PartitionId) -> Option<usize> {
-        let s = FaultTolerance::of(&self.ctx, &local_members(self.replicas.get(id)?));
-        (s.under_replicated > 0).then_some(s.tolerated)
+        let tolerance = FaultTolerance::of(&self.ctx, &local_members(self.replicas.get(id)?));
+        (tolerance.under_replicated > 0).then_some(tolerance.tolerated)
     }
 
     /// The fault tolerance of the whole ring.
     fn ring_fault_tolerance(&self, configurations: &[Configuration]) -> FaultTolerance {
         let ctx = &self.ctx;
-        let do_all_claim = do_all_claim(ctx);
+        let has_all_claims = has_all_claims(ctx);
         // Many partitions have the same members, so each set of members is judged once.
         let mut by_members = BTreeMap::new();
         let of_partitions = configurations.iter().map(|c| {
-            let s = *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
+            let tolerance =
+                *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
             // A partition without a leader is unavailable even if enough members are up. Presumed members count as
             // under-replicated if there is evidence against them: no claim although all have arrived, or no replica here
             // although they include this node.
-            if c.is_unclaimed && s.without_quorum == 0 {
+            if c.is_unclaimed && tolerance.without_quorum == 0 {
                 FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
-            } else if c.is_presumed && (do_all_claim || c.members.contains(&ctx.me.id)) {
-                FaultTolerance { tolerated: 0, under_replicated: 1, ..s }
+            } else if c.is_presumed && (has_all_claims || c.members.contains(&ctx.me.id)) {
+                FaultTolerance { tolerated: 0, under_replicated: 1, ..tolerance }
             } else {
-                s
+                tolerance
             }
         });
-        let mut s = of_partitions.reduce(FaultTolerance::and).unwrap_or_default();
+        let mut tolerance = of_partitions.reduce(FaultTolerance::and).unwrap_or_default();
         // A leader whose claims are missing still reports the partitions that have not reached their target placement.
         let mut short = 0;
-        for (_, report) in health::reports(ctx).filter(|(_, h)| !do_all_claim && h.partitions_short > 0) {
+        for (_, report) in health::reports(ctx).filter(|(_, h)| !has_all_claims && h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
-            s.tolerated = s.tolerated.min(report.short_tolerates.into());
+            tolerance.tolerated = tolerance.tolerated.min(report.short_tolerates.into());
         }
-        if !do_all_claim
+        if !has_all_claims
             && configurations.iter().any(|c| c.is_presumed)
-            && let Some((missing, tolerated)) = left_with_absent_members(ctx, configurations)
+            && let Some(estimate) = estimate_absences(ctx, configurations)
         {
-            (short, s.tolerated) = (short.max(missing), s.tolerated.min(tolerated));
+            short = short.max(estimate.partitions);
+            tolerance.tolerated = tolerance.tolerated.min(estimate.tolerated);
         }
         // A replica that has stopped after a violated invariant does not vote, although its node counts as healthy above.
         let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
-        s.tolerated = s.tolerated.saturating_sub(stopped.min(1));
-        s.under_replicated = s.under_replicated.max(short).max(stopped);
-        s
+        if stopped > 0 {
+            tolerance.tolerated = tolerance.tolerated.saturating_sub(1);
+        }
+        tolerance.under_replicated = tolerance.under_replicated.max(short).max(stopped);
+        tolerance
     }
 
     pub(super) fn has_all_quorums(&self, configurations: &[Configuration]) -> bool {
@@ -146,8 +175,10 @@ impl DhtNode {
         let is_replaced = |m: &&MemberInfo| ctx.members.get(m.node.id).is_some_and(Member::is_replaced);
         let lost = ctx.members.dead_infos().filter(|m| is_lost(m) && !is_replaced(m)).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
-        let (configurations, missing) = (self.configurations(), self.missing_replicas());
-        let s = self.ring_fault_tolerance(&configurations);
+        let recovery_epochs = self.replicas.iter().map(|p| recovery_epoch(p.log.members().index));
+        let configurations = self.configurations();
+        let missing = self.missing_replicas();
+        let tolerance = self.ring_fault_tolerance(&configurations);
         NodeStatus {
             node: ctx.me,
             phase: ctx.phase,
@@ -160,10 +191,10 @@ impl DhtNode {
             members_lost: lost + suspected,
             members_suspected: suspected,
             degraded: ctx.degraded().to_vec(),
-            tolerated_failures: s.tolerated,
-            is_fully_replicated: s.under_replicated == 0,
+            tolerated_failures: tolerance.tolerated,
+            is_fully_replicated: tolerance.under_replicated == 0,
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
-            partitions_without_quorum: s.without_quorum,
+            partitions_without_quorum: tolerance.without_quorum,
             partitions_awaited: missing.awaited,
             keys: ring::to_u64(self.replicas.keys()),
             leases: ring::to_u64(self.replicas.leases()),
@@ -173,17 +204,12 @@ impl DhtNode {
             replicas: self.replicas.iter().count(),
             operations_open: self.gateway.count(),
             foreign_ring: self.joining.other_ring(ctx),
-            recovery_epoch: self
-                .replicas
-                .iter()
-                .map(|p| recovery_epoch(p.log.members().index))
-                .max()
-                .unwrap_or(0),
+            recovery_epoch: recovery_epochs.max().unwrap_or(0),
             durability: self.durability_status(&configurations),
-            zones: self.zone_status(&configurations, s.tolerated),
+            zones: self.zone_status(&configurations, tolerance.tolerated),
             availability: AvailabilityStatus {
-                partitions_under_replicated: s.under_replicated,
-                partitions_unclaimed: s.unclaimed,
+                partitions_under_replicated: tolerance.under_replicated,
+                partitions_unclaimed: tolerance.unclaimed,
                 awaited_without_room: missing.awaited_without_room,
                 awaits_restore: ctx.awaits_restore(),
                 is_restore_begun: ctx.awaits_restore() && ctx.members.has_data(),

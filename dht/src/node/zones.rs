@@ -1,7 +1,12 @@
 //! How many zones the ring can lose, as this node sees it.
 //!
 //! A *zone* is a group of nodes that one fault is likely to stop at once, such as a rack. A node without a named zone may have
-//! its machine as its zone.
+//! its machine as its zone. A *holder* is a node that the placement gives replicas, and a *configuration* lists the members of
+//! one partition.
+//!
+//! A partition *tolerates* the loss of n zones if a majority of its members is left, whichever n zones fail. For example, five
+//! members in the zones A, A, B, B and C tolerate one: three are left without A, but only one without A and B. The ring
+//! tolerates as many as its weakest partition does.
 
 use super::DhtNode;
 use super::configurations::Configuration;
@@ -14,34 +19,71 @@ fn zone_of(ctx: &Context, node: NodeId) -> Option<&Zone> {
     ctx.present_profile(node)?.zone.as_ref()
 }
 
-/// How many zones may fail before these members lose their quorum; `None` if the zone of a live one is unknown.
-fn tolerated(ctx: &Context, members: &[NodeId]) -> Option<usize> {
-    let live = members.iter().copied().filter(|id| ctx.member(*id).takes_replicas());
-    tolerated_among(ctx, live, members.len())
-}
-
-/// How many zones may fail once every partition has its members in this placement, and all of them are live.
-pub(super) fn tolerated_by(ctx: &Context, placement: &Placement) -> Option<usize> {
-    let of_partition = |partition| {
-        let members = placement.members(partition);
-        tolerated_among(ctx, members.iter().map(|n| n.id), members.len())
-    };
-    // `None` is the minimum.
-    ctx.partitions.all().map(of_partition).min().flatten()
-}
-
-/// How many zones may fail, those with the most of the `live` members first, while a majority of `member_count` remains.
-fn tolerated_among(ctx: &Context, live: impl Iterator<Item = NodeId>, member_count: usize) -> Option<usize> {
-    let mut zones = live.map(|n| zone_of(ctx, n)).collect::<Option<Vec<&Zone>>>()?;
+/// How many zones a partition with `member_count` members tolerates, if only the `healthy` ones vote. `None` if the zone of one
+/// of those is unknown.
+fn tolerated_by_partition(
+    ctx: &Context,
+    healthy: impl Iterator<Item = NodeId>,
+    member_count: usize,
+) -> Option<usize> {
+    let mut zones = healthy.map(|id| zone_of(ctx, id)).collect::<Option<Vec<&Zone>>>()?;
     zones.sort_unstable();
-    let mut sizes: Vec<usize> = zones.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
-    sizes.sort_unstable();
-    let mut left = zones.len();
-    let keeps_quorum = |size: &&usize| {
-        left -= **size;
-        left > member_count / 2
-    };
-    Some(sizes.iter().rev().take_while(keeps_quorum).count())
+    let mut members_per_zone: Vec<usize> = zones.chunk_by(|a, b| a == b).map(|same| same.len()).collect();
+    members_per_zone.sort_unstable();
+
+    // In the worst case, the zones with the most members fail first.
+    let mut survivors = zones.len();
+    let mut tolerated = 0;
+    for lost in members_per_zone.into_iter().rev() {
+        survivors -= lost;
+        if survivors <= member_count / 2 {
+            break;
+        }
+        tolerated += 1;
+    }
+    Some(tolerated)
+}
+
+/// The lowest of the partitions' tolerances, or `None` if any of them is unknown.
+fn weakest(tolerances: impl Iterator<Item = Option<usize>>) -> Option<usize> {
+    // `None` is less than any `Some`.
+    tolerances.min().flatten()
+}
+
+/// How many zones the ring tolerates once every partition has its members in this placement, and all of them are healthy.
+pub(super) fn tolerated_by(ctx: &Context, placement: &Placement) -> Option<usize> {
+    weakest(ctx.partitions.all().map(|partition| {
+        let members = placement.members(partition);
+        tolerated_by_partition(ctx, members.iter().map(|n| n.id), members.len())
+    }))
+}
+
+/// How many zones the ring tolerates with the present members of its partitions.
+fn tolerated_now(ctx: &Context, configurations: &[Configuration]) -> Option<usize> {
+    weakest(configurations.iter().map(|configuration| {
+        let healthy = configuration.members.iter().copied().filter(|id| ctx.member(*id).takes_replicas());
+        tolerated_by_partition(ctx, healthy, configuration.members.len())
+    }))
+}
+
+/// The zone of each live holder, or `None` for one whose zone is unknown or does not count.
+fn zones_of_live_holders(ctx: &Context) -> Vec<Option<&Zone>> {
+    let holders = || ctx.hash_ring().iter().map(|(_, node)| node.id);
+    let mut zones: Vec<Option<&Zone>> =
+        holders().filter(|id| ctx.member(*id).is_live()).map(|id| zone_of(ctx, id)).collect();
+
+    // Machines count as zones only if there are several, and no node names a zone. A ring on one machine cannot survive its
+    // loss, and a machine may be in any of the named zones.
+    let is_single_zone = holders().all(|id| zones.first() == Some(&zone_of(ctx, id)));
+    let has_named_zone = zones.iter().flatten().any(|zone| !zone.is_machine());
+    if is_single_zone || has_named_zone {
+        for zone in &mut zones {
+            if zone.is_some_and(|zone| zone.is_machine()) {
+                *zone = None;
+            }
+        }
+    }
+    zones
 }
 
 impl DhtNode {
@@ -49,26 +91,15 @@ impl DhtNode {
     /// zones.
     pub(super) fn zone_status(&self, configurations: &[Configuration], tolerated_nodes: usize) -> ZoneStatus {
         let ctx = &self.ctx;
-        let holders = ctx.hash_ring().iter().map(|(_, n)| n).filter(|n| ctx.member(n.id).is_live());
-        let mut zones: Vec<Option<&Zone>> = holders.map(|n| zone_of(ctx, n.id)).collect();
-        // Machines count as zones only if there are several, and no node names a zone. A ring on one machine cannot survive its
-        // loss, and a machine may be in any of the named zones.
-        let is_on_one_machine =
-            ctx.hash_ring().iter().all(|(_, n)| zones.first() == Some(&zone_of(ctx, n.id)));
-        if is_on_one_machine || zones.iter().flatten().any(|zone| !zone.is_machine()) {
-            zones.iter_mut().for_each(|zone| _ = zone.take_if(|zone| zone.is_machine()));
-        }
+        let zones = zones_of_live_holders(ctx);
         let members_without_zone = zones.iter().filter(|zone| zone.is_none()).count();
-        let of_partition = |c: &Configuration| Some(tolerated(ctx, &c.members)?.min(tolerated_nodes));
-        let is_known = members_without_zone == 0 && !zones.is_empty();
+        let are_zones_known = members_without_zone == 0 && !zones.is_empty();
+        let tolerated_zones = if are_zones_known { tolerated_now(ctx, configurations) } else { None };
         ZoneStatus {
             zone: zone_of(ctx, ctx.me.id).or(ctx.config.zone.as_ref()).cloned(),
             zones: zones.into_iter().flatten().collect::<BTreeSet<_>>().len(),
             members_without_zone,
-            // `None` is the minimum.
-            tolerated_failures: is_known
-                .then(|| configurations.iter().map(of_partition).min().flatten())
-                .flatten(),
+            tolerated_failures: tolerated_zones.map(|count| count.min(tolerated_nodes)),
         }
     }
 }
