@@ -24,10 +24,11 @@ pub(crate) struct Boots {
 impl Boots {
     /// Starts the boot after `earlier`, the last of which ended with the batch `last_batch`.
     pub(crate) fn after(mut earlier: Vec<BootMark>, last_batch: u64, token: u64) -> Boots {
-        let boot = earlier.last_mut().map_or(0, |previous| {
+        let mut boot = 0;
+        if let Some(previous) = earlier.last_mut() {
             previous.batch = last_batch;
-            previous.boot + 1
-        });
+            boot = previous.boot + 1;
+        }
         earlier.push(BootMark { boot, token: token.max(1), batch: 0 });
         earlier.drain(..earlier.len().saturating_sub(BOOTS_MAX));
         Boots { marks: earlier, has_left: false, is_outdated: false }
@@ -39,10 +40,9 @@ impl Boots {
 
     /// Whether this directory has been at `mark`, or `mark` is too old to tell.
     pub(crate) fn includes(&self, mark: BootMark) -> bool {
-        self.marks.first().is_some_and(|oldest| mark.boot < oldest.boot)
-            || self
-                .marks
-                .iter()
-                .any(|m| (m.boot, m.token) == (mark.boot, mark.token) && m.batch >= mark.batch)
+        let is_forgotten = self.marks.first().is_some_and(|oldest| mark.boot < oldest.boot);
+        let has_reached =
+            |own: &BootMark| own.boot == mark.boot && own.token == mark.token && own.batch >= mark.batch;
+        is_forgotten || self.marks.iter().any(has_reached)
     }
 }

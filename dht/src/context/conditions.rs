@@ -35,6 +35,15 @@ enum Host {
     Memory(SocketAddr),
 }
 
+/// The latest restart of a host.
+#[derive(Debug, Default)]
+struct Restart {
+    /// The host's present node.
+    node: NodeId,
+    /// The delay during which that node does not lead.
+    delay: HoldDown,
+}
+
 /// The members that would lead worse than others.
 #[derive(Debug, Default)]
 pub(super) struct Ranking {
@@ -44,14 +53,15 @@ pub(super) struct Ranking {
     degraded: Vec<(NodeRef, Degradation)>,
     /// The members that were impaired at the last refresh.
     impaired: Vec<(NodeId, Impairment)>,
-    /// For each host that has restarted lately, its present node and the delay during which that node does not lead.
-    restarts: BTreeMap<Host, (NodeId, HoldDown)>,
+    /// The hosts that have restarted lately.
+    restarts: BTreeMap<Host, Restart>,
 }
 
 impl Context {
     /// The condition of this node or of another one.
     pub(crate) fn member(&self, id: NodeId) -> MemberCondition {
-        let (is_me, other) = (id == self.me.id, self.members.get(id));
+        let is_me = id == self.me.id;
+        let other = self.members.get(id);
         let info = if is_me { Some(self.members.me()) } else { other.map(|m| &m.info) };
         let fitness = info.and_then(MemberInfo::fitness);
         let is_usually_slow =
@@ -63,6 +73,7 @@ impl Context {
             life: match info {
                 None => Life::Unknown,
                 Some(m) if !is_me && m.state == MemberState::Left => Life::Left,
+                // A node raises its incarnation above 1 when it first changes its own entry, which confirms its join.
                 Some(m) if !is_me && m.incarnation <= 1 => Life::Admitted,
                 Some(m) if matches!(m.state, MemberState::Leaving | MemberState::Left) => Life::Leaving,
                 Some(_) => Life::Member,
@@ -76,15 +87,14 @@ impl Context {
                 Some(Impairment::DiskStalled | Impairment::DiskGone) => Disk::Failed,
             },
             is_proved_dead: self.process.is_dead(id),
-            avoids_leading: match is_me {
-                true => self.peers.is_stopping || self.peers.has_slow_disk,
-                false => {
-                    id.is_durable()
-                        && self.peers.report(id).is_some_and(|r| r.willingness != Willingness::Willing)
-                }
+            avoids_leading: if is_me {
+                self.peers.is_stopping || self.peers.has_slow_disk
+            } else {
+                id.is_durable()
+                    && self.peers.report(id).is_some_and(|r| r.willingness != Willingness::Willing)
             },
             is_catching_up: self.ranking.is_in_force && fitness.is_some_and(|f| !f.is_caught_up),
-            has_restarted: self.ranking.restarts.values().any(|(node, delay)| *node == id && delay.holds),
+            has_restarted: self.ranking.restarts.values().any(|r| r.node == id && r.delay.holds),
             is_degraded: self.ranking.degraded.iter().any(|(node, _)| node.id == id),
             outranked: self.ranking.outranked.get(&id).copied(),
         }
@@ -155,7 +165,7 @@ impl Context {
         let has_changed = degraded != self.ranking.degraded || impaired != self.ranking.impaired;
         self.ranking.impaired = impaired;
         let before = core::mem::replace(&mut self.ranking.degraded, degraded.clone());
-        for (node, why) in degraded.into_iter().filter(|w| !before.contains(w)) {
+        for (node, why) in degraded.into_iter().filter(|entry| !before.contains(entry)) {
             self.emit(Event::MemberDegraded(node, why));
         }
         has_changed
@@ -168,19 +178,23 @@ impl Context {
 
     pub(crate) fn record_restart(&mut self, node: NodeRef) {
         let host = if node.id.is_durable() { Host::Durable(node.id) } else { Host::Memory(node.addr) };
-        let (id, delay) = self.ranking.restarts.entry(host).or_default();
-        *id = node.id;
-        delay.release();
-        delay.impose(self.now);
+        let restart = self.ranking.restarts.entry(host).or_default();
+        restart.node = node.id;
+        restart.delay.release();
+        restart.delay.impose(self.now);
     }
 
     /// Lets the restarted members lead whose delay has passed.
     pub(crate) fn end_restart_delays(&mut self) {
-        let (first, mut has_ended) = (self.config.restart_delay, false);
-        self.ranking.restarts.retain(|_, (_, delay)| {
-            has_ended |=
-                delay.holds && !delay.check(self.now, Backoff::doubling(first, RESTART_DOUBLINGS_MAX));
-            self.now.since(delay.observed_at) < first * RESTART_FORGET_FACTOR
+        let first_delay = self.config.restart_delay;
+        let mut has_ended = false;
+        self.ranking.restarts.retain(|_, Restart { delay, .. }| {
+            if delay.holds {
+                let still_holds =
+                    delay.check(self.now, Backoff::doubling(first_delay, RESTART_DOUBLINGS_MAX));
+                has_ended |= !still_holds;
+            }
+            self.now.since(delay.observed_at) < first_delay * RESTART_FORGET_FACTOR
         });
         if has_ended {
             self.recheck_placement();
@@ -216,13 +230,17 @@ impl Context {
     }
 
     /// A partition's members in the order in which those of equal rank should lead, from the preferred leader on.
+    ///
+    /// For example, with the members A, B and C, partition 0 has the order A, B, C, and partition 3 has A, C, B. If A does not
+    /// lead, B and C therefore share its partitions.
     pub(crate) fn leader_order<'a>(
         &self,
         partition: PartitionId,
         members: &'a [NodeRef],
     ) -> impl Iterator<Item = NodeRef> + Clone + use<'a> {
         let count = members.len().max(1);
-        let (round, preferred) = (partition.index() / count, partition.index() % count);
+        let round = partition.index() / count;
+        let preferred = partition.index() % count;
         // The partitions of a member that does not lead go to the slots on both sides of it.
         // Every second round of partitions therefore goes through the members backwards.
         let is_reversed = round % 2 == 1 && self.ranking.is_in_force;

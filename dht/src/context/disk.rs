@@ -38,7 +38,8 @@ impl DiskState {
     pub(crate) fn on_synced(&mut self, now: Time, issued_at: Time) {
         self.sync_latencies.rotate_right(1);
         self.sync_latencies[0] = now.since(issued_at).min(SYNC_MAX);
-        (self.synced_at, self.in_flight_bytes) = (now, 0);
+        self.synced_at = now;
+        self.in_flight_bytes = 0;
     }
 
     /// The median of the latest syncs, which a single stall does not change.
@@ -87,8 +88,8 @@ impl Context {
 
     /// Whether the batch in flight has taken this long, or no batch will be synced again.
     pub(crate) fn is_sync_slower_than(&self, limit: Duration) -> bool {
-        let issued_at = self.journal.as_ref().and_then(|j| Some(j.in_flight.as_ref()?.1));
-        self.disk.is_gone() || issued_at.is_some_and(|at| self.now.since(at) >= limit)
+        let in_flight = self.journal.as_ref().and_then(|journal| journal.in_flight.as_ref());
+        self.disk.is_gone() || in_flight.is_some_and(|(_, issued_at)| self.now.since(*issued_at) >= limit)
     }
 
     /// Whether the disk has stalled, and no more messages may wait for it.

@@ -49,6 +49,7 @@ pub(crate) enum StreamKind {
 }
 
 impl StreamKind {
+    /// The kind is the lowest bit of a stream's id.
     pub(crate) fn of(stream: u64) -> StreamKind {
         if stream & 1 == 0 { StreamKind::Local } else { StreamKind::Incoming }
     }
@@ -104,16 +105,19 @@ pub(crate) struct Journal {
 impl Journal {
     /// Stores the node's state, and holds back all effects until it is synced.
     pub(crate) fn barrier(&mut self) {
-        (self.has_node_changed, self.next.has_barrier) = (true, !self.is_closed);
+        self.has_node_changed = true;
+        // A closed journal issues no further batch, so nothing would release the effects.
+        self.next.has_barrier = !self.is_closed;
     }
 
     /// The queue of the effects that wait for batch `number`, or `None` if that is synced.
     pub(crate) fn held_for(&mut self, number: u64) -> Option<&mut Vec<Effect>> {
-        match &mut self.in_flight {
-            _ if number >= self.head.batch => Some(&mut self.next.held),
-            Some((completion, _)) if number + 1 == self.head.batch => Some(&mut completion.held),
-            Some(_) | None => None,
+        if number >= self.head.batch {
+            return Some(&mut self.next.held);
         }
+        // The batch in flight, if there is one, is the one before the head.
+        let (completion, _) = self.in_flight.as_mut()?;
+        if number + 1 == self.head.batch { Some(&mut completion.held) } else { None }
     }
 
     /// The number of effects that wait for the disk.
@@ -123,7 +127,7 @@ impl Journal {
 
     /// The number of the batch that has, or will have, the last record so far.
     pub(crate) fn last_batch(&self) -> u64 {
-        self.head.batch - u64::from(self.records.is_empty())
+        if self.records.is_empty() { self.head.batch - 1 } else { self.head.batch }
     }
 
     pub(crate) fn open_stream(&self, partition: PartitionId, kind: StreamKind, unique: u64) -> Stream {
@@ -173,7 +177,10 @@ impl Journal {
     pub(crate) fn write_clear(&mut self) {
         self.records.push(WalRecord::Clear);
         self.barrier();
-        (self.rewrite, self.pins, self.pins_by_age, self.replay_work) = Default::default();
+        self.rewrite = None;
+        self.pins.clear();
+        self.pins_by_age.clear();
+        self.replay_work.clear();
         self.dirty.clear();
         self.lazy.clear();
         self.next.points.clear();

@@ -78,7 +78,9 @@ impl Context {
         let own = self.layout();
         let others =
             self.live_holders().map(|m| self.layout_of(m)).filter(|layout| !layout.has_settings_of(own));
-        let copies = others.map(|layout| layout.copies.count());
-        Some(copies.clone().min()?.min(self.copies())..=copies.max()?.max(self.copies()))
+        let their_copies = others.map(|layout| layout.copies.count());
+        let fewest = their_copies.clone().min()?;
+        let most = their_copies.max()?;
+        Some(fewest.min(self.copies())..=most.max(self.copies()))
     }
 }

@@ -47,7 +47,8 @@ struct RateMeter {
 
 impl RateMeter {
     fn add(&mut self, bytes: usize, time: Duration) {
-        (self.bytes, self.time) = (self.bytes + to_u64(bytes), self.time + time);
+        self.bytes += to_u64(bytes);
+        self.time += time;
         if self.time >= RATE_PERIOD {
             let rate = u64::try_from(u128::from(self.bytes) * 1000 / self.time.as_millis()).ok();
             *self = RateMeter { bytes_per_second: rate, ..RateMeter::default() };
@@ -55,10 +56,8 @@ impl RateMeter {
     }
 
     fn bytes_within(&self, time: Duration) -> Option<usize> {
-        usize::try_from(
-            u128::from(self.bytes_per_second?.max(BYTES_PER_SECOND_MIN)) * time.as_millis() / 1000,
-        )
-        .ok()
+        let bytes_per_second = self.bytes_per_second?.max(BYTES_PER_SECOND_MIN);
+        usize::try_from(u128::from(bytes_per_second) * time.as_millis() / 1000).ok()
     }
 }
 
@@ -101,25 +100,31 @@ impl PeerLink {
     /// What a leader may send; `None` for anything.
     fn room_for_entries(&self) -> Option<LinkRoom> {
         let bytes_max = self.backlog_bytes_max();
-        (self.has_backlog() || bytes_max < BACKLOG_BYTES_MAX).then(|| {
-            // Each class is paired with the largest entry that stays below it. The smallest class without room sets the limit.
-            let limits =
-                [(Class::Small, 0), (Class::Medium, SMALL_BYTES_MAX), (Class::Large, MEDIUM_BYTES_MAX)];
-            let entry_bytes_max = limits
-                .iter()
-                .find(|(class, _)| self.log_backlog_bytes[class.index()] >= bytes_max)
-                .map_or(usize::MAX, |l| l.1);
-            // A half, so that a batch stays in its class with its headers.
-            LinkRoom {
-                entry_bytes_max,
-                batch_bytes: entry_bytes_max.min(MEDIUM_BYTES_MAX).min(bytes_max) / 2,
-            }
-        })
+        if !self.has_backlog() && bytes_max == BACKLOG_BYTES_MAX {
+            return None;
+        }
+        // An entry has to stay below the smallest class that is full.
+        let is_full = |class: Class| self.log_backlog_bytes[class.index()] >= bytes_max;
+        let entry_bytes_max = if is_full(Class::Small) {
+            0
+        } else if is_full(Class::Medium) {
+            SMALL_BYTES_MAX
+        } else if is_full(Class::Large) {
+            MEDIUM_BYTES_MAX
+        } else {
+            usize::MAX
+        };
+        // A half, so that a batch stays in its class with its headers.
+        let batch_bytes = entry_bytes_max.min(MEDIUM_BYTES_MAX).min(bytes_max) / 2;
+        Some(LinkRoom { entry_bytes_max, batch_bytes })
     }
 
     fn forget_backlog(&mut self) {
-        (self.backlog_bytes, self.log_backlog_bytes, self.busy_lanes) = Default::default();
-        (self.backlog_since, self.capacity) = Default::default();
+        self.backlog_bytes = PerClass::default();
+        self.log_backlog_bytes = PerClass::default();
+        self.busy_lanes = Vec::new();
+        self.backlog_since = None;
+        self.capacity = RateMeter::default();
     }
 
     fn on_report(&mut self, now: Time, report: LinkReport) {
@@ -132,10 +137,15 @@ impl PeerLink {
         }
         self.throughput.add(report.sent_bytes, elapsed);
         self.sent_bytes += to_u64(report.sent_bytes);
-        (self.backlog_bytes, self.busy_lanes) = (report.backlog_bytes, report.busy_lanes);
+        self.backlog_bytes = report.backlog_bytes;
+        self.busy_lanes = report.busy_lanes;
         self.log_backlog_bytes = report.log_backlog_bytes;
         self.valid_until = now + EVENT_VALID_FOR;
-        self.backlog_since = self.has_backlog().then(|| self.backlog_since.unwrap_or(now));
+        if self.has_backlog() {
+            self.backlog_since.get_or_insert(now);
+        } else {
+            self.backlog_since = None;
+        }
     }
 }
 
@@ -224,19 +234,24 @@ impl Context {
         let Some(link) = self.links.all.get_mut(&id) else { return };
         let class = Class::of(lane, size_bytes);
         // No report follows a small message that is written at once, nor one that takes another link.
-        if class <= Class::Small && !link.has_backlog() || self.members.relay_to(id).is_some() {
+        let is_written_at_once = class <= Class::Small && !link.has_backlog();
+        if is_written_at_once || self.members.relay_to(id).is_some() {
             return;
-        } else if !link.has_backlog() {
+        }
+        if !link.has_backlog() {
             link.valid_until = self.now + EVENT_VALID_FOR;
         }
         link.backlog_bytes[class.index()] += size_bytes;
-        link.log_backlog_bytes[class.index()] += if matches!(lane, Lane::Log(_)) { size_bytes } else { 0 };
+        if matches!(lane, Lane::Log(_)) {
+            link.log_backlog_bytes[class.index()] += size_bytes;
+        }
         self.process.set_link_room(id, link.room_for_entries());
     }
 
     /// Forgets what the transport no longer reports.
     pub(crate) fn expire_link_events(&mut self) {
-        let (now, Links { all, arriving, resumable, next_expiry }) = (self.now, &mut self.links);
+        let now = self.now;
+        let Links { all, arriving, resumable, next_expiry } = &mut self.links;
         if now < *next_expiry {
             return;
         }
@@ -244,7 +259,7 @@ impl Context {
         arriving.retain(|_, until| now < *until);
         all.retain(|id, link| {
             let is_closed = now.since(link.reported_at) >= FORGET_AFTER;
-            if is_closed || link.has_backlog() && now >= link.valid_until {
+            if is_closed || (link.has_backlog() && now >= link.valid_until) {
                 link.forget_backlog();
                 self.process.set_link_room(*id, None);
                 resumable.insert(*id);

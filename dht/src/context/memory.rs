@@ -10,6 +10,8 @@ use std::collections::VecDeque;
 
 /// A refusal is reported for this many seconds.
 const WINDOW_S: u64 = 60;
+/// The change logs take at most the memory limit divided by this.
+const CHANGE_LOG_DIVISOR: usize = 64;
 
 /// The memory of a node's core.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,11 +107,8 @@ impl MemoryState {
 impl Context {
     /// The limit on the change logs of all replicas together. Without watches and deltas, they only have to bridge a change of leaders.
     pub(crate) fn change_log_bytes_max(&self) -> usize {
-        (self.config.memory_bytes_max / 64).min(if self.memory.is_watched {
-            CHANGE_LOG_BYTES_MAX
-        } else {
-            CHANGE_LOG_BYTES_MIN
-        })
+        let bytes_max = if self.memory.is_watched { CHANGE_LOG_BYTES_MAX } else { CHANGE_LOG_BYTES_MIN };
+        bytes_max.min(self.config.memory_bytes_max / CHANGE_LOG_DIVISOR)
     }
 
     /// The memory for clients' calls, if the core uses this much.

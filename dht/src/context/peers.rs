@@ -27,6 +27,15 @@ pub(crate) struct PeerReport {
     pub(crate) has_kept_running: bool,
 }
 
+/// A member's acknowledgement of this node's state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Acknowledgement {
+    /// The revision of this node that the member has.
+    pub(crate) revision: u64,
+    /// The token of the member's boot that has it.
+    pub(crate) token: u64,
+}
+
 /// The state of the greetings with one member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerState {
@@ -35,8 +44,7 @@ pub(crate) struct PeerState {
     pub(crate) mark: Option<BootMark>,
     /// The boot token in its latest greeting.
     pub(crate) token: u64,
-    /// The revision of this node that it has acknowledged, and its boot token at that time.
-    pub(crate) acked: (u64, u64),
+    pub(crate) acked: Acknowledgement,
     /// When this node found the mark that the member remembers of it in its own history, so that the member has no sign of an
     /// old copy.
     pub(crate) verified_at: Option<Time>,
@@ -68,7 +76,7 @@ pub(crate) struct Peers {
     pub(crate) is_stopping: bool,
     /// Whether this node's disk has stalled recently.
     pub(crate) has_slow_disk: bool,
-    /// Counts the changes to the three fields above and to `retired`.
+    /// Counts the changes to `feature_level`, `is_stopping`, `has_slow_disk` and `retired`.
     pub(crate) revision: u64,
 }
 
@@ -87,7 +95,10 @@ impl Peers {
     pub(crate) fn set_protocol(&mut self, id: NodeId, protocol: Protocol) {
         if protocol == Protocol::NEWEST {
             self.older.remove(&id);
-        } else if self.older.insert(id, protocol).is_none() && self.older.len() > OLDER_PEERS_MAX {
+            return;
+        }
+        self.older.insert(id, protocol);
+        if self.older.len() > OLDER_PEERS_MAX {
             self.older.pop_first();
         }
     }
@@ -102,6 +113,8 @@ impl Peers {
 
     /// Whether a member has this node's latest revision.
     pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
-        self.states.get(&id).is_some_and(|p| p.acked == (self.revision, p.token))
+        self.states
+            .get(&id)
+            .is_some_and(|p| p.acked == Acknowledgement { revision: self.revision, token: p.token })
     }
 }

@@ -98,7 +98,7 @@ impl Context {
     /// was raised and to publish its profile.
     pub(crate) fn is_placement_provisional(&self) -> bool {
         let lacks_profile = !self.placement.computed.has_all_profiles();
-        self.placement.disagreement.is_some() || lacks_profile && self.hash_ring().len() > self.copies()
+        self.placement.disagreement.is_some() || (lacks_profile && self.hash_ring().len() > self.copies())
     }
 
     /// Whether a partition with this many members lies between what the layouts of the live holders ask for.
@@ -152,26 +152,40 @@ impl Context {
     /// Updates the placement, the list of degraded members and the ranking from the member table.
     pub(crate) fn refresh_placement(&mut self) {
         self.adopt_layout();
-        let (layout, mut has_changed) = (self.layout(), self.refresh_faults());
-        self.placement.has_durable =
-            self.placement.has_durable || self.members.iter().any(|m| m.info.node.id.is_durable());
-        let holders = self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
-        let is_outdated = self.refresh_reboots() || self.placement.computed.layout() != layout;
-        // `holders` is `None` if the member table has nothing new. A changed layout or zone still needs a new placement.
-        if let Some(holders) = holders.or_else(|| is_outdated.then(|| self.hash_ring().clone())) {
-            let profile = |(_, n): (_, NodeRef)| Some((n.id, Arc::clone(self.present_profile(n.id)?)));
-            let profiles = holders.iter().filter_map(profile).collect();
-            if !self.placement.computed.is_of(self.partitions, layout, &holders, &profiles) {
-                (self.placement.computed, has_changed) =
-                    (Placement::new(self.partitions, layout, holders, profiles), true);
-            }
+        let have_faults_changed = self.refresh_faults();
+        if !self.placement.has_durable {
+            self.placement.has_durable = self.members.iter().any(|m| m.info.node.id.is_durable());
         }
+        let has_placement_changed = self.refresh_computed_placement();
         let disagreement = self.find_disagreement();
-        has_changed |=
-            core::mem::replace(&mut self.placement.disagreement, disagreement.clone()) != disagreement;
-        if self.refresh_ranking() || has_changed {
+        let has_disagreement_changed = self.placement.disagreement != disagreement;
+        self.placement.disagreement = disagreement;
+        let has_ranking_changed = self.refresh_ranking();
+        if have_faults_changed || has_placement_changed || has_disagreement_changed || has_ranking_changed {
             self.recheck_placement();
         }
+    }
+
+    /// Computes the placement again if its inputs have changed, and returns whether they have.
+    fn refresh_computed_placement(&mut self) -> bool {
+        let layout = self.layout();
+        let new_holders =
+            self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
+        let have_zones_changed = self.refresh_reboots();
+        let holders = match new_holders {
+            Some(holders) => holders,
+            None if have_zones_changed || self.placement.computed.layout() != layout => {
+                self.hash_ring().clone()
+            }
+            None => return false,
+        };
+        let profile = |(_, n): (_, NodeRef)| Some((n.id, Arc::clone(self.present_profile(n.id)?)));
+        let profiles = holders.iter().filter_map(profile).collect();
+        if self.placement.computed.is_of(self.partitions, layout, &holders, &profiles) {
+            return false;
+        }
+        self.placement.computed = Placement::new(self.partitions, layout, holders, profiles);
+        true
     }
 
     /// Makes the leaders on this node check their members and their own eligibility.

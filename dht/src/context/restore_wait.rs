@@ -25,12 +25,12 @@ pub fn is_marked_for_restore(ring: RingId) -> bool {
 
 /// The id of a new ring.
 pub(crate) fn ring_id(random: u64, awaits_restore: bool) -> RingId {
-    match RingId(random.max(1)) {
-        _ if awaits_restore => RingId(random & !MARK_MASK | MARK),
-        // A random id must not have the mark by accident.
-        id if is_marked_for_restore(id) => RingId(id.0 ^ 1),
-        id => id,
+    if awaits_restore {
+        return RingId((random & !MARK_MASK) | MARK);
     }
+    let id = RingId(random.max(1));
+    // A random id must not have the mark by accident.
+    if is_marked_for_restore(id) { RingId(id.0 ^ 1) } else { id }
 }
 
 /// Whether this node's ring awaits a restore.

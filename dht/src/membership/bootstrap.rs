@@ -74,7 +74,7 @@ impl Bootstrap {
     /// Remembers a joining node. Returns whether this is its first request.
     pub(crate) fn add_pending_join(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) -> bool {
         let before = self.pending_joins.len();
-        self.pending_joins.retain(|a| a.info.node.id != info.node.id);
+        self.pending_joins.retain(|join| join.info.node.id != info.node.id);
         let is_new = self.pending_joins.len() == before;
         if self.pending_joins.len() < PENDING_JOINS_MAX {
             self.pending_joins.push(PendingJoin { info, has_ring, requested_at: ctx.now });
@@ -107,14 +107,14 @@ impl Bootstrap {
     pub(crate) fn take_pending_joins(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
         let mut waiting = Vec::new();
         let mut others = Vec::new();
-        for a in core::mem::take(&mut self.pending_joins) {
+        for join in core::mem::take(&mut self.pending_joins) {
             // A waiting node repeats its request in every interval, so one that has stopped waits no longer.
-            let is_fresh = ctx.now.since(a.requested_at) <= ctx.config.rejoin_probe_interval * 2;
+            let is_fresh = ctx.now.since(join.requested_at) <= ctx.config.rejoin_probe_interval * 2;
             // Of two founders on probation, the one with the higher id defers to the other.
-            if is_fresh && (!a.has_ring || a.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
-                waiting.push(a.info);
+            if is_fresh && (!join.has_ring || join.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
+                waiting.push(join.info);
             } else {
-                others.push(a.info.node);
+                others.push(join.info.node);
             }
         }
         (waiting, others)
@@ -138,28 +138,7 @@ impl Bootstrap {
         // An operator may have changed the layout of the empty ring.
         ctx.enter_layout(ctx.layout(), ctx.layout());
         self.add_replaced(before.as_slice());
-        let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
-        former.into_iter().for_each(|id| ctx.members.remove(id));
-        let mut hash_ring = HashRing::new();
-        let mut founders = Vec::new();
-        for node in core::iter::once(ctx.me).chain(others.iter().map(|o| o.node)) {
-            let jitter = ctx.rng.next_u64();
-            let position = positions::choose(ctx, &hash_ring, &others, node, jitter);
-            hash_ring.insert(position, node);
-            founders.push((position, node));
-        }
-        let position_of = |id: NodeId| hash_ring.position(id).unwrap_or_default();
-        let now = ctx.now;
-        ctx.members.update_me(now, |m| (m.position, m.state) = (position_of(m.node.id), MemberState::Alive));
-        let new = |o: MemberInfo| MemberInfo {
-            position: position_of(o.node.id),
-            incarnation: 1,
-            state: MemberState::Alive,
-            replicas: 0,
-            layout: None,
-            ..o
-        };
-        ctx.members.merge(now, others.into_iter().map(new).collect());
+        let founders = replace_members(ctx, others);
         ctx.refresh_placement();
         let profile = |m: &MemberInfo| Some((m.node.id, m.profile.as_deref()?.clone()));
         let profiles = ctx.members.in_ring().filter_map(profile).collect();
@@ -177,7 +156,7 @@ impl Bootstrap {
         founders: Vec<(Position, NodeRef)>,
         profiles: Vec<(NodeId, Profile)>,
     ) {
-        let is_founder = founders.iter().any(|f| f.1.id == ctx.me.id);
+        let is_founder = founders.iter().any(|(_, node)| node.id == ctx.me.id);
         // Invariant 1: a second set of empty replicas would vote without the promises of the first.
         if let Some(ring) = ctx.ring
             && is_founder
@@ -188,7 +167,8 @@ impl Bootstrap {
             let count = u32::try_from(replicas.iter().count()).unwrap_or(u32::MAX);
             ctx.members.update_me(ctx.now, |m| m.replicas = count);
         }
-        (self.founders, self.founder_profiles) = (founders, profiles);
+        self.founders = founders;
+        self.founder_profiles = profiles;
         self.lost_since = None;
     }
 
@@ -228,7 +208,9 @@ impl Bootstrap {
         profiles: Vec<(NodeId, Profile)>,
         replaced: Vec<RingId>,
     ) {
-        (self.founders, self.founder_profiles, self.replaced) = (founders, profiles, replaced);
+        self.founders = founders;
+        self.founder_profiles = profiles;
+        self.replaced = replaced;
     }
 
     /// The address of the node that bootstrapped this ring.
@@ -284,48 +266,71 @@ impl Bootstrap {
 
     /// Whether this node should bootstrap again: no live node has data, and no node with data can return.
     pub(crate) fn should_rebootstrap(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
-        // A node that was just admitted may have replicas that it has not gossiped yet.
-        let has_something = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
-        // Invariant 2. The ring is lost only if a member is dead, none is absent, this node has no replica or one without a
-        // quorum, no other member has a replica, and no write is known.
-        let others = ctx.members.in_ring().filter(|m| m.node.id != ctx.me.id);
-        if ctx.phase != Phase::Member
-            || ctx.members.dead_infos().next().is_none()
-            || ctx.members.absent().next().is_some()
-            || !(replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p)))
-            || others.clone().any(has_something)
-            || !knows_no_data(ctx, replicas)
-        {
+        if !seems_lost(ctx, replicas) {
             self.lost_since = None;
             return false;
         }
-        let since = ctx.now.since(*self.lost_since.get_or_insert(ctx.now));
+        let lost_since = *self.lost_since.get_or_insert(ctx.now);
         // The members that are declared dead only for their silence, without a proof.
         let unheard = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
-        let stagger = ctx.timeout(Timing::BootstrapTurn);
+        let turn = ctx.timeout(Timing::BootstrapTurn);
         let wait = if unheard == 0 {
             Duration::ZERO
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
             // Even if the silent nodes are alive, they have decided nothing without this node.
-            stagger
+            turn
         } else {
             // A silent node with replicas may only be cut off, and be acknowledging writes.
             return false;
         };
         // Nodes without replicas take turns in the order of their ids, so that only one of them bootstraps. A
         // node with replicas need not wait, because its replicas keep the others from bootstrapping.
-        let before = u32::try_from(others.filter(|m| m.node.id < ctx.me.id).count()).unwrap_or(u32::MAX);
-        let is_alone = !replicas.is_empty();
-        since >= wait + if is_alone { Duration::ZERO } else { stagger * before }
+        let lower_ids = ctx.members.in_ring().filter(|m| m.node.id < ctx.me.id).count();
+        let turns_before = if replicas.is_empty() { u32::try_from(lower_ids).unwrap_or(u32::MAX) } else { 0 };
+        ctx.now.since(lost_since) >= wait + turn * turns_before
     }
 
     /// Whether this node bootstrapped the ring and is part of every quorum. The other of two members is part
     /// of every quorum too, so only the bootstrapping node acts on it.
     fn is_founder_in_every_quorum(&self, ctx: &Context, replicas: &Replicas) -> bool {
-        self.founders.first().is_some_and(|f| f.1.id == ctx.me.id)
+        self.founders.first().is_some_and(|(_, node)| node.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
             && replicas.iter().all(|p| p.log.is_in_every_quorum(&ctx.process))
     }
+}
+
+/// Makes this node and `others` the only members, each at a new position. Returns those positions, this node's first.
+fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position, NodeRef)> {
+    let former: Vec<NodeId> = ctx.members.iter().map(|m| m.info.node.id).collect();
+    for id in former {
+        ctx.members.remove(id);
+    }
+
+    let mut hash_ring = HashRing::new();
+    let mut founders = Vec::new();
+    for node in core::iter::once(ctx.me).chain(others.iter().map(|other| other.node)) {
+        let jitter = ctx.rng.next_u64();
+        let position = positions::choose(ctx, &hash_ring, &others, node, jitter);
+        hash_ring.insert(position, node);
+        founders.push((position, node));
+    }
+
+    let position_of = |id: NodeId| hash_ring.position(id).unwrap_or_default();
+    ctx.members.update_me(ctx.now, |me| {
+        me.position = position_of(me.node.id);
+        me.state = MemberState::Alive;
+    });
+    let admitted = |other: MemberInfo| MemberInfo {
+        position: position_of(other.node.id),
+        // This marks its join as unconfirmed, until the node changes its own entry.
+        incarnation: 1,
+        state: MemberState::Alive,
+        replicas: 0,
+        layout: None,
+        ..other
+    };
+    ctx.members.merge(ctx.now, others.into_iter().map(admitted).collect());
+    founders
 }
 
 /// The placement on the founders that get replicas: the durable ones if there are enough, and never a gateway.
@@ -334,15 +339,28 @@ fn initial_placement(
     founders: &[(Position, NodeRef)],
     profiles: &[(NodeId, Profile)],
 ) -> Placement {
-    let durable = founders.iter().filter(|f| f.1.id.is_durable()).count();
+    let durable = founders.iter().filter(|(_, node)| node.id.is_durable()).count();
     let holds = |id: NodeId| match id.kind() {
         NodeKind::Durable => true,
         NodeKind::Memory => durable < ctx.founding_layout.copies.count(),
         NodeKind::Gateway => false,
     };
-    let holders = founders.iter().copied().filter(|f| holds(f.1.id)).collect();
+    let holders = founders.iter().copied().filter(|(_, node)| holds(node.id)).collect();
     let profiles = profiles.iter().filter(|(id, _)| holds(*id)).map(|(id, p)| (*id, Arc::new(p.clone())));
     Placement::new(ctx.partitions, ctx.founding_layout, holders, profiles.collect())
+}
+
+/// Whether the ring cannot go on, and no live node has any of its data (invariant 2).
+fn seems_lost(ctx: &Context, replicas: &Replicas) -> bool {
+    let has_dead_member = ctx.members.dead_infos().next().is_some();
+    if ctx.phase != Phase::Member || !has_dead_member || ctx.members.absent().next().is_some() {
+        return false;
+    }
+    let is_stuck = replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p));
+    // A node that was just admitted may have replicas that it has not gossiped yet.
+    let may_have_replicas = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
+    let mut others = ctx.members.in_ring().filter(|m| m.node.id != ctx.me.id);
+    is_stuck && !others.any(may_have_replicas) && knows_no_data(ctx, replicas)
 }
 
 /// Whether the partition cannot elect a leader while its missing members stay away.

@@ -28,6 +28,8 @@ use std::collections::BTreeMap;
 const PROBE_DURATION: Duration = Duration::from_secs(3600);
 /// In larger rings each node probes less often, so that probes do not overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;
+/// The pause between two rounds of probes is at least this part of the longest time for which a member has been missing.
+const BACKOFF_DIVISOR: u32 = 16;
 
 /// The number of extra intervals between probes in a ring of this size.
 fn probe_slowdown(ctx: &Context) -> u32 {
@@ -68,17 +70,20 @@ pub(crate) struct DeathProofs {
 impl DeathProofs {
     /// Starts probing a member that is unresponsive, or at whose address another node has appeared.
     pub(crate) fn start_probing(&mut self, ctx: &mut Context, node: NodeRef) {
-        if node.id != ctx.me.id && !node.id.is_durable() && !ctx.process.is_dead(node.id) {
-            self.missing.entry(node.id).or_insert(MissingMember {
-                node,
-                since: ctx.now,
-                nonce: 0,
-                is_replaced: false,
-            });
-            let delay_max = ctx.config.rejoin_probe_interval * 2 * probe_slowdown(ctx);
-            let at = ctx.now + if delay_max.is_zero() { delay_max } else { ctx.random_wait(delay_max) };
-            self.next_probe = Some(self.next_probe.map_or(at, |t| t.min(at)));
+        if node.id == ctx.me.id || node.id.is_durable() || ctx.process.is_dead(node.id) {
+            return;
         }
+        self.missing.entry(node.id).or_insert(MissingMember {
+            node,
+            since: ctx.now,
+            nonce: 0,
+            is_replaced: false,
+        });
+        // In a large ring, a random delay keeps the members from all probing at once.
+        let delay_max = ctx.config.rejoin_probe_interval * 2 * probe_slowdown(ctx);
+        let delay = if delay_max.is_zero() { Duration::ZERO } else { ctx.random_wait(delay_max) };
+        let at = ctx.now + delay;
+        self.next_probe = Some(self.next_probe.map_or(at, |scheduled| scheduled.min(at)));
     }
 
     /// Resumes probing dead members whose address is in use again: a delayed message may have stopped it.
@@ -107,24 +112,27 @@ impl DeathProofs {
             self.next_probe = None;
             return;
         }
-        (self.own_nonce, self.owns_address) = (ctx.next_id(), false);
+        self.own_nonce = ctx.next_id();
+        self.owns_address = false;
         let own = NodeRef { id: NodeId::ANY, addr: ctx.me.addr };
         ctx.send(own, Message::IdentityProbe { nonce: self.own_nonce });
-        let mut oldest = Duration::ZERO;
+        let mut longest_absence = Duration::ZERO;
         for m in self.missing.values_mut() {
-            (m.nonce, m.is_replaced) = (ctx.next_id(), false);
+            m.nonce = ctx.next_id();
+            m.is_replaced = false;
             ctx.send(
                 NodeRef { id: NodeId::ANY, addr: m.node.addr },
                 Message::IdentityProbe { nonce: m.nonce },
             );
-            oldest = oldest.max(now.since(m.since));
+            longest_absence = longest_absence.max(now.since(m.since));
         }
         // Back off over time: a restart usually comes soon, and a late one is not urgent.
-        let wait = (ctx.config.rejoin_probe_interval * (1 + probe_slowdown(ctx))).max(oldest / 16);
+        let wait = (ctx.config.rejoin_probe_interval * (1 + probe_slowdown(ctx)))
+            .max(longest_absence / BACKOFF_DIVISOR);
         // The next round invalidates the replies to this one.
         let round_trip = |id: &NodeId| ctx.members.round_trip(*id).unwrap_or(ctx.round_trip_max());
-        let replies = self.missing.keys().map(round_trip).max().unwrap_or_default() * 2;
-        self.next_probe = Some(now + ctx.jitter(wait.max(replies)));
+        let reply_time = self.missing.keys().map(round_trip).max().unwrap_or_default() * 2;
+        self.next_probe = Some(now + ctx.jitter(wait.max(reply_time)));
     }
 
     /// Handles the reply to an identity probe.

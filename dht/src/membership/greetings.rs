@@ -23,7 +23,7 @@
 //! 4. Of two processes with one id, a member listens only to the later boot, and tells the other that it is an old copy.
 
 use crate::context::Context;
-use crate::context::peers::PeerReport;
+use crate::context::peers::{Acknowledgement, PeerReport};
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -47,6 +47,7 @@ pub(crate) struct Greetings {
     next_round: Option<Time>,
     /// The latest revision for which a round was scheduled.
     scheduled_revision: u64,
+    /// Where the next round continues, if there are more members than it greets.
     cursor: usize,
     /// The last batch that was reported to peers.
     reported_batch: u64,
@@ -88,8 +89,9 @@ impl Greetings {
         }
     }
 
-    fn greet_some(&mut self, ctx: &mut Context, nodes: &[NodeRef], count: usize) {
-        let (first, count) = (self.cursor % nodes.len().max(1), count.min(nodes.len()));
+    fn greet_some(&mut self, ctx: &mut Context, nodes: &[NodeRef], count_max: usize) {
+        let first = self.cursor % nodes.len().max(1);
+        let count = count_max.min(nodes.len());
         self.cursor = first + count;
         nodes.iter().cycle().skip(first).take(count).for_each(|to| greet(ctx, *to));
     }
@@ -189,9 +191,9 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     if is_reply {
         peer.verified_at.get_or_insert(ctx.now);
         // A delayed greeting must not lower the acknowledgement, and that of another boot no longer counts.
-        // `acked` is the acknowledged revision of this node, and the token of the member's boot that acknowledged it.
-        let before = if peer.acked.1 == peer.token { peer.acked.0 } else { 0 };
-        peer.acked = (greeting.acked_revision.max(before), peer.token);
+        let acked_before = if peer.acked.token == peer.token { peer.acked.revision } else { 0 };
+        peer.acked =
+            Acknowledgement { revision: greeting.acked_revision.max(acked_before), token: peer.token };
     }
     // A newer report from this member has been recorded already.
     let is_late =
@@ -274,7 +276,9 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
 fn release(ctx: &mut Context) {
     ctx.phase = Phase::Member;
     for peer in ctx.peers.states.values_mut() {
-        peer.verified_at = peer.verified_at.and(Some(ctx.now));
+        if peer.verified_at.is_some() {
+            peer.verified_at = Some(ctx.now);
+        }
     }
 }
 

@@ -71,7 +71,10 @@ pub(crate) fn on_old_member(ctx: &mut Context, member: NodeRef) {
 
 impl Hold {
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        (ctx.phase == Phase::Held).then(|| self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
+        if ctx.phase != Phase::Held {
+            return None;
+        }
+        Some(self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
@@ -94,16 +97,18 @@ impl Hold {
         }
         wait.voters.retain(|node| !has_gone(ctx, *node));
         let is_silent = |node: &NodeRef| node.id != ctx.me.id && ctx.peers.report(node.id).is_none();
-        let silent: Vec<NodeRef> = wait.counted(ctx).filter(is_silent).collect();
-        let has_majority = 2 * silent.len() < wait.counted(ctx).count();
+        let silent: Vec<NodeRef> = wait.counted_voters(ctx).filter(is_silent).collect();
+        let has_majority = 2 * silent.len() < wait.counted_voters(ctx).count();
         // Invariant 2. Every live member must have answered. If some voters are down, a majority is enough, but only after they
         // have had one round to answer.
-        if !live.iter().any(is_silent) && (silent.is_empty() || has_majority && ctx.now >= wait.round_end) {
+        let is_round_over = ctx.now >= wait.round_end;
+        let have_enough_answered = silent.is_empty() || (has_majority && is_round_over);
+        if !live.iter().any(is_silent) && have_enough_answered {
             return raise(ctx);
         }
         let unanswered = live.into_iter().filter(|node| is_silent(node) && !silent.contains(node));
         let awaited: Vec<NodeRef> = silent.iter().copied().chain(unanswered).collect();
-        if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && ctx.now >= wait.round_end) {
+        if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && is_round_over) {
             wait.reported = Some(awaited.clone());
             ctx.emit(Event::Held { level: ctx.peers.feature_level, silent: awaited });
         }
@@ -126,7 +131,7 @@ impl Wait {
 
     /// The voters whose removal no operator has requested. Leaving the others out lets a ring that has lost its majority end
     /// the hold, and get to a forced recovery.
-    fn counted(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
+    fn counted_voters(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
         self.voters.iter().copied().filter(|node| !ctx.peers.pending_removals.contains_key(&node.id))
     }
 }

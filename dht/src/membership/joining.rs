@@ -38,7 +38,7 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::compat::Level;
-use messages::message::{JoinGrant, JoinRefusal, Message};
+use messages::message::{JoinGrant, JoinRefusal, Message, RingInfo};
 use other_rings::Sightings;
 use ring::layout::{Layout, PlacementRule};
 use ring::members::{MemberInfo, MemberState};
@@ -100,8 +100,8 @@ pub(crate) struct Joining {
 
 /// Long enough for a ring that has lost this address to notice, and to send two rejoin probes.
 fn probation_period(ctx: &Context) -> Duration {
-    let c = &ctx.config;
-    c.probation.max(c.suspect_after + c.rejoin_probe_interval * 2)
+    let config = &ctx.config;
+    config.probation.max(config.suspect_after + config.rejoin_probe_interval * 2)
 }
 
 /// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
@@ -281,20 +281,11 @@ impl Joining {
             }
             return false;
         }
-        match ctx.phase {
-            Phase::Joining => {}
-            Phase::Probation | Phase::Member
-                if ctx.ring != Some(info.ring)
-                    && knows_no_data(ctx, replicas)
-                    // A serving node only switches to a ring that it has just asked to join.
-                    && (ctx.phase == Phase::Probation || self.join_pending_until > ctx.now) =>
-            {
-                self.abandon_ring(ctx, replicas);
-            }
-            Phase::Member if Bootstrap::is_replaced(ctx, replicas, &info) => self.abandon_ring(ctx, replicas),
-            Phase::Probation | Phase::Idle | Phase::Held | Phase::Member | Phase::Leaving | Phase::Left => {
+        if ctx.phase != Phase::Joining {
+            if !self.gives_way_to(ctx, replicas, &info) {
                 return false;
             }
+            self.abandon_ring(ctx, replicas);
         }
         let Some(partitions) =
             Space::new(info.replication_factor).and_then(|s| Partitions::new(s, info.partitions))
@@ -313,12 +304,15 @@ impl Joining {
         // A grant has no layout below feature level 5, where every ring is scattered.
         let founding =
             founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
-        ctx.enter_layout(founding, members.iter().filter_map(|m| m.layout).fold(founding, Layout::max));
+        let highest = members.iter().filter_map(|m| m.layout).fold(founding, Layout::max);
+        ctx.enter_layout(founding, highest);
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = first_version;
         let now = ctx.now;
         ctx.members.update_me(now, |m| {
-            (m.position, m.state, m.replicas) = (position, MemberState::Alive, 0);
+            m.position = position;
+            m.state = MemberState::Alive;
+            m.replicas = 0;
             m.incarnation = m.incarnation.max(1);
         });
         ctx.members.merge(now, members);
@@ -329,6 +323,20 @@ impl Joining {
         self.become_member(ctx, false);
         self.bootstrap.enter_ring(ctx, replicas, founders, founder_profiles);
         true
+    }
+
+    /// Whether this node abandons the ring that it is in for one that has admitted it.
+    fn gives_way_to(&self, ctx: &Context, replicas: &Replicas, other: &RingInfo) -> bool {
+        let may_switch = || ctx.ring != Some(other.ring) && knows_no_data(ctx, replicas);
+        match ctx.phase {
+            Phase::Probation => may_switch(),
+            Phase::Member => {
+                // A serving node only switches to a ring that it has just asked to join, or that has replaced its own.
+                let has_asked = self.join_pending_until > ctx.now;
+                (has_asked && may_switch()) || Bootstrap::is_replaced(ctx, replicas, other)
+            }
+            Phase::Idle | Phase::Joining | Phase::Held | Phase::Leaving | Phase::Left => false,
+        }
     }
 
     /// Handles the refusal of a join request.
@@ -367,20 +375,20 @@ impl Joining {
         replicas: &mut Replicas,
         is_idle: bool,
     ) -> bool {
-        let mut is_new = false;
+        let mut has_new_ring = false;
         let is_due = self.bootstrap.take_rebootstrap_due(ctx.now);
         // A write may have been acknowledged since the bootstrap was scheduled.
         if is_due && may_abandon_ring(ctx, replicas) {
             let (waiting, _) = self.bootstrap.take_pending_joins(ctx);
             // A new ring would fail the pending operations. The waiting nodes ask again.
             self.keeps_ring = !is_idle;
-            is_new = is_idle && !waiting.is_empty();
-            if is_new {
+            has_new_ring = is_idle && !waiting.is_empty();
+            if has_new_ring {
                 self.rebootstrap(ctx, replicas, waiting);
             }
         }
         self.probe_if_due(ctx, replicas);
-        is_new
+        has_new_ring
     }
 
     fn probe_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas) {

@@ -39,8 +39,10 @@ pub(crate) struct Leaving {
     since: Time,
     /// Since when there has been nothing left to hand over.
     drained_at: Option<Time>,
-    /// The number of replicas that are left, and when it last changed.
-    progress: (usize, Time),
+    /// The number of replicas at the last check, or `None` before the first.
+    replicas_left: Option<usize>,
+    /// When that number last changed.
+    progressed_at: Time,
     /// Whether the process is stopping, so that the node cannot stay.
     is_for_good: bool,
     /// When it gave up handing over its replicas.
@@ -62,7 +64,10 @@ impl Leaving {
         match ctx.phase {
             Phase::Member | Phase::Probation => {
                 ctx.phase = Phase::Leaving;
-                (self.since, self.drained_at, self.progress) = (ctx.now, None, (usize::MAX, ctx.now));
+                self.since = ctx.now;
+                self.drained_at = None;
+                self.replicas_left = None;
+                self.progressed_at = ctx.now;
                 ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
                 ctx.refresh_placement();
             }
@@ -108,26 +113,10 @@ impl Leaving {
             return;
         }
         if self.given_up_at.is_none() && has_more_to_hand_over(ctx, replicas) {
-            self.drained_at = None;
-            let count = replicas.iter().count();
-            if self.progress.0 != count {
-                self.progress = (count, ctx.now);
-            }
-            // The handover would never end, so the node becomes a member again, unless its process is stopping.
-            if !self.is_for_good && self.has_no_takers(ctx, replicas) {
-                ctx.phase = Phase::Member;
-                ctx.members.update_me(ctx.now, |m| m.state = MemberState::Alive);
-                ctx.refresh_placement();
-                return self.abort(ctx);
-            }
-            if ctx.now.since(self.since) >= ctx.config.operation_deadline {
-                // The handover continues. The caller decides whether to keep waiting.
-                self.abort(ctx);
-            }
-            return;
+            return self.check_handover(ctx, replicas);
         }
-        let done = *self.drained_at.get_or_insert(ctx.now);
-        let waited = ctx.now.since(done);
+        let drained_at = *self.drained_at.get_or_insert(ctx.now);
+        let waited = ctx.now.since(drained_at);
         // Invariant 2. The wait for the clients' writes is bounded, and shorter for a node that has given up.
         let waits_for_writes = waited < ctx.config.operation_deadline
             && self.given_up_at.is_none_or(|at| ctx.now.since(at) < LAST_WRITES_TIMEOUT);
@@ -136,7 +125,28 @@ impl Leaving {
         }
     }
 
-    /// Leaves the ring, whatever is left to hand over. The caller's timeout ends by dropping the replicas.
+    /// Notes the progress of a handover that is not complete, and fails the requests if it is stuck or takes long.
+    fn check_handover(&mut self, ctx: &mut Context, replicas: &Replicas) {
+        self.drained_at = None;
+        let replicas_left = Some(replicas.iter().count());
+        if self.replicas_left != replicas_left {
+            self.replicas_left = replicas_left;
+            self.progressed_at = ctx.now;
+        }
+        // The handover would never end, so the node becomes a member again, unless its process is stopping.
+        if !self.is_for_good && self.has_no_takers(ctx, replicas) {
+            ctx.phase = Phase::Member;
+            ctx.members.update_me(ctx.now, |m| m.state = MemberState::Alive);
+            ctx.refresh_placement();
+            return self.abort(ctx);
+        }
+        if ctx.now.since(self.since) >= ctx.config.operation_deadline {
+            // The handover continues. The caller decides whether to keep waiting.
+            self.abort(ctx);
+        }
+    }
+
+    /// Leaves the ring, whatever is left to hand over. `DhtNode::handle_timeout` then drops the replicas.
     pub(crate) fn leave_now(&mut self, ctx: &mut Context, replicas: &Replicas) {
         self.is_unfinished =
             has_more_to_hand_over(ctx, replicas) && replicas.iter().any(|p| p.log.is_member(&ctx.process));
@@ -153,7 +163,7 @@ impl Leaving {
     fn has_no_takers(&self, ctx: &Context, replicas: &Replicas) -> bool {
         let is_refusing = |h: &Health| h.replicas_refused > 0 || h.impairment.is_some();
         let others = ctx.live_members().filter(|m| m.node.id != ctx.me.id);
-        ctx.now.since(self.progress.1) >= ctx.config.operation_deadline
+        ctx.now.since(self.progressed_at) >= ctx.config.operation_deadline
             && !replicas.iter().any(|p| is_last_copy(ctx, p))
             && others.filter_map(|m| m.health.as_deref()).any(is_refusing)
     }
@@ -199,21 +209,22 @@ pub(crate) fn on_dissolve_request(
     other: Option<ForeignRing>,
     keys: u64,
 ) -> bool {
-    let replicas = ring::to_u64(ctx.copies());
+    let copies = ring::to_u64(ctx.copies());
     let report = DissolveReport {
         ring: if ctx.phase == Phase::Member { ctx.ring } else { None },
         members: ctx.members.in_ring().count(),
-        keys: keys.div_ceil(replicas),
+        keys: keys.div_ceil(copies),
         other: other.map(|f| (f.ring, f.by.addr)),
     };
+    let mut is_dissolved = false;
     // Invariant 4.
-    let is_meant = report.ring.is_some() && report.ring == named;
-    let is_dissolved = if let (true, Some(ring), Some(other)) = (is_meant, report.ring, other) {
+    if let Some(ring) = report.ring
+        && named == Some(ring)
+        && let Some(other) = other
+    {
         dissolve_ring(ctx, ring, other.ring, other.by.addr);
-        true
-    } else {
-        false
-    };
+        is_dissolved = true;
+    }
     ctx.reply(id, Reply::Dissolved(Box::new(report)));
     is_dissolved
 }

@@ -36,6 +36,15 @@ enum Purpose {
     Report(RequestId),
 }
 
+/// How Chord starts.
+#[derive(Clone, Copy, Debug)]
+enum Start {
+    /// It joins through known members, if there are any.
+    Join,
+    /// It starts alone, and is only introduced to them.
+    Alone,
+}
+
 /// This node's Chord state.
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
@@ -44,7 +53,7 @@ pub(crate) struct Routing {
     joined_as: Option<(RingId, Position)>,
     began: Time,
     lookups: BTreeMap<u64, Purpose>,
-    next_refresh: Time,
+    next_introduction: Time,
 }
 
 impl Routing {
@@ -57,11 +66,11 @@ impl Routing {
                 chord.leave();
                 self.process_outputs(ctx, &mut chord);
             }
-            core::mem::take(&mut self.lookups).into_values().for_each(|purpose| fail(ctx, purpose));
+            self.fail_lookups(ctx);
             *self = Routing { joined_as, ..Routing::default() };
             *ctx.placement.lookups_mut() = LookupCache::default();
             if let Some((_, position)) = joined_as {
-                self.begin(ctx, position, true);
+                self.begin(ctx, position, Start::Join);
             }
         }
         while let Some(id) = ctx.placement.lookups_mut().poll_pending() {
@@ -69,27 +78,33 @@ impl Routing {
         }
     }
 
-    /// Starts Chord. With `joins`, it joins through known members if there are any. Otherwise it starts alone, and is only
-    /// introduced to them.
-    fn begin(&mut self, ctx: &mut Context, position: Position, joins: bool) {
-        core::mem::take(&mut self.lookups).into_values().for_each(|purpose| fail(ctx, purpose));
+    fn fail_lookups(&mut self, ctx: &mut Context) {
+        for purpose in core::mem::take(&mut self.lookups).into_values() {
+            fail(ctx, purpose);
+        }
+    }
+
+    fn begin(&mut self, ctx: &mut Context, position: Position, start: Start) {
+        self.fail_lookups(ctx);
         // The failure detector reports deaths. Under heavy packet loss Chord alone would drop live nodes.
-        let (successors, tries_max) = (ctx.config.successors, TRIES_MAX);
-        let config = ChordConfig { successors, tries_max, ..ChordConfig::default() };
+        let config =
+            ChordConfig { successors: ctx.config.successors, tries_max: TRIES_MAX, ..ChordConfig::default() };
         let me = Peer { node: ctx.me, position };
         let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
         // A node that was just admitted may not know it yet. It has incarnation 1 until it updates its own entry.
         let is_confirmed = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
         let confirmed = ctx.members.iter().filter(is_confirmed).take(HOSTS_MAX);
-        if joins {
-            let hosts: Vec<NodeRef> = confirmed.map(|m| m.info.node).collect();
-            if !hosts.is_empty() {
-                chord.join(ctx.now, &hosts);
+        match start {
+            Start::Join => {
+                let hosts: Vec<NodeRef> = confirmed.map(|m| m.info.node).collect();
+                if !hosts.is_empty() {
+                    chord.join(ctx.now, &hosts);
+                }
             }
-        } else {
-            confirmed.for_each(|m| chord.introduce(ctx.now, peer(&m.info)));
+            Start::Alone => confirmed.for_each(|m| chord.introduce(ctx.now, peer(&m.info))),
         }
-        (self.began, self.next_refresh) = (ctx.now, ctx.now);
+        self.began = ctx.now;
+        self.next_introduction = ctx.now;
         self.process_outputs(ctx, &mut chord);
         self.chord = Some(chord);
     }
@@ -126,7 +141,7 @@ impl Routing {
                         fail(ctx, purpose);
                     }
                 }
-                ChordOutput::NeighboursChanged => self.next_refresh = ctx.now,
+                ChordOutput::NeighboursChanged => self.next_introduction = ctx.now,
             }
         }
     }
@@ -153,14 +168,14 @@ impl Routing {
         if !chord.is_member() && now.since(self.began) >= ctx.timeout(Timing::ChordJoin) {
             // No host has answered. This node starts a Chord ring of its own, which the introductions merge
             // with theirs.
-            self.begin(ctx, chord.me().position, false);
+            self.begin(ctx, chord.me().position, Start::Alone);
         } else if chord.next_timeout().is_some_and(|t| t <= now) {
             self.drive(ctx, Chord::handle_timeout);
         }
-        if self.next_refresh > now {
+        if self.next_introduction > now {
             return;
         }
-        self.next_refresh = now + ctx.jitter(INTRODUCE_INTERVAL);
+        self.next_introduction = now + ctx.jitter(INTRODUCE_INTERVAL);
         let nth = usize::try_from(ctx.rng.next_u32()).unwrap_or(0) % ctx.members.in_ring().count().max(1);
         let member = ctx.members.in_ring().nth(nth).cloned();
         if let Some(info) = member {
@@ -209,7 +224,7 @@ impl Routing {
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let chord = self.chord.as_ref()?.next_timeout();
-        chord.into_iter().chain([self.next_refresh]).min()
+        chord.into_iter().chain([self.next_introduction]).min()
     }
 }
 

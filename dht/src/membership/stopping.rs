@@ -137,7 +137,8 @@ impl Stopping {
         must_stay: bool,
         leaving: &mut Leaving,
     ) -> Option<StopReason> {
-        let (elapsed, turns_begin) = (ctx.now.since(self.signal_at), turns::begin(ctx));
+        let elapsed = ctx.now.since(self.signal_at);
+        let turns_begin = turns::start_after_signal(ctx);
         if ctx.phase == Phase::Left {
             // `Leaving` has completed the leave since the last check.
         } else if self.requests.len() > 1 {
@@ -150,18 +151,18 @@ impl Stopping {
             // Waiting for room would only risk a kill, after which no partition could drop this node.
             let is_stuck = elapsed >= PATIENCE && outlook.lacks_only_room(ctx, &self.survey, replicas);
             if (is_late || is_stuck) && turns::is_own_turn(ctx, replicas, outlook) {
-                self.gave_up.get_or_insert(if is_late {
-                    StopReason::TimedOut
-                } else {
-                    StopReason::NotNeeded
-                });
+                let reason = if is_late { StopReason::TimedOut } else { StopReason::NotNeeded };
+                self.gave_up.get_or_insert(reason);
                 leaving.give_up(ctx);
             }
         } else if elapsed >= PATIENCE.min(turns_begin) || !outlook.has_relief() {
             self.gave_up.get_or_insert(outlook.reason_to_go());
             leaving.give_up(ctx);
         }
-        (ctx.phase == Phase::Left).then_some(self.gave_up.unwrap_or(outlook.reason_to_go()))
+        if ctx.phase != Phase::Left {
+            return None;
+        }
+        Some(self.gave_up.unwrap_or(outlook.reason_to_go()))
     }
 
     /// Returns why a durable node may exit, once it may.
@@ -193,10 +194,10 @@ impl Stopping {
             self.drained_at.is_some_and(|at| ctx.now.since(at) >= ctx.timeout(Timing::StopLinger));
         // The node lingers for the operations that are on their way to it. Then, for at most one operation deadline since the
         // signal, it waits until the members know of its stop and its clients' writes have ended.
-        let is_done = has_lingered
-            && (elapsed >= ctx.config.operation_deadline
-                || is_announced(ctx) && (is_idle || has_lost_all_quorums(ctx, replicas)));
-        if ctx.phase == Phase::Left || is_done || !must_stay && elapsed >= PATIENCE {
+        let has_nothing_to_await = || is_announced(ctx) && (is_idle || has_lost_all_quorums(ctx, replicas));
+        let is_done = has_lingered && (elapsed >= ctx.config.operation_deadline || has_nothing_to_await());
+        let is_out_of_patience = !must_stay && elapsed >= PATIENCE;
+        if ctx.phase == Phase::Left || is_done || is_out_of_patience {
             Some(outlook.reason_to_go())
         } else if self.requests.len() > 1 {
             Some(StopReason::Interrupted)

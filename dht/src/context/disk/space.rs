@@ -31,16 +31,25 @@ pub(super) struct SpaceBudget {
     entry_bytes: usize,
     /// For each snapshot that did not fit, the size of the chunk that was refused.
     refused_chunks: BTreeMap<PartitionId, usize>,
-    /// For each replica whose entries did not fit, its last index at that time and their size.
-    refused_entries: BTreeMap<PartitionId, (Index, usize)>,
+    refused_entries: BTreeMap<PartitionId, RefusedEntries>,
+}
+
+/// The latest entries for a replica that did not fit.
+#[derive(Debug)]
+struct RefusedEntries {
+    /// The replica's last index at that time.
+    after: Index,
+    bytes: usize,
 }
 
 impl SpaceBudget {
     pub(super) fn set(&mut self, space: WalSpace) {
         // The allowances start again unless the space was already exhausted.
-        if !core::mem::replace(&mut self.space, space).is_exhausted {
-            (self.snapshot_bytes, self.entry_bytes) = (0, 0);
+        if !self.space.is_exhausted {
+            self.snapshot_bytes = 0;
+            self.entry_bytes = 0;
         }
+        self.space = space;
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
@@ -62,7 +71,8 @@ fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
 pub(crate) fn may_fit_snapshot(ctx: &Context, id: PartitionId, replica_bytes: usize) -> bool {
     let budget = &ctx.disk.budget;
     let refused_bytes = budget.refused_chunks.get(&id).copied().unwrap_or(0);
-    fits(ctx, refused_bytes.max(if budget.is_exhausted() { replica_bytes } else { 0 }), budget.snapshot_bytes)
+    let needed_bytes = if budget.is_exhausted() { refused_bytes.max(replica_bytes) } else { refused_bytes };
+    fits(ctx, needed_bytes, budget.snapshot_bytes)
 }
 
 /// Charges a snapshot's chunk, and returns whether it fits. Only members get any of the preallocated space.
@@ -86,8 +96,8 @@ pub(crate) fn admit_chunk(
 }
 
 fn added_bytes(entry: &Entry<Command>) -> usize {
-    let adds_data = matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. }) if !action.is_allowed_when_full());
-    if adds_data { entry.size_bytes() } else { 0 }
+    let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command else { return 0 };
+    if action.is_allowed_when_full() { 0 } else { entry.size_bytes() }
 }
 
 /// The bytes in a message that the partition can do without at this node: entries that were decided without it, and large
@@ -97,7 +107,8 @@ fn optional_bytes(ctx: &Context, log: &Replica<Command>, body: &PaxosBody<Comman
     let is_spare = || log.has_quorum(&ctx.process, |id| id != ctx.me.id && ctx.member(id).takes_replicas());
     let optional = |index: Index, chosen: Index, entry: &Entry<Command>| {
         let bytes = if index > log.last() { added_bytes(entry) } else { 0 };
-        if index <= chosen || ctx.config.is_large(bytes) && is_spare() { bytes } else { 0 }
+        let is_decided = index <= chosen;
+        if is_decided || (ctx.config.is_large(bytes) && is_spare()) { bytes } else { 0 }
     };
     if let PaxosBody::Accept { after, entries, chosen, .. } | PaxosBody::Decided { after, entries, chosen } =
         body
@@ -124,14 +135,13 @@ pub(crate) fn admit_entries(
     if fits {
         ctx.disk.budget.entry_bytes = ctx.disk.budget.entry_bytes.saturating_add(bytes);
     } else {
-        ctx.disk.budget.refused_entries.insert(id, (log.last(), bytes));
+        ctx.disk.budget.refused_entries.insert(id, RefusedEntries { after: log.last(), bytes });
     }
     fits
 }
 
 /// Whether a replica has no space for its next entries. It then neither hears from its leader nor could lead.
 pub(crate) fn is_starved(ctx: &Context, id: PartitionId, log: &Replica<Command>) -> bool {
-    let refused = ctx.disk.budget.refused_entries.get(&id);
-    refused
-        .is_some_and(|(last, bytes)| *last == log.last() && !fits(ctx, *bytes, ctx.disk.budget.entry_bytes))
+    let Some(refused) = ctx.disk.budget.refused_entries.get(&id) else { return false };
+    refused.after == log.last() && !fits(ctx, refused.bytes, ctx.disk.budget.entry_bytes)
 }

@@ -39,8 +39,8 @@ fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRef
     // A ring with data may exist here although this node cannot admit the sender. For example, a node in `Phase::Held` is a
     // member that waits for its ring's feature level to be raised, and does not serve yet.
     let still_has_data = ctx.phase == Phase::Held
-        || ctx.phase == Phase::Leaving && replicas.may_have_data()
-        || node.id.is_durable() && ctx.members.has_data();
+        || (ctx.phase == Phase::Leaving && replicas.may_have_data())
+        || (node.id.is_durable() && ctx.members.has_data());
     // `FormerRing` keeps the node from bootstrapping, while `NotReady` tells it that there is no ring here.
     if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady }
 }

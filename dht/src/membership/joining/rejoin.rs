@@ -37,11 +37,25 @@ const PROBERS_PER_ADDRESS: usize = 4;
 /// Larger rings always share the addresses, so that probes do not overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;
 
-/// Whether this node leaves its ring for `to`: it knows of no acknowledged write, and `to` has data or the
-/// lower id. A write that was acknowledged without this node is on a quorum of other nodes, which stay.
+/// Whether another ring takes precedence over this node's, provided that this one has no data.
+fn takes_precedence(ctx: &Context, other: &RingInfo) -> bool {
+    other.has_data || ctx.ring.is_some_and(|own| own > other.ring)
+}
+
+/// Whether this serving node leaves its ring for `to`. It does only if it knows of no acknowledged write. One that was
+/// acknowledged without this node is on a quorum of other nodes, which stay.
 fn should_switch_ring(ctx: &Context, replicas: &Replicas, to: &RingInfo) -> bool {
-    let is_later = ctx.ring.is_some_and(|own| own > to.ring);
-    ctx.phase == Phase::Member && (to.has_data || is_later) && knows_no_data(ctx, replicas)
+    ctx.phase == Phase::Member && takes_precedence(ctx, to) && knows_no_data(ctx, replicas)
+}
+
+/// How many of the addresses this node probes in one round, if `probers` nodes share them.
+fn probes_per_round(ctx: &mut Context, addresses: usize, probers: usize) -> usize {
+    if probers <= PROBERS_MAX {
+        return PROBES_MAX.max(PROBERS_PER_ADDRESS * addresses.div_ceil(probers)).min(addresses);
+    }
+    // Round the fractional share up or down at random. The shift leaves 31 bits, which fit into any `usize`.
+    let rounding = usize::try_from(ctx.rng.next_u64() >> 33).unwrap_or(0) % probers;
+    (PROBERS_PER_ADDRESS * addresses + rounding) / probers
 }
 
 impl Joining {
@@ -57,54 +71,69 @@ impl Joining {
         match ctx.phase {
             Phase::Joining if self.may_follow_probe(ctx, from.addr) => self.send_join(ctx, from.addr),
             Phase::Probation | Phase::Held | Phase::Member => {
-                let Some(own) = ctx.ring.filter(|r| *r != info.ring) else {
-                    return self.on_probe_from_own_ring(ctx, from);
-                };
-                if Bootstrap::is_replaced(ctx, replicas, info) {
-                    self.bootstrap.add_replaced(&info.replaced);
-                    self.abandon_ring(ctx, replicas);
-                    return self.send_join(ctx, from.addr);
-                }
-                // Of two single-node rings without data, the one with the higher id gives way.
-                let is_younger = info.has_data || own > info.ring;
-                // Addresses are reused, so the probe may be meant for a former node of a foreign ring.
-                let may_follow = if ctx.phase == Phase::Probation {
-                    self.may_follow_probe(ctx, from.addr)
+                if ctx.ring.is_some_and(|own| own != info.ring) {
+                    self.on_probe_from_other_ring(ctx, replicas, from, info, members);
                 } else {
-                    !(info.has_data && self.is_with_seed(ctx, from.addr))
-                };
-                // A serving node does not switch here for an empty ring of one node. The later branches decide that case.
-                if may_follow && should_switch_ring(ctx, replicas, info) && (members > 1 || info.has_data) {
-                    self.request_ring_switch(ctx, from.addr);
-                } else if !may_abandon_ring(ctx, replicas) {
-                    // This ring has data or other members, so it stays.
-                    if let Some(own) = self.bootstrap.ring_info(ctx) {
-                        ctx.send(from, Message::RejoinDenied(own));
-                    }
-                    // An empty single-node ring joins this one by itself. It is not reported, so that no operator dissolves
-                    // this ring in its favour.
-                    if members > 1 {
-                        self.report_foreign_ring(ctx, from, info.ring);
-                    }
-                } else if ctx.phase == Phase::Probation && members > 1 {
-                    // Abandon at once: a ring exists, so even if it stops responding there must be no second
-                    // one.
-                    self.abandon_ring(ctx, replicas);
-                    if may_follow {
-                        self.request_ring_switch(ctx, from.addr);
-                    }
-                } else if ctx.phase == Phase::Probation || members > 1 || is_younger {
-                    // This node gives way, and must not begin to serve while it waits for its admission.
-                    self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
-                    if may_follow {
-                        self.request_ring_switch(ctx, from.addr);
-                    }
-                } else {
-                    // The other ring has to give way, and may not know this node's address.
-                    self.send_rejoin_probe(ctx, from, 1);
+                    self.on_probe_from_own_ring(ctx, from);
                 }
             }
             Phase::Idle | Phase::Joining | Phase::Leaving | Phase::Left => {}
+        }
+    }
+
+    /// Decides which of the two rings gives way, if any does.
+    fn on_probe_from_other_ring(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        other: &RingInfo,
+        members: u32,
+    ) {
+        if Bootstrap::is_replaced(ctx, replicas, other) {
+            self.bootstrap.add_replaced(&other.replaced);
+            self.abandon_ring(ctx, replicas);
+            return self.send_join(ctx, from.addr);
+        }
+        // Only a ring of one node without data, which may still give way, reports a single member.
+        let is_other_established = members > 1;
+        let is_on_probation = ctx.phase == Phase::Probation;
+        // Addresses are reused, so the probe may be meant for a former node of a foreign ring.
+        let may_follow = if is_on_probation {
+            self.may_follow_probe(ctx, from.addr)
+        } else {
+            !(other.has_data && self.is_with_seed(ctx, from.addr))
+        };
+        // A serving node does not switch here for an empty ring of one node. The later branches decide that case.
+        if may_follow && should_switch_ring(ctx, replicas, other) && (is_other_established || other.has_data)
+        {
+            return self.request_ring_switch(ctx, from.addr);
+        }
+        if !may_abandon_ring(ctx, replicas) {
+            // This ring has data or other members, so it stays.
+            if let Some(own) = self.bootstrap.ring_info(ctx) {
+                ctx.send(from, Message::RejoinDenied(own));
+            }
+            // An empty single-node ring joins this one by itself. It is not reported, so that no operator dissolves this ring
+            // in its favour.
+            if is_other_established {
+                self.report_foreign_ring(ctx, from, other.ring);
+            }
+            return;
+        }
+
+        if is_on_probation && is_other_established {
+            // Abandon at once: a ring exists, so even if it stops responding there must be no second one.
+            self.abandon_ring(ctx, replicas);
+        } else if is_on_probation || is_other_established || takes_precedence(ctx, other) {
+            // This node gives way, and must not begin to serve while it waits for its admission.
+            self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
+        } else {
+            // The other ring has to give way, and may not know this node's address.
+            return self.send_rejoin_probe(ctx, from, 1);
+        }
+        if may_follow {
+            self.request_ring_switch(ctx, from.addr);
         }
     }
 
@@ -187,26 +216,24 @@ impl Joining {
         if addresses.is_empty() {
             return false;
         }
-        let others = live.len() + 1;
-        let count = if others <= PROBERS_MAX {
-            PROBES_MAX.max(PROBERS_PER_ADDRESS * addresses.len().div_ceil(others)).min(addresses.len())
-        } else {
-            // Round the fractional share up or down at random.
-            let chance = usize::try_from(ctx.rng.next_u64() >> 33).unwrap_or(0) % others;
-            (PROBERS_PER_ADDRESS * addresses.len() + chance) / others
-        };
+        let silent_neighbours =
+            silent.iter().filter(|m| ctx.members.is_monitored(m.node.id)).map(|m| m.node.addr);
+        let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
+        // Few members know of a suspicion or of a neighbour's silence, so that probing cannot be shared.
+        let mut chosen: BTreeSet<SocketAddr> = suspects
+            .chain(silent_neighbours)
+            .filter(|a| addresses.contains(a))
+            .take(PROBERS_PER_ADDRESS)
+            .collect();
+        // The other addresses take turns.
+        let count = probes_per_round(ctx, addresses.len(), live.len() + 1);
         let first = self.probe_cursor % addresses.len();
         self.probe_cursor = first + count;
+        chosen.extend(addresses.iter().cycle().skip(first).take(count));
         // A single-node ring with data reports two members, so that the receiver treats it like a larger ring, which does not
         // give way.
-        let least = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
-        let members = u32::try_from(live.len().max(least)).unwrap_or(u32::MAX);
-        // Few members know of a suspicion or of a neighbour's silence, so that probing cannot be shared.
-        let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
-        let neighbours = silent.iter().filter(|m| ctx.members.is_monitored(m.node.id)).map(|m| m.node.addr);
-        let mut chosen: BTreeSet<SocketAddr> =
-            suspects.chain(neighbours).filter(|a| addresses.contains(a)).take(PROBERS_PER_ADDRESS).collect();
-        chosen.extend(addresses.iter().cycle().skip(first).take(count));
+        let members_min = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
+        let members = u32::try_from(live.len().max(members_min)).unwrap_or(u32::MAX);
         for addr in chosen {
             let to = NodeRef { id: NodeId::ANY, addr };
             ctx.send(to, Message::RejoinProbe { info: info.clone(), members });

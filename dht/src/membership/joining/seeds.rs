@@ -42,7 +42,7 @@ pub(super) struct SeedStates {
     may_bootstrap: bool,
     /// When the join addresses were first asked.
     asked_since: Option<Time>,
-    states: BTreeMap<SocketAddr, SeedState>,
+    by_address: BTreeMap<SocketAddr, SeedState>,
     /// Whether the probation was extended for a join address.
     pub(super) has_waited: bool,
     /// The awaited join addresses that were last reported to the operator.
@@ -61,14 +61,17 @@ impl SeedStates {
 
     /// Whether the node at a join address may be in a ring; `None` if nothing is known about it.
     fn may_be_in_ring(&self, ctx: &Context, addr: SocketAddr) -> Option<bool> {
-        let is_occupied = self.states.get(&addr)?.is_occupied;
+        let is_occupied = self.by_address.get(&addr)?.is_occupied;
         // Every refusal but `NotReady` comes from a ring. Without a recent refusal, any process that listens there may be in
         // one.
-        self.recent_refusal(ctx, addr).map(|refusal| refusal != JoinRefusal::NotReady).or(is_occupied)
+        match self.recent_refusal(ctx, addr) {
+            Some(refusal) => Some(refusal != JoinRefusal::NotReady),
+            None => is_occupied,
+        }
     }
 
     fn recent_refusal(&self, ctx: &Context, addr: SocketAddr) -> Option<JoinRefusal> {
-        let (refusal, at) = self.states.get(&addr)?.refusal?;
+        let (refusal, at) = self.by_address.get(&addr)?.refusal?;
         (ctx.now.since(at) < probation_period(ctx)).then_some(refusal)
     }
 }
@@ -76,20 +79,20 @@ impl SeedStates {
 impl Joining {
     /// Forgets the state of the addresses that are no longer join addresses.
     pub(super) fn prune_seed_states(&mut self) {
-        self.seed_states.states.retain(|addr, _| self.seeds.contains(addr));
+        self.seed_states.by_address.retain(|addr, _| self.seeds.contains(addr));
     }
 
     /// Records the refusal of a join request.
     pub(super) fn record_refusal(&mut self, ctx: &Context, addr: SocketAddr, refusal: JoinRefusal) {
         if self.seeds.contains(&addr) {
-            self.seed_states.states.entry(addr).or_default().refusal = Some((refusal, ctx.now));
+            self.seed_states.by_address.entry(addr).or_default().refusal = Some((refusal, ctx.now));
         }
     }
 
     /// Records whether an address accepts connections.
     pub(super) fn record_occupancy(&mut self, addr: SocketAddr, is_occupied: bool) {
         if self.seeds.contains(&addr) {
-            self.seed_states.states.entry(addr).or_default().is_occupied = Some(is_occupied);
+            self.seed_states.by_address.entry(addr).or_default().is_occupied = Some(is_occupied);
         }
     }
 
@@ -99,8 +102,10 @@ impl Joining {
         let is_overdue = states.asked_since.is_some_and(|at| ctx.now.since(at) >= probation_period(ctx));
         // An address of which nothing is known may be in a ring, but it delays this node by one probation at
         // most.
-        let is_outside =
-            |addr: &SocketAddr| states.may_be_in_ring(ctx, *addr).map_or(is_overdue, |is_in| !is_in);
+        let is_outside = |addr: &SocketAddr| match states.may_be_in_ring(ctx, *addr) {
+            Some(may_be_in_ring) => !may_be_in_ring,
+            None => is_overdue,
+        };
         self.seeds.contains(&prober) || states.configured.iter().all(is_outside)
     }
 
@@ -123,9 +128,10 @@ impl Joining {
 
     /// Starts the probation over while a join address may be in a ring.
     pub(super) fn wait_for_seeds(&mut self, ctx: &mut Context) {
-        let (states, is_durable) = (&mut self.seed_states, ctx.me.id.is_durable());
+        let states = &mut self.seed_states;
+        let is_durable = ctx.me.id.is_durable();
         let is_awaited = |addr: &SocketAddr| {
-            let is_occupied = states.states.get(addr).is_some_and(|s| s.is_occupied == Some(true));
+            let is_occupied = states.by_address.get(addr).is_some_and(|s| s.is_occupied == Some(true));
             // A memory-only node does not wait for a learned address at which no process listens. That address had only an
             // empty ring of one node, which has ended with its process.
             let is_expected = is_durable || is_occupied || states.configured.contains(addr);
@@ -137,7 +143,8 @@ impl Joining {
             return;
         }
         let period = probation_period(ctx);
-        (self.probation_until, states.has_waited) = (ctx.now + period, true);
+        self.probation_until = ctx.now + period;
+        states.has_waited = true;
         // A shorter wait is normal while nodes start together.
         if ctx.uptime() >= period && states.reported.as_ref() != Some(&awaited) {
             states.reported = Some(awaited.clone());

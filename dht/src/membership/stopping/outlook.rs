@@ -1,8 +1,21 @@
 //! What a stopping node can expect of the other members, and which partitions therefore need it.
 //!
-//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum. *Relief* is the nodes that
-//! stay in the ring, and could take over its part in that quorum. A *salvage* is an operator's forced recovery of a partition
-//! that has lost its quorum. `docs/design/stopping.md` gives the rules and an example.
+//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum. The *relief* is the nodes
+//! that stay in the ring, and could take over its part in that quorum. A member is *proved dead* if it can never vote again. A
+//! *salvage* is an operator's forced recovery of a partition that has lost its quorum. The *survey* asks the other members
+//! which replicas they have (`survey`).
+//!
+//! For example, the memory-only node A stops, in a ring with these other members:
+//!
+//! | member | possible voter | relief | staying voter |
+//! |---|---|---|---|
+//! | B answers, and is stopping too | yes | no | no |
+//! | C has been silent for a moment | yes | yes | no |
+//! | D answers | yes | yes | yes |
+//! | E is proved dead | no | no | no |
+//!
+//! The partition {A, B, D} needs A: D alone is no quorum, there is relief, and the partition can still decide to change its
+//! members. `docs/design/stopping.md` gives all the rules.
 //!
 //! Invariants:
 //! 1. Silence never ends a stop. A silent member does not count as a voter, but it still counts as possible relief.
@@ -25,17 +38,18 @@ use std::collections::BTreeSet;
 pub(super) struct Outlook {
     /// The members that may still vote, if only until their own exit or after their return.
     possible_voters: BTreeSet<NodeId>,
-    /// Those of them that have announced no stop, and that could take this node's replicas.
+    /// The possible voters that have announced no stop, and that could take this node's replicas.
     relief: BTreeSet<NodeId>,
-    /// The members that have announced no stop, and vote now.
+    /// The possible voters that have announced no stop, and vote now.
     staying_voters: BTreeSet<NodeId>,
-    /// How many members it takes to relieve this node of any partition.
+    /// How large `relief` has to be to take over all of this node's partitions.
     relief_min: usize,
 }
 
 impl Outlook {
+    /// The outlook of a node that has had its stop signal at `signal_at`.
     pub(super) fn new(ctx: &Context, signal_at: Time) -> Outlook {
-        let is_durable = ctx.me.id.is_durable();
+        let is_this_node_durable = ctx.me.id.is_durable();
         let mut outlook = Outlook::default();
         for m in ctx.members.iter().filter(|m| !is_written_off(ctx, m, signal_at)) {
             let id = m.info.node.id;
@@ -44,14 +58,14 @@ impl Outlook {
                 continue;
             }
             // Only a durable node may replace a durable one.
-            if id.is_durable() || id.kind() == NodeKind::Memory && !is_durable {
+            if id.is_durable() || (id.kind() == NodeKind::Memory && !is_this_node_durable) {
                 outlook.relief.insert(id);
             }
             if ctx.member(id).votes(Vote::Promptly) && !ctx.is_stopping(id) {
                 outlook.staying_voters.insert(id);
             }
         }
-        outlook.relief_min = if !is_durable {
+        outlook.relief_min = if !is_this_node_durable {
             // A partition of memory-only nodes can shrink to one member.
             1
         } else if outlook.possible_voters.iter().any(|id| id.kind() == NodeKind::Memory) {
@@ -69,60 +83,66 @@ impl Outlook {
         self.relief.len() >= self.relief_min
     }
 
-    /// Why a node exits that need not stay.
+    /// The reason that this node reports when it exits without being needed.
     pub(super) fn reason_to_go(&self) -> StopReason {
         if self.has_relief() { StopReason::NotNeeded } else { StopReason::TooFewMembers }
     }
 
     /// Whether a partition would lose its quorum or its last copy with this node, and the other members could relieve it.
     pub(super) fn needs_this_node(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
-        let is_reliable = |id: NodeId| self.is_reliable(ctx, survey, p, id);
+        let keeps_quorum = has_quorum_among(p, |id| self.is_reliable(ctx, survey, p, id));
+        // After a change of members, a partition also needs this node until the new ones have decided an entry.
+        if keeps_quorum && is_established(p) {
+            return false;
+        }
         // Even without enough members for a handover, it is worth waiting for those that the partition already has.
-        let could_be_relieved = self.has_relief() || !lacks_quorum_of(p, |id| self.relief.contains(&id));
-        // A partition also needs this node until its new members have decided an entry. If it can never decide again, it cannot
-        // replace this node, so that is no reason to wait.
-        (lacks_quorum_of(p, is_reliable) || !is_established(p))
-            && could_be_relieved
-            && self.may_decide(ctx, p)
+        let could_be_relieved = self.has_relief() || has_quorum_among(p, |id| self.relief.contains(&id));
+        // A partition that can never decide again cannot replace this node, so waiting would not help it.
+        could_be_relieved && self.may_decide(ctx, p)
     }
 
     /// Whether a partition can count on a member's vote after this node's exit.
     fn is_reliable(&self, ctx: &Context, survey: &Survey, p: &Partition, id: NodeId) -> bool {
-        self.staying_voters.contains(&id)
-            && (!ctx.me.id.is_durable() || ctx.peers.is_up_to_date(id))
-            // The survey covers only the partitions of which this node is a member.
-            && (!p.log.is_member(&ctx.process) || survey.has_replica( id, p.id))
+        if !self.staying_voters.contains(&id) {
+            return false;
+        }
+        // Invariant 2: the member has yet to acknowledge this node's stop.
+        if ctx.me.id.is_durable() && !ctx.peers.is_up_to_date(id) {
+            return false;
+        }
+        // The survey covers only the partitions of which this node is a member.
+        !p.log.is_member(&ctx.process) || survey.has_replica(id, p.id)
     }
 
-    /// Whether each partition that needs this node has a member that stays, and could shrink to that, but cannot grow
-    /// because no other node has room for it.
+    /// Whether all partitions that need this node do so only because no other node has room for them.
     pub(super) fn lacks_only_room(&self, ctx: &Context, survey: &Survey, replicas: &Replicas) -> bool {
-        // This node, and the members that still vote but are no relief for it.
-        let is_going = |id: NodeId| {
-            id == ctx.me.id || !self.relief.contains(&id) && ctx.member(id).votes(Vote::Promptly)
+        let mut needing = replicas.iter().filter(|p| self.needs_this_node(ctx, survey, p));
+        needing.all(|p| self.can_shrink(ctx, survey, p) && self.has_no_room_to_grow(ctx, p))
+    }
+
+    /// Whether a partition has a reliable member, and all its other members still vote but are about to go.
+    fn can_shrink(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
+        let is_reliable = |n: &NodeRef| self.is_reliable(ctx, survey, p, n.id);
+        let is_going = |n: &NodeRef| {
+            n.id == ctx.me.id || (!self.relief.contains(&n.id) && ctx.member(n.id).votes(Vote::Promptly))
         };
-        replicas.iter().filter(|p| self.needs_this_node(ctx, survey, p)).all(|p| {
-            let members = p.log.members();
-            let is_reliable = |n: &NodeRef| self.is_reliable(ctx, survey, p, n.id);
-            let mut others = self.relief.iter().filter(|id| !members.contains(**id)).peekable();
-            members.nodes.iter().any(is_reliable)
-                && members.nodes.iter().all(|n| is_reliable(n) || is_going(n.id))
-                && others.peek().is_some()
-                && others.all(|id| is_short_of_room(ctx, *id, p))
-        })
+        let members = &p.log.members().nodes;
+        members.iter().any(is_reliable) && members.iter().all(|n| is_reliable(n) || is_going(n))
+    }
+
+    /// Whether there is relief outside a partition's members, but all of it is short of room for a replica.
+    fn has_no_room_to_grow(&self, ctx: &Context, p: &Partition) -> bool {
+        let mut candidates = self.relief.iter().filter(|id| !p.log.members().contains(**id)).peekable();
+        candidates.peek().is_some() && candidates.all(|id| is_short_of_room(ctx, *id, p))
     }
 
     /// Whether a partition has lost its quorum for good, and its data would end with the stopping nodes although others stay.
     pub(super) fn awaits_salvage(&self, ctx: &Context, p: &Partition) -> bool {
+        let keeps_copy = |n: &NodeRef| self.relief.contains(&n.id) || has_stopped_with_disk(ctx, n.id);
         self.has_relief()
             && p.log.is_member(&ctx.process)
             && !self.may_decide(ctx, p)
-            && !p
-                .log
-                .members()
-                .nodes
-                .iter()
-                .any(|n| self.relief.contains(&n.id) || has_stopped_with_disk(ctx, n.id))
+            && !p.log.members().nodes.iter().any(keeps_copy)
             && !p.records.is_empty()
     }
 
@@ -137,7 +157,7 @@ impl Outlook {
 
     /// Whether the members that stay and vote are no quorum, now or after a pending reconfiguration.
     pub(super) fn lacks_staying_quorum(&self, p: &Partition) -> bool {
-        lacks_quorum_of(p, |id| self.staying_voters.contains(&id))
+        !has_quorum_among(p, |id| self.staying_voters.contains(&id))
     }
 
     /// Whether a partition may still change its members. One that has lost its quorum for good can take no handover.
@@ -148,13 +168,13 @@ impl Outlook {
     /// What this node leaves behind if it exits now.
     pub(super) fn report(&self, ctx: &Context, replicas: &Replicas, reason: StopReason) -> StopReport {
         let held = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
-        let is_last = |p: &&Partition| !p.log.members().nodes.iter().any(|n| remains(ctx, n.id));
+        let is_last_copy = |p: &&Partition| !p.log.members().nodes.iter().any(|n| remains(ctx, n.id));
         StopReport {
             reason,
             members_staying: self.relief.len(),
             replicas: held.clone().count(),
             without_quorum: count_without_quorum(ctx, replicas, |id| remains(ctx, id)),
-            last_copies: held.filter(is_last).count(),
+            last_copies: held.filter(is_last_copy).count(),
         }
     }
 }
@@ -166,15 +186,14 @@ pub(super) fn is_exit_safe(ctx: &Context, replicas: &Replicas) -> bool {
 
 /// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go on voting.
 fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeId) -> bool) -> usize {
-    // The survivors can drop a memory-only node that has announced its end.
-    // `afterwards` is the survivors' view, in which this node is just another member.
-    let mut afterwards = ctx.process.clone();
+    let mut survivors_view = ctx.process.clone();
     if !ctx.me.id.is_durable() {
-        afterwards.me.id = NodeId::ANY;
-        afterwards.prove_dead(ctx.me.id);
+        // To the survivors, this node is just another member. It announces its end, so they can drop it as proved dead.
+        survivors_view.me.id = NodeId::ANY;
+        survivors_view.prove_dead(ctx.me.id);
     }
     let held = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
-    held.filter(|p| !p.log.has_quorum(&afterwards, &votes)).count()
+    held.filter(|p| !p.log.has_quorum(&survivors_view, &votes)).count()
 }
 
 /// Whether a member outlasts this node. Memory-only members go one after another, and each is dropped. Durable ones that stop
@@ -191,14 +210,17 @@ fn has_stopped_with_disk(ctx: &Context, id: NodeId) -> bool {
 /// Whether a member is not expected to vote again during this stop.
 fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
     let id = m.info.node.id;
+    if ctx.process.is_dead(id) {
+        return true;
+    }
     match m.info.state {
-        _ if ctx.process.is_dead(id) => true,
         MemberState::Alive | MemberState::Leaving => false,
         MemberState::Left => true,
-        // A durable member that has not greeted this process was gone before its start. Otherwise the first node of a ring
-        // that was shut down would wait for all others, if it is stopped again before they start.
         MemberState::Dead => {
-            signal_at.since(m.since) >= GONE_AFTER || ctx.me.id.is_durable() && ctx.is_ungreeted(id)
+            let was_long_gone = signal_at.since(m.since) >= GONE_AFTER;
+            // A member that has not greeted this durable node was gone before its start. Otherwise the first node of a ring
+            // that was shut down would wait for all others, if it is stopped again before they start.
+            was_long_gone || (ctx.me.id.is_durable() && ctx.is_ungreeted(id))
         }
     }
 }
@@ -209,10 +231,10 @@ fn has_announced_stop(ctx: &Context, m: &Member) -> bool {
     m.info.state == MemberState::Leaving || m.was_leaving || ctx.is_stopping(id)
 }
 
-/// Whether the members that `counts` accepts are no quorum, now or after a pending reconfiguration.
-fn lacks_quorum_of(p: &Partition, counts: impl Fn(NodeId) -> bool) -> bool {
-    let is_short = |nodes: &[NodeRef]| nodes.iter().filter(|n| counts(n.id)).count() <= nodes.len() / 2;
-    is_short(&p.log.members().nodes) || proposed_members(p).is_some_and(is_short)
+/// Whether the members that `counts` accepts are a quorum, both now and after a pending reconfiguration.
+fn has_quorum_among(p: &Partition, counts: impl Fn(NodeId) -> bool) -> bool {
+    let has_majority = |nodes: &[NodeRef]| nodes.iter().filter(|n| counts(n.id)).count() > nodes.len() / 2;
+    has_majority(&p.log.members().nodes) && proposed_members(p).is_none_or(has_majority)
 }
 
 /// The members of a reconfiguration that may already be decided.

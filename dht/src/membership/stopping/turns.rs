@@ -19,7 +19,7 @@ use ring::members::Vote;
 const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The time after its stop signal from which a node takes its turn, even though its handover could go on.
-pub(super) fn begin(ctx: &Context) -> Duration {
+pub(super) fn start_after_signal(ctx: &Context) -> Duration {
     ctx.config.stop_timeout - TURNS_TIME_MAX.min(ctx.config.stop_timeout / 4)
 }
 
@@ -35,7 +35,8 @@ fn awaits_turn(ctx: &Context, outlook: &Outlook, p: &Partition) -> bool {
         let member = ctx.member(n.id);
         // A dead member goes first whatever its id: together with this node, the dead might be a quorum, and could then not be
         // dropped. Of the live members, only the memory-only ones that are leaving take turns.
-        member.is_proved_dead || n.id < ctx.me.id && !n.id.is_durable() && member.is_live() && !member.stays()
+        let takes_turns = !n.id.is_durable() && member.is_live() && !member.stays();
+        member.is_proved_dead || (takes_turns && n.id < ctx.me.id)
     };
     // A change lasts from its proposal until the new members are *established*, that is, have decided an entry. Before that,
     // only stopping nodes may know who the members are.
