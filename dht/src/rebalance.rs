@@ -94,6 +94,14 @@ pub(crate) struct Rebalancer {
     overrides_version: u64,
 }
 
+/// The members that a partition has, and those that it should have.
+#[derive(Clone, Copy, Debug)]
+struct Move<'a> {
+    id: PartitionId,
+    present: &'a [NodeRef],
+    targets: &'a [NodeRef],
+}
+
 /// The result of one rebalancing step for a partition.
 #[derive(Debug, PartialEq, Eq)]
 enum RebalanceProgress {
@@ -164,24 +172,12 @@ impl Rebalancer {
             return self.schedule(stable_at);
         }
         if self.checked_version != ctx.placement.version() {
-            self.checked_version = ctx.placement.version();
-            self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
-            self.changed.clone_from(&self.pending);
-            (self.next_hint, self.next_sweep) = (ctx.now, ctx.now + ctx.config.rebalance_interval);
-            // A node may have joined, and it knows no overrides yet.
-            self.has_new_override = true;
+            self.queue_all_led(ctx, replicas);
         }
-        if self.next_sweep <= ctx.now && self.unswept.is_empty() {
-            self.next_sweep = ctx.now + ctx.config.rebalance_interval;
-            self.unswept.extend(&self.pending);
-            // The slices are taken from the end.
-            self.unswept.sort_unstable_by_key(|id| Reverse(turn(*id)));
-        }
-        let slice = self.unswept.drain(self.unswept.len().saturating_sub(SWEEP_SLICE_PARTITIONS)..);
-        self.changed.extend(slice.filter(|id| self.pending.contains(id)));
+        self.queue_sweep_slice(ctx);
         self.throttle.begin_check(ctx, transfers);
         let mut changed = Vec::from_iter(core::mem::take(&mut self.changed));
-        changed.sort_unstable_by_key(|id| turn(*id));
+        changed.sort_unstable_by_key(|id| move_order(*id));
         for id in changed {
             self.unplaced.remove(&id);
             let progress = self.rebalance(ctx, replicas, transfers, id, disputed.contains(&id));
@@ -197,12 +193,34 @@ impl Rebalancer {
             self.throttle.on_settled(ctx, replicas);
         } else {
             self.send_leader_hints(ctx, replicas, transfers);
-            self.schedule(if self.unswept.is_empty() {
-                self.next_sweep.max(ctx.now)
-            } else {
-                ctx.now + SWEEP_SLICE_PAUSE
-            });
+            let is_sweep_done = self.unswept.is_empty();
+            let next_check =
+                if is_sweep_done { self.next_sweep.max(ctx.now) } else { ctx.now + SWEEP_SLICE_PAUSE };
+            self.schedule(next_check);
         }
+    }
+
+    /// Queues every partition that this node leads, because the placement has changed.
+    fn queue_all_led(&mut self, ctx: &Context, replicas: &Replicas) {
+        self.checked_version = ctx.placement.version();
+        self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
+        self.changed.clone_from(&self.pending);
+        self.next_hint = ctx.now;
+        self.next_sweep = ctx.now + ctx.config.rebalance_interval;
+        // A node may have joined, and it knows no overrides yet.
+        self.has_new_override = true;
+    }
+
+    /// Queues the next slice of the *sweep*, which checks all pending partitions again. Starts another sweep when it is due.
+    fn queue_sweep_slice(&mut self, ctx: &Context) {
+        if self.next_sweep <= ctx.now && self.unswept.is_empty() {
+            self.next_sweep = ctx.now + ctx.config.rebalance_interval;
+            self.unswept.extend(&self.pending);
+            // The slices are taken from the end.
+            self.unswept.sort_unstable_by_key(|id| Reverse(move_order(*id)));
+        }
+        let slice = self.unswept.drain(self.unswept.len().saturating_sub(SWEEP_SLICE_PARTITIONS)..);
+        self.changed.extend(slice.filter(|id| self.pending.contains(id)));
     }
 
     /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
@@ -264,7 +282,10 @@ impl Rebalancer {
                     self.leadership.pass_lead(ctx, replicas, id, to);
                     return RebalanceProgress::Pending;
                 }
-                DisputedStep::HandOver(members) => (targets, must_lead) = (members, true),
+                DisputedStep::HandOver(members) => {
+                    targets = members;
+                    must_lead = true;
+                }
                 DisputedStep::Change(members) => targets = members,
             }
         }
@@ -279,7 +300,7 @@ impl Rebalancer {
         }
         // The placement is provisional while the holders compute different targets, and they could then move a partition back and
         // forth. When they agree again, the placement gets a new version, which queues the partition again.
-        if targets.is_empty() || ctx.is_placement_provisional() && can_wait(ctx, &present, &targets) {
+        if targets.is_empty() || (ctx.is_placement_provisional() && can_wait(ctx, &present, &targets)) {
             return RebalanceProgress::Done;
         }
         // While nodes keep joining, the next join may undo this move. It is put off only if all present members are healthy.
@@ -291,18 +312,15 @@ impl Rebalancer {
         for n in learners.iter().filter(|n| !is_in(&targets, n)) {
             p.log.remove_learner(n.id);
         }
-        // If all targets are members already, at most the leadership has to move. That also holds if the partition shrinks to one
-        // other node: that node takes the lead and proposes the change itself, which proves that it is alive.
-        let needs_only_transfer =
-            targets.len() == present.len() || targets.len() == 1 && !is_in(&targets, &ctx.me);
-        if !has_dead(ctx, &present) && needs_only_transfer && targets.iter().all(|n| is_in(&present, n)) {
+        if needs_only_leader(ctx, &present, &targets) {
             let is_placed = self.leadership.balance(ctx, replicas, id, &targets);
             return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
         }
         // A leaving leader keeps a partition that has learners, because a successor would send their snapshots again.
         let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
         // It still hands over if its disk has stalled. With `must_lead`, new members have to get a copy of this node's replica.
-        if !must_lead && (!has_learners || !is_leaving(ctx, ctx.me.id) || ctx.is_disk_stalled()) {
+        let finishes_move = has_learners && is_leaving(ctx, ctx.me.id) && !ctx.is_disk_stalled();
+        if !must_lead && !finishes_move {
             self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
         }
         // For the same reason, it starts no snapshot while a successor is about to take over.
@@ -322,19 +340,33 @@ impl Rebalancer {
             replicas.mark_unsent(id);
             return RebalanceProgress::Pending;
         }
-        // No step is possible yet. If targets without room keep blocking a partition that lacks no member, the move is cancelled.
-        let full = self.full_targets(ctx, transfers, id, &present, &targets);
-        if !full.is_empty() && is_complete(ctx, &present, &targets) {
-            self.blocked_since.insert(id, blocked_since);
-            // A transfer that is still running may be about to succeed.
-            if ctx.now.since(blocked_since) >= blocked::CALL_OFF_AFTER
-                && !transfers.has_transfer(id)
-                && let Some(next) = overrides::without_moves(ctx, id, &present, &targets, &full)
-            {
-                overrides::call_off(ctx, replicas, id, &next, OverrideReason::NoRoom);
-            }
-        }
+        // No step is possible yet.
+        let planned = Move { id, present: &present, targets: &targets };
+        self.call_off_if_stuck(ctx, replicas, transfers, planned, blocked_since);
         RebalanceProgress::Pending
+    }
+
+    /// Cancels the move of a partition that lacks no member, if targets without room have blocked it for too long.
+    fn call_off_if_stuck(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        transfers: &SnapshotSender,
+        Move { id, present, targets }: Move<'_>,
+        blocked_since: Time,
+    ) {
+        let full = self.full_targets(ctx, transfers, id, present, targets);
+        if full.is_empty() || !is_complete(ctx, present, targets) {
+            return;
+        }
+        self.blocked_since.insert(id, blocked_since);
+        // A transfer that is still running may be about to succeed.
+        if ctx.now.since(blocked_since) < blocked::CALL_OFF_AFTER || transfers.has_transfer(id) {
+            return;
+        }
+        if let Some(next) = overrides::without_moves(ctx, id, present, targets, &full) {
+            overrides::call_off(ctx, replicas, id, &next, OverrideReason::NoRoom);
+        }
     }
 
     /// Keeps the members of a disputed partition, and lets no other node wait for its replica.
@@ -464,35 +496,32 @@ impl Rebalancer {
         // A last copy goes to a node without room only if no target has any, and then to the emptiest.
         missing.sort_by_key(|n| (!has_room(load(n), p.records.bytes())).then(|| load(n).per_mille_with(0)));
         for to in missing {
-            let (load, is_healthy) = (load(to), ctx.member(to.id).takes_replicas());
+            if !ctx.member(to.id).takes_replicas() {
+                self.unplaced.entry(id).or_default().push(*to);
+                continue;
+            }
+            let load = load(to);
+            let purpose = Purpose::Learner { other_copies: copies.min(ctx.copies()) };
             // A last copy is one without which the data would be lost, so it is sent even to a node without room (invariant 5).
-            if is_healthy && (has_room(load, p.records.bytes()) || copies == 0 && is_last_copy(ctx, p)) {
+            if has_room(load, p.records.bytes()) || (copies == 0 && is_last_copy(ctx, p)) {
                 let may_start = self.throttle.try_start(ctx, &p.log.members().nodes);
                 if may_start {
-                    let purpose = Purpose::Learner { other_copies: copies.min(ctx.copies()) };
                     transfers.request(ctx, id, *to, purpose);
                 }
                 copies += 1;
                 continue;
             }
-            if is_healthy {
-                // A replica that fits once its history is compacted is only late, so it is not reported as refused.
-                let awaits_compaction = self.shortages.record(ctx.now, to.id, load, p);
-                if awaits_compaction {
-                    continue;
-                }
-                // Only the receiver knows whether it has promised its reserve for this replica. If it has not, it refuses.
-                if may_be_shed_to(ctx, p, targets, to.id) {
-                    transfers.request(
-                        ctx,
-                        id,
-                        *to,
-                        Purpose::Learner { other_copies: copies.min(ctx.copies()) },
-                    );
-                    continue;
-                }
+            // A replica that fits once its history is compacted is only late, so it is not reported as refused.
+            let awaits_compaction = self.shortages.record(ctx.now, to.id, load, p);
+            if awaits_compaction {
+                continue;
             }
-            self.unplaced.entry(id).or_default().push(*to);
+            if may_be_shed_to(ctx, p, targets, to.id) {
+                // Only the receiver knows whether it has promised its reserve for this replica. If it has not, it refuses.
+                transfers.request(ctx, id, *to, purpose);
+            } else {
+                self.unplaced.entry(id).or_default().push(*to);
+            }
         }
     }
 
@@ -507,6 +536,16 @@ fn is_in(list: &[NodeRef], node: &NodeRef) -> bool {
 
 fn has_dead(ctx: &Context, members: &[NodeRef]) -> bool {
     members.iter().any(|n| ctx.process.is_dead(n.id))
+}
+
+/// Whether at most the leadership has to move, because the targets are the present members. That also holds if the partition
+/// shrinks to one other node: that node takes the lead and proposes the change itself, which proves that it is alive.
+fn needs_only_leader(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
+    if has_dead(ctx, present) || !targets.iter().all(|n| is_in(present, n)) {
+        return false;
+    }
+    let shrinks_to_other_node = targets.len() == 1 && !is_in(targets, &ctx.me);
+    targets.len() == present.len() || shrinks_to_other_node
 }
 
 /// Whether a partition has as many members as it should, and all of them can keep their replicas.
@@ -530,7 +569,7 @@ fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
 
 /// The order in which partitions move. Adjacent partitions have the same members, so their own order would fill one node before
 /// it has given anything away.
-fn turn(id: PartitionId) -> u32 {
+fn move_order(id: PartitionId) -> u32 {
     id.0.reverse_bits()
 }
 
@@ -539,14 +578,16 @@ fn turn(id: PartitionId) -> u32 {
 fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool {
     let members = present.iter().filter(|n| !ctx.process.is_dead(n.id)).filter_map(|n| ctx.members.get(n.id));
     let last_death = members.clone().filter(|m| m.info.state == MemberState::Dead).map(|m| m.since).max();
-    members.filter(|m| m.info.node.id == id).all(|m| Some(m.last_contact) > last_death)
+    let Some(last_death) = last_death else { return true };
+    members.filter(|m| m.info.node.id == id).all(|m| m.last_contact > last_death)
 }
 
 /// A partition's target members. A durable member that is absent or stopping stays while there is no node to take its place.
 fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
     let mut targets = ctx.target_members(id);
     let may_return = |n: &&NodeRef| {
-        ctx.members.get(n.id).is_some_and(Member::is_absent) || is_leaving(ctx, n.id) && ctx.is_stopping(n.id)
+        ctx.members.get(n.id).is_some_and(Member::is_absent)
+            || (is_leaving(ctx, n.id) && ctx.is_stopping(n.id))
     };
     let mut placeholders: Vec<&NodeRef> = present.iter().filter(may_return).collect();
     // One that still runs is kept first, because the partition may need its vote to replace the others.
@@ -561,6 +602,9 @@ fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> V
 
 /// The replacements of one member that keep a partition's spread over failure domains. `None` if any order will do,
 /// or if a member is down: a new replica is then more urgent than its zone.
+///
+/// For example, with the zone after each name, {A1, B2, C3} is to become {A1, D2, E3}. D may replace B first, and E may replace
+/// C. If D replaced C, zone 2 would have a majority until the second step.
 fn zone_preserving_steps(
     ctx: &Context,
     present: &[NodeRef],
@@ -576,5 +620,5 @@ fn zone_preserving_steps(
     });
     let (kept, weaker): (Vec<Vec<NodeRef>>, Vec<_>) =
         steps.partition(|next: &Vec<NodeRef>| ctx.overlap(next) <= limit);
-    (!kept.is_empty() && !weaker.is_empty()).then_some(kept)
+    if kept.is_empty() || weaker.is_empty() { None } else { Some(kept) }
 }

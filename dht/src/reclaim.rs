@@ -47,6 +47,14 @@ fn spared_log_bytes(ctx: &Context, replicas: &Replicas) -> usize {
     replicas.log_bytes().min(SPARED_LOG_BYTES_MAX).min(ctx.config.memory_bytes_max / 16)
 }
 
+/// A collection whose history exceeds its share.
+#[derive(Debug)]
+struct Oversized {
+    partition: PartitionId,
+    name: Key,
+    excess_bytes: usize,
+}
+
 /// The compactions that this node has asked for.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
@@ -60,7 +68,10 @@ impl Reclaim {
         let is_over = replicas.reclaimable_bytes()
             > replicas.reclaimable_bytes_max(ctx) + spared_log_bytes(ctx, replicas)
             || replicas.change_log_bytes() > ctx.change_log_bytes_max();
-        (is_over && matches!(ctx.phase, Phase::Member | Phase::Leaving)).then(|| self.next_pass.max(ctx.now))
+        if !is_over || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
+            return None;
+        }
+        Some(self.next_pass.max(ctx.now))
     }
 
     pub(crate) fn handle_timeout(
@@ -76,7 +87,8 @@ impl Reclaim {
         let bytes_max = replicas.reclaimable_bytes_max(ctx);
         // These demands for room are now part of `bytes_max`. A write that still lacks room sets its demand again when it is
         // retried.
-        (replicas.deferred_bytes, ctx.memory.history_bytes_max) = (0, None);
+        replicas.deferred_bytes = 0;
+        ctx.memory.history_bytes_max = None;
         trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4));
         if replicas.reclaimable_bytes() <= bytes_max {
             return;
@@ -120,9 +132,10 @@ impl Reclaim {
         for rule in rules.into_iter().filter(|rule| rule.bytes > share) {
             self.trim(ctx, gateway, rule.trims(share, Loss::Memory));
         }
-        for (id, name, excess) in collections {
-            let point =
-                replicas.get(id).and_then(|p| p.records.collections().get(&name).compaction_point(excess));
+        for Oversized { partition: id, name, excess_bytes } in collections {
+            let point = replicas
+                .get(id)
+                .and_then(|p| p.records.collections().get(&name).compaction_point(excess_bytes));
             match point {
                 Some(revision) => {
                     self.in_flight.push(id);
@@ -154,12 +167,8 @@ impl Reclaim {
         !due.is_empty()
     }
 
-    /// The collections whose histories have more than `share`, and the bytes to free in each.
-    fn oversized<'a>(
-        &self,
-        partitions: impl Iterator<Item = &'a Partition>,
-        share: usize,
-    ) -> Vec<(PartitionId, Key, usize)> {
+    /// The collections whose histories have more than `share`, the largest first.
+    fn oversized<'a>(&self, partitions: impl Iterator<Item = &'a Partition>, share: usize) -> Vec<Oversized> {
         let mut all: Vec<_> = partitions
             .flat_map(|p| {
                 p.records.collections().iter().map(move |(name, c)| (c.history_bytes(), p.id, name, c))
@@ -168,12 +177,16 @@ impl Reclaim {
             .collect();
         all.sort_by_key(|(bytes, ..)| Reverse(*bytes));
         all.into_iter()
-            // Their last compaction is still under way.
+            // A collection whose last compaction is still under way has to wait.
             .filter(|(_, id, _, collection)| {
                 !self.in_flight.contains(id) && !collection.needs_purge() && collection.is_settled()
             })
             .take(COMPACTIONS_MAX)
-            .map(|(bytes, id, name, _)| (id, name.clone(), bytes - share))
+            .map(|(bytes, partition, name, _)| Oversized {
+                partition,
+                name: name.clone(),
+                excess_bytes: bytes - share,
+            })
             .collect()
     }
 
@@ -195,6 +208,8 @@ fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
 }
 
 /// The highest cap under which sizes, given in ascending order, add up to at most `total` (max-min fairness).
+///
+/// For example, the sizes 10, 50 and 90 with a total of 100 get the cap 45: the first keeps its 10, and the others share the rest.
 fn fair_share(ascending: impl ExactSizeIterator<Item = usize>, total: usize) -> usize {
     let (mut left, count) = (total, ascending.len());
     for (done, size) in ascending.enumerate() {

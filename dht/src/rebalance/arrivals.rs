@@ -8,32 +8,41 @@ const FIRST_WAIT: u32 = 5;
 const NEXT_WAIT: u32 = 20;
 const WAIT_MAX: u32 = 100;
 
+/// Joins that have followed each other closely.
+#[derive(Clone, Copy, Debug)]
+struct Series {
+    first_join: Time,
+    last_join: Time,
+}
+
 /// The latest series of joins.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     /// The number of nodes in the placement at its last change.
     holders: usize,
-    /// When the first node of the series joined, and when the latest one did.
-    series: Option<(Time, Time)>,
+    series: Option<Series>,
     waits_until: Time,
 }
 
 impl Arrivals {
     /// Notices whether the placement has gained a node.
     pub(super) fn on_placement_change(&mut self, ctx: &Context) {
-        let (holders, delay) = (ctx.hash_ring().len(), ctx.config.rebalance_delay);
+        let holders = ctx.hash_ring().len();
+        let delay = ctx.config.rebalance_delay;
         let has_grown = holders > self.holders;
         self.holders = holders;
         if !has_grown {
             return;
         }
         // A single join is the usual case, and waits only briefly. A second one soon after it suggests that more will follow.
-        let (first, wait) = match self.series {
-            Some((first, last)) if ctx.now.since(last) < delay * NEXT_WAIT => (first, NEXT_WAIT),
+        let (first_join, wait) = match self.series {
+            Some(series) if ctx.now.since(series.last_join) < delay * NEXT_WAIT => {
+                (series.first_join, NEXT_WAIT)
+            }
             Some(_) | None => (ctx.now, FIRST_WAIT),
         };
-        self.series = Some((first, ctx.now));
-        self.waits_until = (ctx.now + delay * wait).min(first + delay * WAIT_MAX);
+        self.series = Some(Series { first_join, last_join: ctx.now });
+        self.waits_until = (ctx.now + delay * wait).min(first_join + delay * WAIT_MAX);
     }
 
     /// Whether more nodes are expected.

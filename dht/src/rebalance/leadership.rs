@@ -91,23 +91,20 @@ impl LeaderBalancer {
         // A candidate has to rank better than `DiskFull`, or else better than this node. So among equally impaired members,
         // leadership stays where it is. Among equally healthy ones, the first candidate wins.
         let is_better = |n: &NodeRef| ctx.member(n.id).rank() < own_rank.max(LeaderRank::DiskFull);
-        let leader =
-            candidates.clone().min_by_key(|n| ctx.member(n.id).rank()).filter(is_better).unwrap_or(ctx.me);
+        let best = candidates.clone().min_by_key(|n| ctx.member(n.id).rank());
+        let leader = best.filter(is_better).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
-            // Keep polling a suspected member that should lead: its return does not change the placement version.
-            // The return of an absent member (a durable node that is down) does change it, so such a member needs no polling.
-            let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
-            let first = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
-            return first.is_none_or(|m| m.is_responsive());
+            return !awaits_preferred_leader(ctx, candidates);
         }
         // A member that is catching up would delay the writes. Only a leader that is to be removed hands over to it anyway.
-        let next = if ctx.member(leader.id).is_catching_up && targets.iter().any(|n| n.id == ctx.me.id) {
+        let is_own_replica_kept = targets.iter().any(|n| n.id == ctx.me.id);
+        let next = if ctx.member(leader.id).is_catching_up && is_own_replica_kept {
             successor(ctx, candidates.clone())
         } else {
             Some(leader)
         };
         let Some(next) = stand_in(ctx, replicas, id, candidates).or(next) else { return false };
-        let is_needed = ctx.member(next.id).rank() < own_rank || targets.iter().all(|n| n.id != ctx.me.id);
+        let is_needed = ctx.member(next.id).rank() < own_rank || !is_own_replica_kept;
         if !self.can_transfer(ctx, replicas, id, next.id) {
             return false;
         }
@@ -169,6 +166,14 @@ impl LeaderBalancer {
     }
 }
 
+/// Whether the candidate that should lead does not respond, so that the partition has to be checked again: the return of a
+/// suspected member does not change the placement version. That of an absent one (a durable node that is down) does.
+fn awaits_preferred_leader(ctx: &Context, candidates: impl Iterator<Item = NodeRef>) -> bool {
+    let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
+    let preferred = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
+    preferred.is_some_and(|m| !m.is_responsive())
+}
+
 /// The best of these members that would lead better than this node.
 fn successor(ctx: &Context, members: impl Iterator<Item = NodeRef>) -> Option<NodeRef> {
     let own_rank = ctx.member(ctx.me.id).rank();
@@ -202,5 +207,5 @@ fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
     let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);
     // A leader that must go always hands over. Otherwise a quorum has to vote without delay. If this node's own disk hangs, a
     // quorum whose syncs are not overdue is enough.
-    must_go || ctx.has_quorum(&p.log, Vote::Reliably) || is_stuck && ctx.has_quorum(&p.log, Vote::Now)
+    must_go || ctx.has_quorum(&p.log, Vote::Reliably) || (is_stuck && ctx.has_quorum(&p.log, Vote::Now))
 }

@@ -51,6 +51,18 @@ struct Activity {
     quiet_since: Time,
 }
 
+/// A leadership that this node could offer. The lowest is the best, so the order of the fields matters.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LeadershipMove {
+    /// The higher of the two nodes' leader loads after the move.
+    busier_load: u32,
+    /// The receiver's leader load after the move.
+    receiver_load: u32,
+    rate: u64,
+    partition: PartitionId,
+    to: NodeRef,
+}
+
 /// The load balancing of one node.
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancer {
@@ -63,13 +75,37 @@ pub(crate) struct LoadBalancer {
 
 /// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
-    let (computed, present) = (ctx.placement.computed().members(p.id), p.log.members());
-    let share = |n: &NodeRef, bytes| share_with(reported_load(ctx, n.id), bytes);
-    let leaving = present.nodes.iter().filter(|n| !computed.contains(n)).map(|n| share(n, 0)).min();
-    let returning = computed.iter().filter(|n| !present.contains(n.id));
-    let returning = returning.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
+    let computed = ctx.placement.computed().members(p.id);
+    let present = p.log.members();
+    let share = |n: &NodeRef, more_bytes| share_with(reported_load(ctx, n.id), more_bytes);
+    let senders = present.nodes.iter().filter(|n| !computed.contains(n));
+    let receivers = computed.iter().filter(|n| !present.contains(n.id));
+    let emptiest_sender = senders.map(|n| share(n, 0)).min();
+    let fullest_receiver = receivers.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
     // The factor keeps a collection whose size is near the threshold from moving back and forth.
-    !is_placed_by_size(ctx, p, 2) || returning <= leaving
+    !is_placed_by_size(ctx, p, 2) || fullest_receiver <= emptiest_sender
+}
+
+/// Whether a member of a partition's computed placement has its replica, or could take it without having to shed it again.
+fn can_take_back(ctx: &Context, p: &Partition, node: NodeRef) -> bool {
+    if !ctx.member(node.id).is_responsive() {
+        return false;
+    }
+    let bytes = to_u64(p.counted.live_bytes());
+    let load = reported_load(ctx, node.id);
+    // Both limits are well below those at which a node sheds.
+    let stays_uncrowded = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3;
+    let is_too_small_to_shed = bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2;
+    stays_uncrowded
+        || (is_too_small_to_shed && has_room(load, p.counted.live_bytes()))
+        || p.log.members().contains(node.id)
+}
+
+/// Adds a round's rate to a moving average, in which it has a weight of a quarter.
+fn moving_average(average: u64, rate: u64) -> u64 {
+    let sum = average.saturating_mul(3).saturating_add(rate);
+    // Rounding towards the new rate lets the average reach it.
+    if rate > average { sum.div_ceil(4) } else { sum / 4 }
 }
 
 impl LoadBalancer {
@@ -113,11 +149,14 @@ impl LoadBalancer {
                 self.next_announcement = ctx.now;
             }
         }
-        let rounds = u32::try_from(ctx.hash_ring().len().div_ceil(ANNOUNCE_MEMBERS)).unwrap_or(1).max(1);
+        let rounds_per_announcement =
+            u32::try_from(ctx.hash_ring().len().div_ceil(ANNOUNCE_MEMBERS)).unwrap_or(1).max(1);
         let now = ctx.now;
-        ctx.placement.overrides_mut().expire(|at| now.since(at) > ROUND * rounds * ANNOUNCEMENTS_MISSED_MAX);
+        ctx.placement
+            .overrides_mut()
+            .expire(|at| now.since(at) > ROUND * rounds_per_announcement * ANNOUNCEMENTS_MISSED_MAX);
         if self.next_announcement <= now {
-            self.next_announcement = now + ROUND * rounds;
+            self.next_announcement = now + ROUND * rounds_per_announcement;
             overrides::announce(ctx, replicas);
         }
         if may_move(ctx) {
@@ -134,7 +173,7 @@ impl LoadBalancer {
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX).max(1);
         // An idle partition with an override is tracked too, because its quiet time decides when the override is removed.
         let is_tracked = |p: &&Partition| {
-            p.collection_operations > 0 || p.log.is_leader() && !p.records.placement_override().is_empty()
+            p.collection_operations > 0 || (p.log.is_leader() && !p.records.placement_override().is_empty())
         };
         for p in replicas.iter().filter(is_tracked) {
             self.activity.entry(p.id).or_insert(Activity { rate: 0, quiet_since: ctx.now });
@@ -143,9 +182,7 @@ impl LoadBalancer {
             let Some(p) = replicas.get_mut(*id) else { return false };
             let operations = core::mem::take(&mut p.collection_operations);
             let rate = operations.saturating_mul(1000) / elapsed_ms;
-            let sum = activity.rate.saturating_mul(3).saturating_add(rate);
-            // Rounding towards the new rate lets the average reach it.
-            activity.rate = if rate > activity.rate { sum.div_ceil(4) } else { sum / 4 };
+            activity.rate = moving_average(activity.rate, rate);
             // Only a rate far below the busy one counts as quiet, so that an override is not removed and then needed again.
             if !p.log.is_leader() || activity.rate > busy_rate(ctx) / 4 {
                 activity.quiet_since = ctx.now;
@@ -159,7 +196,6 @@ impl LoadBalancer {
         if self.next_leadership_move > ctx.now {
             return;
         }
-        // Each offer is (the higher of the two loads after the move, the receiver's load after it, rate, partition, receiver).
         let mut offers = Vec::new();
         for (p, rate) in self.busy(ctx, replicas) {
             let members = overrides::settled_members(ctx, p).unwrap_or_default();
@@ -170,11 +206,12 @@ impl LoadBalancer {
                 .filter(|m| evens_leaders(own.leader_load, m.info.load.leader_load, rate));
             let moved = leader_load(rate);
             offers.extend(others.map(|m| {
-                let after = m.info.load.leader_load.saturating_add(moved);
-                (after.max(own.leader_load.saturating_sub(moved)), after, rate, p.id, m.info.node)
+                let receiver_load = m.info.load.leader_load.saturating_add(moved);
+                let busier_load = receiver_load.max(own.leader_load.saturating_sub(moved));
+                LeadershipMove { busier_load, receiver_load, rate, partition: p.id, to: m.info.node }
             }));
         }
-        if let Some((.., rate, partition, to)) = offers.into_iter().min() {
+        if let Some(LeadershipMove { rate, partition, to, .. }) = offers.into_iter().min() {
             self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
             send(ctx, to, BalanceMessage::OfferLeadership { partition, rate, leader_load: own.leader_load });
         }
@@ -189,19 +226,10 @@ impl LoadBalancer {
         disputed: &[PartitionId],
     ) {
         let is_needless = |p: &&Partition| {
-            let bytes = to_u64(p.counted.live_bytes());
-            let can_take = |n: &NodeRef| {
-                let load = reported_load(ctx, n.id);
-                // Both limits are well below those at which a node sheds, so the partition does not move away again.
-                let fits = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3
-                    || bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2
-                        && has_room(load, p.counted.live_bytes());
-                ctx.member(n.id).is_responsive() && (fits || p.log.members().contains(n.id))
-            };
             p.log.is_serving()
                 && !disputed.contains(&p.id)
                 && !p.records.placement_override().is_empty()
-                && ctx.placement.computed().members(p.id).iter().all(can_take)
+                && ctx.placement.computed().members(p.id).iter().all(|n| can_take_back(ctx, p, *n))
                 && returns_evenly(ctx, p)
         };
         let quiet =
@@ -248,14 +276,14 @@ impl LoadBalancer {
                 }
             }
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
-                let (offer, own) =
-                    (Offer { from: from.id, partition, leader, bytes }, self.load(ctx, replicas));
-                shedding::on_offer(ctx, replicas, room, offer, (used_per_mille, own));
+                let offer = Offer { from: from.id, partition, leader, bytes };
+                let own = self.load(ctx, replicas);
+                shedding::on_offer(ctx, replicas, room, offer, used_per_mille, own);
             }
             BalanceMessage::OfferCollections { partition, leader, bytes, load } => {
-                let (offer, own) =
-                    (Offer { from: from.id, partition, leader, bytes }, self.load(ctx, replicas));
-                self.shedding.on_collections_offer(ctx, replicas, room, offer, (load, own));
+                let offer = Offer { from: from.id, partition, leader, bytes };
+                let own = self.load(ctx, replicas);
+                self.shedding.on_collections_offer(ctx, replicas, room, offer, load, own);
             }
             // At the leader: `from` has accepted the offer of `sender`, and takes its place among the members.
             BalanceMessage::MoveReplica { partition, from: sender } => {
@@ -287,11 +315,11 @@ impl LoadBalancer {
             BalanceMessage::MoveLeadership { partition } => {
                 // The order of the members determines the preferred leader, so the override only reorders them.
                 let promote = |members: &mut [NodeRef]| {
-                    let place = |node| members.iter().position(|n| Some(*n) == node);
-                    if let Some((a, b)) =
-                        place(Some(from)).zip(place(ring::pick_preferred_leader(partition, members)))
+                    let preferred = ring::pick_preferred_leader(partition, members);
+                    if let Some(preferred_slot) = members.iter().position(|n| Some(*n) == preferred)
+                        && let Some(receiver_slot) = members.iter().position(|n| *n == from)
                     {
-                        members.swap(a, b);
+                        members.swap(receiver_slot, preferred_slot);
                     }
                 };
                 let is_proposed = overrides::propose(ctx, replicas, partition, promote);

@@ -19,6 +19,10 @@ const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
 const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
 /// A partition counts towards its leader's load once its rate is the configured `busy_operations_per_second` divided by this.
 const COUNTED_RATE_DIVISOR: u64 = 5;
+/// The usual margin between a receiver and a sender is the share at which nodes shed, divided by this.
+const MARGIN_DIVISOR: u64 = 12;
+/// The fractional bits of the fixed-point numbers that [`share_with`] returns.
+const SHARE_BITS: u32 = 48;
 
 /// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below that
 /// share by a margin, which is 5 points by default.
@@ -26,7 +30,8 @@ const COUNTED_RATE_DIVISOR: u64 = 5;
 /// A nearly full ring has too little free memory for such differences. The receiver may therefore use its reserve,
 /// and the margin is at most a third of what the sender has free, down to one point.
 pub(super) fn has_capacity(config: &Config, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
-    let (after, margin) = (load.per_mille_with(bytes), config.shed_above_per_mille.div_ceil(12));
+    let after = load.per_mille_with(bytes);
+    let margin = config.shed_above_per_mille.div_ceil(MARGIN_DIVISOR);
     // Overhead and last copies can take a sender beyond its limit, which must not happen to a receiver.
     let sender_per_mille = sender_per_mille.min(1000);
     let narrow_margin = ((1000 - sender_per_mille) / 3).max(MARGIN_PER_MILLE_MIN);
@@ -35,9 +40,9 @@ pub(super) fn has_capacity(config: &Config, load: Load, bytes: u64, sender_per_m
 
 /// The used share of a node's memory for data after adding `more_bytes`, finely enough for a nearly empty node.
 pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
-    let used = (u128::from(load.data_bytes) + u128::from(more_bytes)) << 48;
-    // The share is a fixed-point number with 48 fractional bits. A larger limit is capped, so that each byte still changes it.
-    used / u128::from(load.data_bytes_max.clamp(1, 1 << 48))
+    let used = (u128::from(load.data_bytes) + u128::from(more_bytes)) << SHARE_BITS;
+    // A huge limit is capped, so that each byte still changes the share.
+    used / u128::from(load.data_bytes_max.clamp(1, 1 << SHARE_BITS))
 }
 
 /// Whether a partition's collections, times `factor`, are large enough to be placed by size.

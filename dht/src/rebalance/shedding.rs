@@ -50,6 +50,22 @@ pub(super) struct Offer {
     pub(super) bytes: u64,
 }
 
+/// A replica that this node could offer. The lowest is the best, so the order of the fields matters.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ReplicaMove {
+    /// The receiver's place in [`Shedding::tried`]. The emptiest nodes may keep declining, so each other receiver (`None`) gets
+    /// an offer before they get the next.
+    place_in_tried: Option<usize>,
+    /// The used share of the fuller of the two nodes after the move.
+    fuller_share: u128,
+    /// The receiver's used share after the move.
+    receiver_share: u128,
+    to: NodeRef,
+    partition: PartitionId,
+    leader: NodeRef,
+    bytes: u64,
+}
+
 /// The offers that one node makes and accepts.
 #[derive(Debug, Default)]
 pub(super) struct Shedding {
@@ -72,16 +88,16 @@ impl Shedding {
         // Replicas that this node has already shed are about to go, so they do not count.
         let own = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
         let used_per_mille = own.per_mille_with(0);
-        let is_short = used_per_mille > ctx.config.shed_above_per_mille;
+        let is_short_of_memory = used_per_mille > ctx.config.shed_above_per_mille;
         let can_take = |m: &MemberInfo, bytes| {
-            if is_short {
+            if is_short_of_memory {
                 has_capacity(&ctx.config, m.load, bytes, used_per_mille)
             } else {
                 evens_data(ctx, own, m.load, bytes)
             }
         };
         let is_worth_moving = |p: &&Partition| {
-            if is_short {
+            if is_short_of_memory {
                 to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN
             } else {
                 is_placed_by_size(ctx, p, 1)
@@ -103,38 +119,42 @@ impl Shedding {
         if receivers.is_empty() || !is_settled(ctx, replicas, room) {
             return;
         }
-        if !is_short {
+        if !is_short_of_memory {
             // A node takes only one large collection in each round, so the two best receivers take turns.
             self.tried.drain(..self.tried.len().saturating_sub(1));
         } else if self.last_offered.is_some_and(|id| !is_target(ctx, id)) {
             // This node is no longer a target of the partition that it offered last, so that offer was accepted.
             self.tried.clear();
         }
-        // The lowest key wins. It is (the receiver's place in `tried`, with `None` first; the higher share of the two nodes after
-        // the move; the receiver's share after it).
         let mut offers = Vec::new();
         for p in candidates.into_iter().filter(|p| !disputed.contains(&p.id)) {
             let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
                 continue;
             };
             let bytes = to_u64(p.counted.live_bytes());
-            let own_after = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
+            let own_share = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
             for to in receivers.iter().filter(|m| can_take(m, bytes)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
-                    let after = share_with(to.load, bytes);
-                    // The emptiest nodes may keep declining, so each other receiver gets an offer before they get the next.
-                    let tried = self.tried.iter().position(|id| *id == to.node.id);
-                    offers.push(((tried, own_after.max(after), after), to.node, p.id, leader, bytes));
+                    let receiver_share = share_with(to.load, bytes);
+                    offers.push(ReplicaMove {
+                        place_in_tried: self.tried.iter().position(|id| *id == to.node.id),
+                        fuller_share: own_share.max(receiver_share),
+                        receiver_share,
+                        to: to.node,
+                        partition: p.id,
+                        leader,
+                        bytes,
+                    });
                 }
             }
         }
-        let Some((_, to, partition, leader, bytes)) = offers.into_iter().min() else { return };
+        let Some(ReplicaMove { to, partition, leader, bytes, .. }) = offers.into_iter().min() else { return };
         self.last_offered = Some(partition);
         self.tried.retain(|id| *id != to.id && ctx.placement.computed().holder(*id).is_some());
         self.tried.push(to.id);
-        let offer = if is_short {
+        let offer = if is_short_of_memory {
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille }
         } else {
             BalanceMessage::OfferCollections { partition, leader, bytes, load: own }
@@ -149,7 +169,8 @@ impl Shedding {
         replicas: &Replicas,
         room: &Room,
         offer: Offer,
-        (sender, own): (Load, Load),
+        sender: Load,
+        own: Load,
     ) {
         // Nothing is full, so these moves can go one at a time.
         if self.next_collections_accept <= ctx.now
@@ -168,7 +189,8 @@ pub(super) fn on_offer(
     replicas: &Replicas,
     room: &mut Room,
     offer: Offer,
-    (sender_per_mille, own): (u64, Load),
+    sender_per_mille: u64,
+    own: Load,
 ) {
     let own = room.with_promised(replicas, own);
     if has_capacity(&ctx.config, own, offer.bytes, sender_per_mille) && may_accept(ctx, replicas, room, offer)

@@ -105,8 +105,8 @@ struct TransferBackoff {
 struct Destination {
     lane: SnapshotLane,
     wanted: BTreeMap<PartitionId, WantedSnapshot>,
-    /// The partition that started last. The next one of equal rank follows it, so that none starves.
-    last_started: PartitionId,
+    /// The partition after the one that started last. The search among those of equal rank begins there, so that none starves.
+    next_in_turn: PartitionId,
     running: BTreeMap<PartitionId, OutgoingTransfer>,
     /// The transfers that may have a chunk to send.
     turns: VecDeque<PartitionId>,
@@ -115,6 +115,18 @@ struct Destination {
 }
 
 impl Destination {
+    fn new(to: NodeRef, first: PartitionId, now: Time) -> Destination {
+        Destination {
+            lane: SnapshotLane::new(to),
+            wanted: BTreeMap::new(),
+            next_in_turn: first,
+            running: BTreeMap::new(),
+            turns: VecDeque::new(),
+            backoffs: BTreeMap::new(),
+            began: now,
+        }
+    }
+
     fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         let to = self.lane.to.id;
         let factor =
@@ -169,7 +181,7 @@ impl Destination {
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
                 && (purpose == Purpose::CatchUp || p.log.is_leader() && !p.log.members().contains(to.id))
             {
-                self.last_started = PartitionId(id.0 + 1);
+                self.next_in_turn = PartitionId(id.0 + 1);
                 self.running.insert(id, OutgoingTransfer::begin(ctx, p, purpose));
                 return self.turns.push_back(id);
             }
@@ -177,7 +189,7 @@ impl Destination {
     }
 
     fn most_wanted(&self, has_first_copies: bool) -> Option<(PartitionId, Purpose)> {
-        let in_turn = self.wanted.range(self.last_started..).chain(self.wanted.range(..self.last_started));
+        let in_turn = self.wanted.range(self.next_in_turn..).chain(self.wanted.range(..self.next_in_turn));
         // A lagging member is not held back by first copies, because its partition's quorum may depend on it.
         let may_start =
             |purpose| !has_first_copies || purpose == Purpose::FIRST_COPY || purpose == Purpose::CatchUp;
@@ -225,6 +237,9 @@ impl Destination {
         let is_outrun = outrun.clone().next().is_some();
         let pending: BTreeSet<&PartitionId> =
             self.running.keys().chain(self.wanted.keys()).chain(outrun).collect();
+        if pending.is_empty() {
+            return None;
+        }
         let unbuilt_bytes = |id: &&PartitionId| match self.running.get(id) {
             Some(transfer) => transfer.unbuilt_bytes,
             None => replicas.get(**id).map_or(0, |p| p.records.bytes()),
@@ -233,11 +248,14 @@ impl Destination {
         let remaining_bytes = ring::to_u64(pending.iter().map(unbuilt_bytes).sum::<usize>() + built_bytes);
         let sent_bytes = ring::to_u64(self.lane.acked_bytes);
         // The first acks say more about the round trip than about the rate.
-        let remaining_ms = (!is_outrun && sent_bytes >= ESTIMATED_FROM_BYTES).then(|| {
-            now.since(self.began).as_millis() * u128::from(remaining_bytes) / u128::from(sent_bytes)
-        });
-        let remaining = remaining_ms.and_then(|ms| u64::try_from(ms).ok()).map(Duration::from_millis);
-        let partitions = u32::try_from(pending.len()).ok().filter(|count| *count > 0)?;
+        let remaining = if is_outrun || sent_bytes < ESTIMATED_FROM_BYTES {
+            None
+        } else {
+            let elapsed_ms = now.since(self.began).as_millis();
+            let remaining_ms = elapsed_ms * u128::from(remaining_bytes) / u128::from(sent_bytes);
+            u64::try_from(remaining_ms).ok().map(Duration::from_millis)
+        };
+        let partitions = u32::try_from(pending.len()).ok()?;
         Some(TransferStatus {
             to: self.lane.to,
             partitions,
@@ -328,18 +346,7 @@ impl SnapshotSender {
 
     /// Asks for a transfer, which starts when its turn comes. The caller repeats this for as long as it is needed.
     pub(crate) fn request(&mut self, ctx: &Context, id: PartitionId, to: NodeRef, purpose: Purpose) {
-        let destination = self.destinations.entry(to.id).or_insert_with(|| {
-            let (wanted, running, turns, backoffs) = Default::default();
-            Destination {
-                lane: SnapshotLane::new(to),
-                wanted,
-                last_started: id,
-                running,
-                turns,
-                backoffs,
-                began: ctx.now,
-            }
-        });
+        let destination = self.destinations.entry(to.id).or_insert_with(|| Destination::new(to, id, ctx.now));
         if !destination.running.contains_key(&id)
             && destination.backoffs.get(&id).is_none_or(|b| b.until <= ctx.now)
         {
@@ -392,31 +399,35 @@ impl SnapshotSender {
         chunks: u32,
         installed_at: Option<Index>,
     ) -> bool {
-        let Some(d) = self.destinations.get_mut(&from.id) else { return false };
-        let Some(t) = d.running.get_mut(&id).filter(|t| t.id == transfer) else { return false };
-        let acked_bytes = d.lane.acked_bytes;
-        let result = t.on_ack(ctx, chunks, &mut d.lane);
-        if d.lane.acked_bytes > acked_bytes {
+        let Some(destination) = self.destinations.get_mut(&from.id) else { return false };
+        let Some(outgoing) = destination.running.get_mut(&id).filter(|t| t.id == transfer) else {
+            return false;
+        };
+        let acked_bytes_before = destination.lane.acked_bytes;
+        let result = outgoing.on_ack(ctx, chunks, &mut destination.lane);
+        if destination.lane.acked_bytes > acked_bytes_before {
             self.acked_at = Some(ctx.now);
         }
-        match (result, installed_at) {
-            (_, Some(index)) => {
-                if let Some(p) = replicas.get_mut(id) {
-                    p.log.mark_learner_ready(from, index);
-                    ctx.totals.snapshot_keys_sent += ring::to_u64(p.records.len());
-                }
-                ctx.totals.snapshots_sent += 1;
-                d.backoffs.remove(&id);
-                d.remove(replicas, id);
+        let Some(index) = installed_at else {
+            if let Err(fault) = result {
+                destination.fail(ctx, replicas, id, fault);
+            } else if outgoing.has_unsent() && !destination.turns.contains(&id) {
+                destination.turns.push_back(id);
             }
-            (Err(fault), None) => d.fail(ctx, replicas, id, fault),
-            (Ok(()), None) if t.has_unsent() && !d.turns.contains(&id) => d.turns.push_back(id),
-            (Ok(()), None) => {}
+            return false;
+        };
+
+        if let Some(p) = replicas.get_mut(id) {
+            p.log.mark_learner_ready(from, index);
+            ctx.totals.snapshot_keys_sent += ring::to_u64(p.records.len());
         }
-        if installed_at.is_some() && self.has_first_copies {
+        ctx.totals.snapshots_sent += 1;
+        destination.backoffs.remove(&id);
+        destination.remove(replicas, id);
+        if self.has_first_copies {
             self.check_first_copies(ctx);
         }
-        installed_at.is_some()
+        true
     }
 
     fn check_first_copies(&mut self, ctx: &Context) {
@@ -431,22 +442,24 @@ impl SnapshotSender {
         from: NodeId,
         (id, transfer): (PartitionId, u64),
     ) {
-        if let Some(d) = self.destinations.get_mut(&from)
-            && d.running.get(&id).is_some_and(|t| t.id == transfer)
+        if let Some(destination) = self.destinations.get_mut(&from)
+            && destination.running.get(&id).is_some_and(|t| t.id == transfer)
         {
-            d.fail(ctx, replicas, id, TransferFault::Refused);
+            destination.fail(ctx, replicas, id, TransferFault::Refused);
         }
     }
 
     /// Aborts the short transfers to a node that is suspected, and all to one that is gone.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas, node: NodeId) {
-        let Some(d) = self.destinations.get_mut(&node) else { return };
-        d.wanted.clear();
+        let Some(destination) = self.destinations.get_mut(&node) else { return };
+        destination.wanted.clear();
         // A transfer survives only if it is old and partly sent, and its receiver is not gone for good.
-        let lost =
-            d.running.iter().filter(|(_, t)| !(t.is_under_way() && outlasts_suspicion(ctx, node, t.began)));
+        let lost = destination
+            .running
+            .iter()
+            .filter(|(_, t)| !(t.is_under_way() && outlasts_suspicion(ctx, node, t.began)));
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
-            d.fail(ctx, replicas, id, TransferFault::Interrupted);
+            destination.fail(ctx, replicas, id, TransferFault::Interrupted);
         }
     }
 

@@ -45,7 +45,7 @@ struct IncomingTransfer {
     stream: Option<Stream>,
     bytes: usize,
     began: Time,
-    last_chunk: Time,
+    last_chunk_at: Time,
     /// Whether it is for a member or a last copy, and so cannot be refused.
     is_required: bool,
 }
@@ -54,8 +54,17 @@ impl IncomingTransfer {
     /// Whether its sender is still at work, so that no other may replace it.
     fn is_active(&self, ctx: &Context) -> bool {
         let timeout = ctx.timeout(Timing::SnapshotChunk(self.from.id));
-        ctx.member(self.from.id).is_live() && ctx.now.since(self.last_chunk) < timeout
+        ctx.member(self.from.id).is_live() && ctx.now.since(self.last_chunk_at) < timeout
     }
+}
+
+/// What the final ack of a transfer has said.
+#[derive(Clone, Copy, Debug)]
+struct CompletedTransfer {
+    id: u64,
+    chunks: u32,
+    /// The log index of its snapshot.
+    installed_at: Index,
 }
 
 /// The incoming snapshot transfers of one node.
@@ -63,9 +72,8 @@ impl IncomingTransfer {
 pub(crate) struct SnapshotTransfers {
     pub(crate) room: Room,
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
-    /// Recently completed incoming transfers, kept in case the final ack is lost: the transfer's id, its number of chunks, and
-    /// the log index of its snapshot.
-    completed: BTreeMap<PartitionId, (u64, u32, Index)>,
+    /// Recently completed transfers, kept in case the final ack is lost.
+    completed: BTreeMap<PartitionId, CompletedTransfer>,
     /// When this node last requested a snapshot of each partition, or received the notice that the next one is a last copy.
     requested: BTreeMap<PartitionId, Time>,
     /// When this node last had no room for each of these partitions.
@@ -105,10 +113,10 @@ impl SnapshotTransfers {
     ) {
         let ack =
             |chunks, installed_at| Message::SnapshotAck { partition: id, transfer, chunks, installed_at };
-        if let Some((completed_transfer, chunks, index)) = self.completed.get(&id)
-            && *completed_transfer == transfer
+        if let Some(completed) = self.completed.get(&id)
+            && completed.id == transfer
         {
-            return send_ack(ctx, from, ack(*chunks, Some(*index)));
+            return send_ack(ctx, from, ack(completed.chunks, Some(completed.installed_at)));
         }
         // A node that has left has forgotten its votes, and may still be listed in the snapshot's membership.
         if ctx.phase == Phase::Left {
@@ -119,43 +127,28 @@ impl SnapshotTransfers {
             return;
         }
         if self.incoming.get(&id).is_none_or(|t| t.id != transfer || t.from != from) {
-            let unique = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
-            let fresh = IncomingTransfer {
-                stream: ctx.journal.as_ref().map(|j| j.open_stream(id, StreamKind::Incoming, unique)),
-                id: transfer,
-                from,
-                receiver: IncomingSnapshot::default(),
-                bytes: 0,
-                began: ctx.now,
-                last_chunk: ctx.now,
-                is_required: self.requested.contains_key(&id)
-                    || replicas.damaged.contains_key(&id)
-                    || is_member(ctx, replicas, id),
-            };
-            self.drop_transfer(id);
-            self.incoming.insert(id, fresh);
-            self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
+            self.begin_transfer(ctx, replicas, from, (id, transfer));
         }
         let bytes = chunk.size_bytes();
         let fits = self.make_room(ctx, replicas, id, bytes);
         if !fits {
             return refuse(ctx, from, (id, transfer));
         }
-        let Some(t) = self.incoming.get_mut(&id) else { return };
-        t.last_chunk = ctx.now;
-        t.bytes += bytes;
+        let Some(incoming) = self.incoming.get_mut(&id) else { return };
+        incoming.last_chunk_at = ctx.now;
+        incoming.bytes += bytes;
         self.incoming_bytes += bytes;
         ctx.count_for_batch(bytes);
-        let stream = t.stream;
+        let stream = incoming.stream;
         if let (Some(journal), Some(stream)) = (&mut ctx.journal, stream) {
             journal.write_chunk(stream, chunk.clone());
         }
-        let complete = t.receiver.receive(chunk);
+        let complete = incoming.receiver.receive(chunk);
         // A hot key arrives many times. Counting each copy would make this node refuse a replica that fits.
-        let replaced_bytes = t.receiver.take_replaced_bytes().min(t.bytes);
-        t.bytes -= replaced_bytes;
+        let replaced_bytes = incoming.receiver.take_replaced_bytes().min(incoming.bytes);
+        incoming.bytes -= replaced_bytes;
         self.incoming_bytes -= replaced_bytes;
-        let chunks = t.receiver.chunks_received();
+        let chunks = incoming.receiver.chunks_received();
         let Some((records, snapshot)) = complete.zip(snapshot) else {
             return send_ack(ctx, from, ack(chunks, None));
         };
@@ -166,13 +159,42 @@ impl SnapshotTransfers {
         let is_installed = replicas.install(ctx, id, (snapshot, records), from.id, stream);
         if is_installed {
             ctx.totals.snapshots_installed += 1;
-            self.completed.insert(id, (transfer, chunks, index));
+            self.completed.insert(id, CompletedTransfer { id: transfer, chunks, installed_at: index });
             self.last_completed = ctx.now;
             self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
             send_ack(ctx, from, ack(chunks, Some(index)));
         } else {
             refuse(ctx, from, (id, transfer));
         }
+    }
+
+    /// Starts to receive a snapshot, in place of any other of its partition.
+    fn begin_transfer(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        from: NodeRef,
+        (id, transfer): (PartitionId, u64),
+    ) {
+        let unique = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
+        let stream =
+            ctx.journal.as_ref().map(|journal| journal.open_stream(id, StreamKind::Incoming, unique));
+        let is_required = self.requested.contains_key(&id)
+            || replicas.damaged.contains_key(&id)
+            || is_member(ctx, replicas, id);
+        let incoming = IncomingTransfer {
+            id: transfer,
+            from,
+            receiver: IncomingSnapshot::default(),
+            stream,
+            bytes: 0,
+            began: ctx.now,
+            last_chunk_at: ctx.now,
+            is_required,
+        };
+        self.drop_transfer(id);
+        self.incoming.insert(id, incoming);
+        self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
 
     /// Whether a chunk is the next of its transfer, and can be stored now. Answers it otherwise, if that helps its sender.
@@ -186,7 +208,7 @@ impl SnapshotTransfers {
     ) -> bool {
         let chunks = match self.incoming.get_mut(&id) {
             Some(t) if t.id == transfer && t.from == from => {
-                t.last_chunk = ctx.now;
+                t.last_chunk_at = ctx.now;
                 t.receiver.chunks_received()
             }
             // Two senders would otherwise replace each other's transfers, and neither would finish.
@@ -318,11 +340,11 @@ impl SnapshotTransfers {
         for transfer in self.incoming.values_mut() {
             // On a slow link, one large chunk can take longer than the timeout.
             if ctx.links.is_arriving(transfer.from.id, Lane::Snapshots) {
-                transfer.last_chunk = now;
+                transfer.last_chunk_at = now;
             }
         }
         self.retain_transfers(|_, t| {
-            now.since(t.last_chunk) < silence_max(ctx, t.from.id) + timeout
+            now.since(t.last_chunk_at) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()
         });
         self.requested.retain(|id, t| now.since(*t) < timeout || self.incoming.contains_key(id));

@@ -47,8 +47,10 @@ pub(super) enum TransferFault {
 pub(super) struct SnapshotLane {
     pub(super) to: NodeRef,
     position: usize,
-    /// The position of the chunk that was acknowledged last, and when.
-    last_acked: (usize, Time),
+    /// The position of the chunk that was acknowledged last.
+    acked_position: usize,
+    /// When that ack arrived.
+    acked_at: Time,
     pub(super) acked_bytes: usize,
     pub(super) unacked_bytes: usize,
     /// The part of the window that the unacknowledged chunks take.
@@ -62,7 +64,8 @@ impl SnapshotLane {
         SnapshotLane {
             to,
             position: 0,
-            last_acked: (0, Time(0)),
+            acked_position: 0,
+            acked_at: Time(0),
             acked_bytes: 0,
             unacked_bytes: 0,
             window_used_bytes: 0,
@@ -96,6 +99,15 @@ struct UnackedChunk {
     size_bytes: usize,
     window_bytes: usize,
     position: usize,
+}
+
+/// A probe that has had no answer.
+#[derive(Clone, Copy, Debug)]
+struct Probe {
+    /// When it was last sent.
+    sent_at: Time,
+    /// How many chunks were sent before it was first sent.
+    chunks_ahead: u32,
 }
 
 /// The last measurement of a transfer's remainder.
@@ -136,8 +148,7 @@ pub(super) struct OutgoingTransfer {
     /// The position of the last message.
     position: usize,
     silent_since: Time,
-    /// When the unanswered probe was sent, and how many chunks were ahead of the first such probe.
-    probe: Option<(Time, u32)>,
+    probe: Option<Probe>,
     /// The size of the chunks that are not built yet, approximately.
     pub(super) unbuilt_bytes: usize,
     measured: RemainderSample,
@@ -213,7 +224,7 @@ impl OutgoingTransfer {
         // If the probe finds a loss, the receiver has dropped all later chunks too.
         let may_build = may_build && (self.probe.is_none() || self.unacked.is_empty());
         (!self.is_recovering || self.sent == self.acked)
-            && (self.has_lost_chunk() || may_build && self.has_new_chunk())
+            && (self.has_lost_chunk() || (may_build && self.has_new_chunk()))
     }
 
     /// Sends the first chunk that was lost, or else a new one.
@@ -244,7 +255,8 @@ impl OutgoingTransfer {
         if self.sent == self.acked {
             self.silent_since = ctx.now;
         }
-        (self.position, self.sent) = (next.position, self.sent + 1);
+        self.position = next.position;
+        self.sent += 1;
         Ok(())
     }
 
@@ -268,7 +280,8 @@ impl OutgoingTransfer {
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
             p.log.add_learner(to);
-            (self.snapshot, self.unbuilt_bytes) = (Some(p.log.snapshot()), 0);
+            self.snapshot = Some(p.log.snapshot());
+            self.unbuilt_bytes = 0;
         }
         Some((chunk, size_bytes))
     }
@@ -339,83 +352,96 @@ impl OutgoingTransfer {
         self.silent_since = now;
         let probe = self.probe.take();
         // The probe travelled behind the chunks. If its answer acknowledges nothing new, the first of them is lost.
-        if probe.is_some_and(|(_, chunks_ahead)| chunks == self.acked && chunks < chunks_ahead) {
+        if probe.is_some_and(|probe| chunks == self.acked && chunks < probe.chunks_ahead) {
             if chunks == 0 && self.is_recovering && now.since(self.began) >= silence_max(ctx, lane.to.id) {
                 // The receiver answers probes, but takes no chunk, and its refusals are lost. Only a newer snapshot can help.
                 return Err(TransferFault::Interrupted);
             }
-            (self.sent, self.is_recovering) = (chunks, true);
+            self.sent = chunks;
+            self.is_recovering = true;
         }
         while let Some(first) = self.unacked.pop_front_if(|c| c.chunk.number < chunks) {
             lane.release(&first);
             lane.acked_bytes += first.size_bytes;
-            lane.last_acked = (first.position, now);
-            (self.acked, self.is_recovering) = (self.acked + 1, false);
+            lane.acked_position = first.position;
+            lane.acked_at = now;
+            self.acked += 1;
+            self.is_recovering = false;
         }
         self.sent = self.sent.max(self.acked);
         Ok(())
     }
 
-    /// Probes the receiver if it is silent. A transfer that waits for its turn keeps itself alive that way.
+    /// Fails a transfer that is no longer needed or cannot finish, and probes its receiver if that is silent.
     pub(super) fn check(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         lane: &mut SnapshotLane,
     ) -> Result<(), TransferFault> {
-        let (now, to) = (ctx.now, lane.to.id);
+        let to = lane.to.id;
         let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
         // A learner no longer needs this snapshot if another node leads, or if the placement no longer chooses it.
         let is_obsolete = || {
             p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
-                || ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to)
+                || (ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to))
         };
         let is_for_learner = self.purpose != Purpose::CatchUp;
-        if ctx.member(to).is_gone() || is_for_learner && self.has_new_chunk() && is_obsolete() {
+        if ctx.member(to).is_gone() || (is_for_learner && self.has_new_chunk() && is_obsolete()) {
             return Err(TransferFault::Interrupted);
         }
         self.check_remainder(ctx, p)?;
+        self.check_silence(ctx, lane)
+    }
+
+    /// Gives up after a long silence, and probes after a short one. A transfer that waits for its turn keeps itself alive by
+    /// those probes.
+    fn check_silence(&mut self, ctx: &mut Context, lane: &mut SnapshotLane) -> Result<(), TransferFault> {
+        let (now, to) = (ctx.now, lane.to.id);
         let oldest = self.unacked.front().map_or(self.position, |first| first.position);
         // The receiver cannot answer a chunk that has not left this node, or that waits behind those of other transfers.
         if self.sent == 0 || lane.is_queued(ctx, oldest) {
             self.silent_since = now;
-        } else if lane.last_acked.0 < oldest {
-            self.silent_since = self.silent_since.max(lane.last_acked.1);
+        } else if lane.acked_position < oldest {
+            self.silent_since = self.silent_since.max(lane.acked_at);
         }
-        let probed_at = self.probe.map_or(self.silent_since, |(at, _)| at.max(self.silent_since));
-        // Gives up after a long silence, and probes after a short one. No further probe is sent while the last message is queued.
         if now.since(self.silent_since) >= silence_max(ctx, to) {
-            let is_expensive =
-                self.unacked.iter().map(|chunk| chunk.size_bytes).sum::<usize>() >= EXPENSIVE_BYTES;
+            let unacked_bytes: usize = self.unacked.iter().map(|chunk| chunk.size_bytes).sum();
+            let is_expensive = unacked_bytes >= EXPENSIVE_BYTES;
             return Err(if is_expensive { TransferFault::TimedOut } else { TransferFault::Interrupted });
-        } else if now.since(probed_at) >= CHECK_INTERVAL.max(ctx.round_trip(to) * 2)
-            && (self.probe.is_none() || !lane.is_queued(ctx, self.position))
-        {
-            self.probe = Some((now, self.probe.map_or(self.sent, |(_, chunks_ahead)| chunks_ahead)));
-            let chunk = SnapshotChunk {
-                number: PROBE_NUMBER,
-                records: Vec::new(),
-                histories: Vec::new(),
-                metadata: None,
-            };
-            let probe = Message::SnapshotChunk {
-                partition: self.partition,
-                transfer: self.id,
-                chunk,
-                snapshot: None,
-            };
-            self.position = lane.send(ctx, probe);
+        }
+        let waiting_since =
+            self.probe.map_or(self.silent_since, |probe| probe.sent_at.max(self.silent_since));
+        let is_probe_due = now.since(waiting_since) >= CHECK_INTERVAL.max(ctx.round_trip(to) * 2);
+        // No further probe is sent while the last message is queued.
+        if is_probe_due && (self.probe.is_none() || !lane.is_queued(ctx, self.position)) {
+            self.send_probe(ctx, lane);
         }
         Ok(())
     }
 
+    fn send_probe(&mut self, ctx: &mut Context, lane: &mut SnapshotLane) {
+        let chunks_ahead = self.probe.map_or(self.sent, |earlier| earlier.chunks_ahead);
+        self.probe = Some(Probe { sent_at: ctx.now, chunks_ahead });
+        let chunk = SnapshotChunk {
+            number: PROBE_NUMBER,
+            records: Vec::new(),
+            histories: Vec::new(),
+            metadata: None,
+        };
+        let probe =
+            Message::SnapshotChunk { partition: self.partition, transfer: self.id, chunk, snapshot: None };
+        self.position = lane.send(ctx, probe);
+    }
+
     /// Measures the remainder. If it has not shrunk, the transfer builds ahead, throttles the writes, or fails as outrun.
     fn check_remainder(&mut self, ctx: &Context, p: &mut Partition) -> Result<(), TransferFault> {
-        let (last, partition_bytes) = (self.measured, p.records.bytes());
+        let last = self.measured;
+        let partition_bytes = p.records.bytes();
+        let is_due = ctx.now.since(last.at) >= ctx.config.snapshot_timeout * MEASURE_TIMEOUTS;
         // While one large chunk is on its way, the remainder says nothing.
-        if ctx.now.since(last.at) < ctx.config.snapshot_timeout * MEASURE_TIMEOUTS
-            || self.unbuilt_bytes == last.bytes && last.bytes > 0
-        {
+        let has_built_nothing = self.unbuilt_bytes == last.bytes && last.bytes > 0;
+        if !is_due || has_built_nothing {
             return Ok(());
         }
         let estimate = self.unbuilt_bytes + partition_bytes.saturating_sub(last.partition_bytes);
