@@ -122,7 +122,9 @@ impl Verifier {
 
     /// Drops what belongs to this node's previous ring.
     pub(crate) fn forget_ring(&mut self) {
-        (self.alarms, self.comparisons, self.requests) = Default::default();
+        self.alarms = Alarms::default();
+        self.comparisons = Comparisons::default();
+        self.requests = SliceRequests::default();
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
@@ -134,10 +136,10 @@ impl Verifier {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        let own = self.comparisons.next_timeout().into_iter().chain(self.requests.next_timeout());
-        match own.min() {
-            Some(at) if is_active(ctx) => self.surveys.next_timeout().into_iter().chain([at]).min(),
-            Some(_) | None => self.surveys.next_timeout(),
+        let surveys = self.surveys.next_timeout();
+        if !is_active(ctx) {
+            return surveys;
         }
+        surveys.into_iter().chain(self.comparisons.next_timeout()).chain(self.requests.next_timeout()).min()
     }
 }

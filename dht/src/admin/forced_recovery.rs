@@ -33,6 +33,9 @@ use store::Key;
 use store::first_version::first_version;
 use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch, recovery_id};
 
+/// The bits of a start index, between its epoch and its entry number, that tell concurrent recoveries apart.
+const RANDOM_BITS: u32 = RECOVERY_EPOCH_SHIFT - RECOVERY_ID_SHIFT;
+
 #[derive(Debug)]
 struct PendingRecovery {
     request: RequestId,
@@ -79,43 +82,52 @@ impl ForcedRecovery {
     }
 
     fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        let Some(PendingRecovery { request, is_dry_run, survey: s }) = self.pending.take() else { return };
-        let absent = silent_durable_members(ctx, &s);
+        let Some(PendingRecovery { request, is_dry_run, survey }) = self.pending.take() else { return };
+        let absent = silent_durable_members(ctx, &survey);
         // Invariant 3: while such a member could return, the command only reports what it would do.
         let is_dry_run = is_dry_run || !absent.is_empty();
         if !is_dry_run {
             removal::finalize(ctx, replicas);
         }
         let mut report =
-            RecoveryReport { unresponsive: s.awaited.len(), absent, ..RecoveryReport::default() };
+            RecoveryReport { unresponsive: survey.awaited.len(), absent, ..RecoveryReport::default() };
         // One value for all partitions, so two concurrent recoveries differ in all of them or in none.
-        let random_bits = ctx.rng.next_u64() >> (64 - (RECOVERY_EPOCH_SHIFT - RECOVERY_ID_SHIFT));
-        let top_of = |id| s.newest_members(id).map_or(0, |m| m.index);
+        let random_bits = ctx.rng.next_u64() >> (u64::BITS - RANDOM_BITS);
+        let membership_index = |id| survey.newest_members(id).map_or(0, |m| m.index);
         // A partition without survivors may have been in any epoch that another has reached.
-        report.recovery_epoch = ctx.partitions.all().map(|id| recovery_epoch(top_of(id))).max().unwrap_or(0);
+        report.recovery_epoch =
+            ctx.partitions.all().map(|id| recovery_epoch(membership_index(id))).max().unwrap_or(0);
         let start_index =
-            (report.recovery_epoch + 1) << RECOVERY_EPOCH_SHIFT | random_bits << RECOVERY_ID_SHIFT;
+            ((report.recovery_epoch + 1) << RECOVERY_EPOCH_SHIFT) | (random_bits << RECOVERY_ID_SHIFT);
         for id in ctx.partitions.all() {
-            if s.has_quorum(id) {
+            if survey.has_quorum(id) {
                 continue;
             }
             report.partitions += 1;
             // The id breaks ties, so that every coordinator picks the same replica.
-            let best = s.replicas(id).iter().max_by_key(|(n, h)| (h.members.index, h.recency, n.id));
-            report.keys += best.map_or(0, |(_, h)| usize::try_from(h.keys).unwrap_or(0));
-            report.partitions_lost += usize::from(best.is_none());
+            let best = survey
+                .replicas(id)
+                .iter()
+                .max_by_key(|(node, replica)| (replica.members.index, replica.recency, node.id));
+            match best {
+                Some((_, replica)) => report.keys += usize::try_from(replica.keys).unwrap_or(0),
+                None => report.partitions_lost += 1,
+            }
             if is_dry_run {
                 continue;
             }
             // A member that has just failed is still in the placement, and would never get the command.
-            let replacement = || ctx.target_members(id).into_iter().find(|n| !s.awaited.contains(&n.id));
+            let replacement = || ctx.target_members(id).into_iter().find(|n| !survey.awaited.contains(&n.id));
             let to = best.map(|(n, _)| *n).or_else(replacement);
             let Some(to) = to else {
                 report.failed += 1;
                 continue;
             };
             report.recovery_epoch = recovery_epoch(start_index);
-            ctx.send(to, Message::ForceRecovery { partition: id, lost_membership: top_of(id), start_index });
+            ctx.send(
+                to,
+                Message::ForceRecovery { partition: id, lost_membership: membership_index(id), start_index },
+            );
         }
         let share = ring::to_u64(report.partitions) * 1_000_000 / u64::from(ctx.partitions.count());
         report.share_ppm = u32::try_from(share).unwrap_or(u32::MAX);
@@ -125,16 +137,19 @@ impl ForcedRecovery {
 
 /// The durable nodes that have neither replied nor been removed, if any partition lacks a quorum. One that is not
 /// in the latest membership that was reported may be in a later one.
-fn silent_durable_members(ctx: &Context, s: &Survey) -> Vec<NodeRef> {
+fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
     let mut silent = BTreeMap::new();
-    for id in ctx.partitions.all().filter(|id| !s.has_quorum(*id)) {
+    for id in ctx.partitions.all().filter(|id| !survey.has_quorum(*id)) {
         let is_unknown = |n: &&NodeRef| n.id != ctx.me.id && ctx.members.get(n.id).is_none();
-        let unknown = s.newest_members(id).into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
-        let awaited = s.awaited.iter().filter_map(|id| Some(ctx.members.get(*id)?.info.node));
+        let unknown =
+            survey.newest_members(id).into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
+        let awaited = survey.awaited.iter().filter_map(|id| Some(ctx.members.get(*id)?.info.node));
         let nodes = unknown.chain(awaited).filter(|n| n.id.is_durable() && !ctx.process.is_dead(n.id));
         silent.extend(nodes.map(|n| (n.id, n)));
     }
-    removal::pending(ctx).for_each(|n| _ = silent.remove(&n.id));
+    for node in removal::pending(ctx) {
+        silent.remove(&node.id);
+    }
     silent.into_values().collect()
 }
 
@@ -150,7 +165,7 @@ fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
-    let above = |p: &Partition| {
+    let raised_version = |p: &Partition| {
         if recovery_id(p.log.chosen()) == recovery_id(start_index) {
             // This recovery has raised it already. Raising that again for each partition would use up the versions.
             p.records.version_at(start_index)
@@ -163,7 +178,7 @@ fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_
     let floor = if may_be_ahead { start_index } else { ctx.first_version };
     // The partition of the service registry is no witness for others, because its versions are raised further, as below.
     let witnesses = witnesses.filter(|p| p.id == id || p.id != registry);
-    let version = witnesses.map(above).fold(first_version(floor, now_ms), Index::max);
+    let version = witnesses.map(raised_version).fold(first_version(floor, now_ms), Index::max);
     if id != registry {
         return version;
     }
@@ -181,17 +196,14 @@ pub(crate) fn recover_partition(
     lost_membership: Index,
     start_index: Index,
 ) {
-    if ctx.phase != Phase::Left
-        && ctx.partitions.contains(id)
-        && replicas.get(id).map_or(0, |p| p.log.members().index) <= lost_membership
-        && start_index > lost_membership
-    {
-        let version = continued_version(ctx, replicas, id, start_index);
-        let keys = replicas.force_recover(ctx, id, start_index, version);
-        ctx.emit(Event::PartitionRecovered {
-            partition: id,
-            recovery_epoch: recovery_epoch(start_index),
-            keys,
-        });
+    if ctx.phase == Phase::Left || !ctx.partitions.contains(id) {
+        return;
     }
+    let own_membership = replicas.get(id).map_or(0, |p| p.log.members().index);
+    if own_membership > lost_membership || start_index <= lost_membership {
+        return;
+    }
+    let version = continued_version(ctx, replicas, id, start_index);
+    let keys = replicas.force_recover(ctx, id, start_index, version);
+    ctx.emit(Event::PartitionRecovered { partition: id, recovery_epoch: recovery_epoch(start_index), keys });
 }

@@ -49,7 +49,7 @@ impl Inspections {
             None => ctx.target_members(partition),
         };
         let own = local_key_state(ctx, replicas, key);
-        let mut seen: Vec<InspectedReplica> = Vec::new();
+        let mut inspected: Vec<InspectedReplica> = Vec::new();
         let mut targets: Vec<NodeRef> = Vec::new();
         for (slot, node) in (0..Slot::MAX).zip(members) {
             let is_me = node.id == ctx.me.id;
@@ -57,10 +57,10 @@ impl Inspections {
                 targets.push(node);
             }
             let state = if is_me { own } else { ReplicaKeyState::NoResponse };
-            seen.push(InspectedReplica { slot, owner: Some(node), state });
+            inspected.push(InspectedReplica { slot, owner: Some(node), state });
         }
         if targets.is_empty() || self.open.len() >= OPEN_MAX {
-            return ctx.reply(id, Reply::Inspected(seen));
+            return ctx.reply(id, Reply::Inspected(inspected));
         }
         let inspection = ctx.next_id();
         for node in targets {
@@ -68,7 +68,7 @@ impl Inspections {
         }
         self.open.insert(
             inspection,
-            Inspection { id, deadline: ctx.now + ctx.timeout(Timing::AdminReply), replicas: seen },
+            Inspection { id, deadline: ctx.now + ctx.timeout(Timing::AdminReply), replicas: inspected },
         );
     }
 
@@ -80,33 +80,33 @@ impl Inspections {
         inspection: u64,
         state: ReplicaKeyState,
     ) {
-        let Some(i) = self.open.get_mut(&inspection) else { return };
-        for r in i.replicas.iter_mut().filter(|r| r.owner == Some(from)) {
+        let Some(pending) = self.open.get_mut(&inspection) else { return };
+        for r in pending.replicas.iter_mut().filter(|r| r.owner == Some(from)) {
             r.state = state;
         }
-        let is_open = |r: &InspectedReplica| {
+        let is_awaited = |r: &InspectedReplica| {
             r.state == ReplicaKeyState::NoResponse && r.owner.is_some_and(|o| ctx.member(o.id).is_live())
         };
-        if !i.replicas.iter().any(is_open) {
+        if !pending.replicas.iter().any(is_awaited) {
             self.finish(ctx, inspection);
         }
     }
 
     fn finish(&mut self, ctx: &mut Context, inspection: u64) {
-        if let Some(i) = self.open.remove(&inspection) {
-            ctx.reply(i.id, Reply::Inspected(i.replicas));
+        if let Some(pending) = self.open.remove(&inspection) {
+            ctx.reply(pending.id, Reply::Inspected(pending.replicas));
         }
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        let due: Vec<u64> =
-            self.open.iter().filter(|(_, i)| i.deadline <= ctx.now).map(|(n, _)| *n).collect();
+        let overdue = self.open.iter().filter(|(_, pending)| pending.deadline <= ctx.now);
+        let due: Vec<u64> = overdue.map(|(inspection, _)| *inspection).collect();
         for inspection in due {
             self.finish(ctx, inspection);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.open.values().map(|i| i.deadline).min()
+        self.open.values().map(|pending| pending.deadline).min()
     }
 }

@@ -66,10 +66,11 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
     // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
     // collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.member(leader.id).is_live());
-    let here = replicas.iter().filter(|p| {
-        p.log.is_leader() || has_just_led(ctx, p) || p.log.is_member(&ctx.process) && is_leaderless(p)
+    let reported = replicas.iter().filter(|p| {
+        p.log.is_leader() || has_just_led(ctx, p) || (p.log.is_member(&ctx.process) && is_leaderless(p))
     });
-    for collection in here.flat_map(|p| summaries(ctx, p)).chain(replicas.former_collections().cloned()) {
+    let collections = reported.flat_map(|p| summaries(ctx, p));
+    for collection in collections.chain(replicas.former_collections().cloned()) {
         name_bytes += collection.name.as_bytes().len();
         if listed.collections.len() >= COLLECTIONS_MAX || name_bytes > NAME_BYTES_MAX {
             listed.is_complete = false;
@@ -95,7 +96,8 @@ impl Listings {
         let mut others: Vec<NodeRef> = ctx.members.in_ring().map(|m| m.node).filter(|n| n.id != me).collect();
         listed.is_complete &= others.len() <= MEMBERS_MAX;
         others.truncate(MEMBERS_MAX);
-        let (awaited, rates) = (others.iter().map(|n| n.id).collect(), rates.into_iter().collect());
+        let awaited = others.iter().map(|n| n.id).collect();
+        let rates = rates.into_iter().collect();
         let deadline = ctx.now + ctx.timeout(Timing::AdminReply);
         let pending = PendingListing { id, deadline, awaited, listed, rates };
         if others.is_empty() || self.open.len() >= OPEN_MAX {
@@ -116,17 +118,17 @@ impl Listings {
         listing: u64,
         reply: LocalCollections,
     ) {
-        let Some(l) = self.open.get_mut(&listing) else { return };
-        if !l.awaited.remove(&from) {
+        let Some(pending) = self.open.get_mut(&listing) else { return };
+        if !pending.awaited.remove(&from) {
             return;
         }
-        l.listed.is_complete &= reply.listing.is_complete;
-        l.listed.collections.extend(reply.listing.collections);
+        pending.listed.is_complete &= reply.listing.is_complete;
+        pending.listed.collections.extend(reply.listing.collections);
         for (name, rate) in reply.rates {
-            let sum = l.rates.entry(name).or_default();
+            let sum = pending.rates.entry(name).or_default();
             *sum = sum.saturating_add(rate);
         }
-        if !l.awaited.iter().any(|id| ctx.member(*id).is_live()) {
+        if !pending.awaited.iter().any(|id| ctx.member(*id).is_live()) {
             self.finish(ctx, listing);
         }
     }
@@ -138,14 +140,14 @@ impl Listings {
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        let due: Vec<u64> =
-            self.open.iter().filter(|(_, l)| l.deadline <= ctx.now).map(|(n, _)| *n).collect();
+        let overdue = self.open.iter().filter(|(_, pending)| pending.deadline <= ctx.now);
+        let due: Vec<u64> = overdue.map(|(listing, _)| *listing).collect();
         for listing in due {
             self.finish(ctx, listing);
         }
     }
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        self.open.values().map(|l| l.deadline).min()
+        self.open.values().map(|pending| pending.deadline).min()
     }
 }

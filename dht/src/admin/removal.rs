@@ -31,11 +31,25 @@ const CONTACT_GRACE: Duration = Duration::from_secs(10);
 /// The most surveys at once. Further removals are pending until the next periodic one.
 const SURVEYS_MAX: usize = 8;
 
+/// An operator's request to remove a node.
+#[derive(Clone, Copy, Debug)]
+struct RemoveCommand {
+    request: RequestId,
+    node: NodeId,
+}
+
+/// Whether replaced members count among those that could outvote this node (invariant 4).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReplacedMembers {
+    Counted,
+    Ignored,
+}
+
 /// The surveys that check whether this node reaches a majority of every partition.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
-    /// Each with the request that waits for it and the node to remove, or `None` if it is for the pending removals.
-    surveys: Vec<(Survey, Option<(RequestId, NodeId)>)>,
+    /// Each with the command that waits for it, or `None` if it is for the pending removals.
+    surveys: Vec<(Survey, Option<RemoveCommand>)>,
 }
 
 impl Removals {
@@ -48,9 +62,9 @@ impl Removals {
         id: NodeId,
     ) {
         if needs_survey(ctx, replicas) && self.surveys.len() < SURVEYS_MAX {
-            return self.surveys.push((Survey::begin(ctx), Some((request, id))));
+            return self.surveys.push((Survey::begin(ctx), Some(RemoveCommand { request, node: id })));
         }
-        let outcome = remove(ctx, replicas, id, may_lack_majority(ctx, replicas, None));
+        let outcome = remove(ctx, replicas, id, may_lack_majority(ctx, replicas));
         ctx.reply(request, Reply::Removed(outcome));
     }
 
@@ -77,22 +91,19 @@ impl Removals {
             return;
         }
         if !needs_survey(ctx, replicas) {
-            check_pending(ctx, replicas, may_lack_majority(ctx, replicas, None));
+            check_pending(ctx, replicas, may_lack_majority(ctx, replicas));
         } else if self.surveys.is_empty() {
             self.surveys.push((Survey::begin(ctx), None));
         }
     }
 }
 
-fn conclude(
-    ctx: &mut Context,
-    replicas: &mut Replicas,
-    survey: &Survey,
-    command: Option<(RequestId, NodeId)>,
-) {
-    let lacks_majority = may_lack_majority(ctx, replicas, Some(survey));
-    let Some((request, id)) = command else { return check_pending(ctx, replicas, lacks_majority) };
-    let outcome = remove(ctx, replicas, id, lacks_majority);
+fn conclude(ctx: &mut Context, replicas: &mut Replicas, survey: &Survey, command: Option<RemoveCommand>) {
+    let lacks_majority = may_lack_majority_after(ctx, replicas, survey);
+    let Some(RemoveCommand { request, node }) = command else {
+        return check_pending(ctx, replicas, lacks_majority);
+    };
+    let outcome = remove(ctx, replicas, node, lacks_majority);
     ctx.reply(request, Reply::Removed(outcome));
 }
 
@@ -100,8 +111,8 @@ fn conclude(
 /// members (invariant 4), or from partitions of which this node has no replica.
 fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
     matches!(ctx.phase, Phase::Member | Phase::Leaving)
-        && may_lack_majority(ctx, replicas, None)
-        && !may_be_outvoted(ctx, replicas, true)
+        && may_lack_majority(ctx, replicas)
+        && !may_be_outvoted(ctx, replicas, ReplacedMembers::Ignored)
 }
 
 /// Removes a node, unless it is still in contact.
@@ -112,8 +123,10 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
     if id == ctx.me.id {
         return RemoveOutcome::IsLive(ctx.me);
     }
+    if ctx.peers.retired.contains(&id) {
+        return RemoveOutcome::AlreadyGone;
+    }
     let node = match ctx.members.get(id) {
-        _ if ctx.peers.retired.contains(&id) => return RemoveOutcome::AlreadyGone,
         Some(m) if m.info.state == MemberState::Left => return RemoveOutcome::AlreadyGone,
         Some(m) if m.is_in_ring() || ctx.now.since(m.last_contact) < ctx.timeout(Timing::Death(id)) => {
             return RemoveOutcome::IsLive(m.info.node);
@@ -133,14 +146,20 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
     RemoveOutcome::Removed(node)
 }
 
-/// Whether this node may reach no strict majority of some partition. `survey` has just ended.
-fn may_lack_majority(ctx: &Context, replicas: &Replicas, survey: Option<&Survey>) -> bool {
-    let Some(survey) = survey else {
-        return may_be_outvoted(ctx, replicas, false) || lacks_replicas(ctx, replicas);
-    };
+/// Whether this node may reach no strict majority of some partition, as far as it knows without a survey.
+fn may_lack_majority(ctx: &Context, replicas: &Replicas) -> bool {
+    may_be_outvoted(ctx, replicas, ReplacedMembers::Counted) || lacks_replicas(ctx, replicas)
+}
+
+/// Like [`may_lack_majority`], with the memberships from a survey that has just ended.
+fn may_lack_majority_after(ctx: &Context, replicas: &Replicas, survey: &Survey) -> bool {
     let mut memberships = ctx.partitions.all().filter_map(|id| survey.newest_members(id));
-    memberships.any(|members| is_half_unreachable(ctx, &members.nodes))
-        || may_be_outvoted(ctx, replicas, ctx.partitions.all().all(|id| survey.has_quorum(id)))
+    if memberships.any(|members| is_half_unreachable(ctx, &members.nodes)) {
+        return true;
+    }
+    let has_all_quorums = ctx.partitions.all().all(|id| survey.has_quorum(id));
+    let replaced = if has_all_quorums { ReplacedMembers::Ignored } else { ReplacedMembers::Counted };
+    may_be_outvoted(ctx, replicas, replaced)
 }
 
 /// Whether only other nodes know the members of some partition. For example, a node that has joined one half of a split
@@ -156,18 +175,19 @@ fn is_half_unreachable(ctx: &Context, nodes: &[NodeRef]) -> bool {
 }
 
 /// Whether the members that are unreachable, and not proved dead, may be half of some partition, as far as this node knows.
-fn may_be_outvoted(ctx: &Context, replicas: &Replicas, ignores_replaced: bool) -> bool {
-    let is_unreachable = |id: NodeId| ctx.member(id).is_missing();
-    // The placement soon leaves out unreachable members, so it does not show who holds the other partitions.
-    let holders = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
-    let is_ignored = |id: NodeId| ignores_replaced && ctx.members.get(id).is_some_and(Member::is_replaced);
+fn may_be_outvoted(ctx: &Context, replicas: &Replicas, replaced: ReplacedMembers) -> bool {
+    let is_ignored = |id: NodeId| {
+        replaced == ReplacedMembers::Ignored && ctx.members.get(id).is_some_and(Member::is_replaced)
+    };
+    // The placement soon leaves out unreachable members, so it does not show who holds the other partitions. Any member but a
+    // gateway may.
+    let members = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
     let holders: Vec<NodeId> =
-        holders.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
-    let unreachable = holders.iter().filter(|id| is_unreachable(**id)).count();
-    // For a partition without a local replica, the whole ring is the estimate: the unreachable holders are at least as many as
-    // the live ones, and enough to be half of a partition. A holder is a node of a kind that can have replicas.
-    let is_minority = unreachable >= holders.iter().filter(|id| ctx.member(**id).is_live()).count()
-        && 2 * unreachable >= ctx.copies();
+        members.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
+    let unreachable = holders.iter().filter(|id| ctx.member(**id).is_missing()).count();
+    let live = holders.iter().filter(|id| ctx.member(**id).is_live()).count();
+    // For a partition without a local replica, the whole ring is the estimate.
+    let is_minority = unreachable >= live && 2 * unreachable >= ctx.copies();
     ctx.partitions.all().any(|id| match replicas.get(id) {
         Some(p) => is_half_unreachable(ctx, &p.log.members().nodes),
         None => is_minority || is_half_unreachable(ctx, &ctx.target_members(id)),

@@ -24,6 +24,15 @@ struct PendingUpgrade {
     deadline: Time,
 }
 
+/// The members that keep the ring from raising its level.
+#[derive(Debug, Default)]
+struct Obstacles {
+    /// Those that do not support the newest level.
+    old: Vec<NodeRef>,
+    /// Those that have not answered.
+    silent: Vec<NodeRef>,
+}
+
 /// The upgrade that this node coordinates, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Upgrade {
@@ -40,36 +49,37 @@ impl Upgrade {
         }
         // A new revision makes this node greet every member until that member has acknowledged it.
         ctx.peers.revision += 1;
-        let (level_before, deadline) = (ctx.peers.feature_level, ctx.now + ctx.timeout(Timing::AdminRound));
+        let level_before = ctx.peers.feature_level;
+        let deadline = ctx.now + ctx.timeout(Timing::AdminRound);
         self.pending = Some(PendingUpgrade { request, is_dry_run, level_before, deadline });
         self.next_check = ctx.now;
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
-        let Some(u) = &mut self.pending else { return };
+        let Some(pending) = &mut self.pending else { return };
         if ctx.now < self.next_check {
             return;
         }
         self.next_check = ctx.now + CHECK_INTERVAL;
         let is_answered =
             ctx.members.iter().all(|m| !m.is_in_ring() || ctx.peers.is_up_to_date(m.info.node.id));
-        if !is_answered && ctx.now < u.deadline && ctx.phase != Phase::Left {
+        if !is_answered && ctx.now < pending.deadline && ctx.phase != Phase::Left {
             return;
         }
-        let is_due = !ctx.peers.feature_level.includes(ctx.config.feature_level_max());
-        let (old, silent) = if is_due { obstacles(ctx) } else { Default::default() };
-        // The request stays pending for a second round of greetings, which spreads the new level. After it, `is_due` is false.
-        if is_due && old.is_empty() && silent.is_empty() && !u.is_dry_run && ctx.phase == Phase::Member {
-            u.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
-            greetings::raise_feature_level(ctx, ctx.config.feature_level_max());
+        let level = ctx.peers.feature_level;
+        let level_max = ctx.config.feature_level_max();
+        let is_behind = !level.includes(level_max);
+        let Obstacles { old, silent } = if is_behind { obstacles(ctx) } else { Obstacles::default() };
+        let may_raise =
+            old.is_empty() && silent.is_empty() && !pending.is_dry_run && ctx.phase == Phase::Member;
+        if is_behind && may_raise {
+            // The request stays pending for a second round of greetings, which spreads the new level.
+            pending.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
+            greetings::raise_feature_level(ctx, level_max);
             return;
         }
-        let (level_before, level, level_max) =
-            (u.level_before, ctx.peers.feature_level, ctx.config.feature_level_max());
-        ctx.reply(
-            u.request,
-            Reply::Upgrade(Box::new(UpgradeReport { level_before, level, level_max, old, silent })),
-        );
+        let report = UpgradeReport { level_before: pending.level_before, level, level_max, old, silent };
+        ctx.reply(pending.request, Reply::Upgrade(Box::new(report)));
         self.pending = None;
     }
 
@@ -78,13 +88,14 @@ impl Upgrade {
     }
 }
 
-/// The members that do not support the newest level, and those that have not answered. A member that is down is left out if it
-/// is *replaced*, which means that no partition needs it. Such a member stops if it returns with a release that lacks the level.
-fn obstacles(ctx: &Context) -> (Vec<NodeRef>, Vec<NodeRef>) {
+/// A member that is down is no obstacle if it is *replaced*, which means that no partition needs it. Such a member stops if it
+/// returns with a release that lacks the level.
+fn obstacles(ctx: &Context) -> Obstacles {
     let is_old = |n: &NodeRef| {
         ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))
     };
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_missed()).map(|m| m.info.node);
-    members.filter(|n| is_old(n) || is_silent(n)).partition(is_old)
+    let (old, silent) = members.filter(|n| is_old(n) || is_silent(n)).partition(is_old);
+    Obstacles { old, silent }
 }

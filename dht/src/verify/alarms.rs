@@ -26,6 +26,20 @@ const DISPUTE_INTERVAL: Duration = Duration::from_secs(10);
 /// A dispute that no leader has repeated for this long is forgotten.
 const DISPUTE_TTL: Duration = Duration::from_secs(45);
 
+/// The latest report that a partition is disputed.
+#[derive(Clone, Copy, Debug)]
+struct Dispute {
+    /// The leader that has made it.
+    leader: NodeId,
+    expires_at: Time,
+}
+
+impl Dispute {
+    fn reported_by(leader: NodeId, now: Time) -> Dispute {
+        Dispute { leader, expires_at: now + DISPUTE_TTL }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Alarms {
     /// The latest divergence in each partition, and when this node learnt of it.
@@ -33,10 +47,10 @@ pub(crate) struct Alarms {
     /// The replicas at which damage has begun, and when this node learnt of it.
     blamed: BTreeMap<(PartitionId, NodeRef), Time>,
     reports: Reports,
-    /// The leader that last reported each disputed partition, and when that report expires.
-    disputes: BTreeMap<PartitionId, (NodeId, Time)>,
-    /// The disputes that this node last announced, and when it did.
-    announced: (PartitionSet, Time),
+    disputes: BTreeMap<PartitionId, Dispute>,
+    /// The disputes that this node last announced.
+    announced: PartitionSet,
+    announced_at: Time,
 }
 
 fn leads(replicas: &Replicas, id: PartitionId) -> bool {
@@ -45,6 +59,15 @@ fn leads(replicas: &Replicas, id: PartitionId) -> bool {
 
 fn comparing_nodes(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).filter(|n| can_compare(ctx, n.id)).collect()
+}
+
+/// Identifies a repair, which changes values without changing their versions. Every node derives the same hash, and each round
+/// of a leader gives another.
+fn repair_id(leader: NodeId, divergence: &Divergence) -> u64 {
+    let mix = |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let comparison = [leader.0, u64::from(divergence.partition.0), divergence.round];
+    let repaired = divergence.minority.iter().map(|n| n.id.0);
+    comparison.into_iter().chain(repaired).fold(0, mix)
 }
 
 impl Alarms {
@@ -65,17 +88,11 @@ impl Alarms {
     ) {
         let id = verdict.divergence.partition;
         if !ctx.partitions.contains(id)
-            || self.divergences.get(&id).is_some_and(|known| known.1 == verdict.divergence)
+            || self.divergences.get(&id).is_some_and(|(_, known)| *known == verdict.divergence)
         {
             return;
         }
-        // `last_repair` identifies this repair, which changes values without changing their versions. Every node derives the
-        // same number. Each round of a leader has another id.
-        let Divergence { round, ref minority, .. } = verdict.divergence;
-        let mix =
-            |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let numbers = [leader.0, u64::from(id.0), round].into_iter().chain(minority.iter().map(|n| n.id.0));
-        ctx.last_repair = Some(numbers.fold(0, mix));
+        ctx.last_repair = Some(repair_id(leader, &verdict.divergence));
         self.blamed.retain(|_, at| ctx.now.since(*at) <= REPORTED_FOR);
         for node in &verdict.blamed {
             ctx.emit(Event::ReplicaDiverged(id, *node));
@@ -162,7 +179,7 @@ impl Alarms {
     }
 
     fn add_dispute(&mut self, ctx: &mut Context, id: PartitionId, leader: NodeId) {
-        if self.disputes.insert(id, (leader, ctx.now + DISPUTE_TTL)).is_none() {
+        if self.disputes.insert(id, Dispute::reported_by(leader, ctx.now)).is_none() {
             ctx.emit(Event::PartitionDisputed(id));
         }
     }
@@ -177,10 +194,10 @@ impl Alarms {
     ) {
         if from != ctx.me.id {
             // For the partitions that this node leads, only its own comparisons count.
-            self.disputes.retain(|id, (leader, _)| *leader != from || leads(replicas, *id));
+            self.disputes.retain(|id, dispute| dispute.leader != from || leads(replicas, *id));
             let reported =
                 ctx.partitions.all().filter(|id| partitions.contains(*id) && !leads(replicas, *id));
-            self.disputes.extend(reported.map(|id| (id, (from, ctx.now + DISPUTE_TTL))));
+            self.disputes.extend(reported.map(|id| (id, Dispute::reported_by(from, ctx.now))));
         }
     }
 
@@ -190,20 +207,22 @@ impl Alarms {
     /// of them came to lead, it would move the partition.
     pub(super) fn maintain(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let mut own = PartitionSet::default();
-        self.disputes.retain(|id, report| {
+        self.disputes.retain(|id, dispute| {
             if leads(replicas, *id) {
-                *report = (ctx.me.id, ctx.now + DISPUTE_TTL);
+                *dispute = Dispute::reported_by(ctx.me.id, ctx.now);
             }
-            let is_open = ctx.now < report.1;
-            if is_open && report.0 == ctx.me.id {
+            let is_open = ctx.now < dispute.expires_at;
+            if is_open && dispute.leader == ctx.me.id {
                 own.insert(*id);
             }
             is_open
         });
         // A change is announced at once. Open disputes are also repeated, so that they do not expire at the other nodes.
-        if own != self.announced.0 || !own.is_empty() && ctx.now.since(self.announced.1) >= DISPUTE_INTERVAL {
+        let is_repetition_due = !own.is_empty() && ctx.now.since(self.announced_at) >= DISPUTE_INTERVAL;
+        if own != self.announced || is_repetition_due {
             Alarms::announce(ctx, &VerifyMessage::Disputed(own.clone()));
-            self.announced = (own, ctx.now);
+            self.announced = own;
+            self.announced_at = ctx.now;
         }
     }
 }

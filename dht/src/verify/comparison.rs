@@ -99,7 +99,8 @@ impl Comparison {
             self.retries += 1;
             return false;
         }
-        let (mut first_hash, mut differs) = (None, false);
+        let mut first_hash = None;
+        let mut differs = false;
         self.participants.retain_mut(|participant| {
             let Some((hash, provenance)) = answer_of(participant.node.id) else { return false };
             differs |= *first_hash.get_or_insert(hash) != hash;
@@ -113,7 +114,8 @@ impl Comparison {
             self.is_suspect = true;
             self.examination.include(from, self.cursor.clone());
         }
-        (self.retries, self.round) = (0, round);
+        self.retries = 0;
+        self.round = round;
         true
     }
 

@@ -87,7 +87,8 @@ impl Comparisons {
         if self.round.is_none() && (since > self.cycle_began || self.running.is_empty()) {
             self.due = Some(ctx.now);
         }
-        (self.cycle_began, self.urgent_until) = (self.cycle_began.max(since), ctx.now + URGENT_FOR);
+        self.cycle_began = self.cycle_began.max(since);
+        self.urgent_until = ctx.now + URGENT_FOR;
         replicas.iter().filter(|p| p.log.is_serving()).map(|p| (p.id, self.state_since(p, since))).collect()
     }
 
@@ -100,27 +101,28 @@ impl Comparisons {
         }
     }
 
-    /// Handles a member's hashes.
+    /// Handles a member's hashes, which are in the order of its request. `dependent` lists the replicas that may be copies.
     pub(super) fn on_hashes(
         &mut self,
         ctx: &Context,
         from: NodeId,
-        id: u64,
+        round_id: u64,
         hashes: Vec<Option<u32>>,
         dependent: &[(PartitionId, Provenance)],
     ) {
-        let provenance =
-            |id| dependent.iter().find(|own| own.0 == id).map_or(Provenance::Independent, |own| own.1);
-        if let Some((round, asked)) = self.on_answer(ctx, from, id) {
-            let answered = asked.into_iter().zip(hashes);
-            round
-                .hashes
-                .extend(answered.filter_map(|(id, hash)| Some(((id, from), (hash?, provenance(id))))));
+        let Some((round, asked)) = self.on_answer(ctx, from, round_id) else { return };
+        for (partition, hash) in asked.into_iter().zip(hashes) {
+            let Some(hash) = hash else { continue };
+            let provenance = match dependent.iter().find(|(other, _)| *other == partition) {
+                Some((_, provenance)) => *provenance,
+                None => Provenance::Independent,
+            };
+            round.hashes.insert((partition, from), (hash, provenance));
         }
     }
 
-    pub(super) fn on_listed(&mut self, ctx: &Context, from: NodeId, id: u64, listing: Option<Listing>) {
-        if let Some((round, _)) = self.on_answer(ctx, from, id) {
+    pub(super) fn on_listed(&mut self, ctx: &Context, from: NodeId, round_id: u64, listing: Option<Listing>) {
+        if let Some((round, _)) = self.on_answer(ctx, from, round_id) {
             round.listings.extend(listing.map(|listing| (from, listing)));
         }
     }
@@ -130,9 +132,9 @@ impl Comparisons {
         &mut self,
         ctx: &Context,
         from: NodeId,
-        id: u64,
+        round_id: u64,
     ) -> Option<(&mut HashRound, Vec<PartitionId>)> {
-        let round = self.round.as_mut().filter(|round| round.id == id)?;
+        let round = self.round.as_mut().filter(|round| round.id == round_id)?;
         let asked = round.awaited.remove(&from)?;
         // All have answered, so the round need not wait for its timeout.
         if round.awaited.is_empty() {
@@ -177,12 +179,15 @@ impl Comparisons {
 
     /// Asks for the next slices. Returns false if the cycle is complete.
     fn begin_round(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) -> bool {
-        let (bytes_max, last_asked) = (ctx.config.comparison_slice_bytes, self.last_asked);
+        let bytes_max = ctx.config.comparison_slice_bytes;
+        let last_asked = self.last_asked;
         let led = || replicas.iter().filter(|p| p.log.is_serving());
         let in_turn =
             led().filter(|p| Some(p.id) > last_asked).chain(led().filter(|p| Some(p.id) <= last_asked));
         let mut requests: BTreeMap<NodeId, (NodeRef, Vec<StateSlice>)> = BTreeMap::new();
-        let (mut partitions, mut state_bytes, mut request_bytes) = (Vec::new(), 0, 0);
+        let mut partitions = Vec::new();
+        let mut state_bytes = 0;
+        let mut request_bytes = 0;
         for p in in_turn {
             if self.state_since(p, self.cycle_began) != ComparisonState::Pending {
                 continue;
@@ -208,7 +213,8 @@ impl Comparisons {
                 break;
             }
             for node in comparison.participants().filter(|node| can_compare(ctx, node.id)) {
-                requests.entry(node.id).or_insert((node, Vec::new())).1.push(slice.clone());
+                let (_, slices) = requests.entry(node.id).or_insert((node, Vec::new()));
+                slices.push(slice.clone());
             }
             partitions.push(p.id);
             state_bytes += p.records.bytes();
@@ -220,7 +226,8 @@ impl Comparisons {
         if partitions.is_empty() {
             return false;
         }
-        let (id, mut awaited) = (ctx.next_id(), BTreeMap::new());
+        let id = ctx.next_id();
+        let mut awaited = BTreeMap::new();
         for (node, slices) in requests.into_values() {
             awaited.insert(node.id, slices.iter().map(|slice| slice.partition).collect());
             ctx.send(node, VerifyMessage::Hash { round: id, bytes_max, slices }.into());
@@ -233,16 +240,19 @@ impl Comparisons {
     fn advance(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition, round: &HashRound) -> bool {
         let Some(comparison) = self.running.get_mut(&p.id) else { return true };
         if comparison.examination.next_cursor().is_some() {
-            // A listing is missing, and the examination has not given up on it.
-            if !comparison.examination.add(&round.listings) && comparison.examination.next_cursor().is_some()
-            {
+            let has_all_listings = comparison.examination.add(&round.listings);
+            let has_given_up = comparison.examination.next_cursor().is_none();
+            if !has_all_listings && !has_given_up {
                 return false;
             }
         } else {
             // Only the leader's own digest says where the next slice begins, so no hash counts without it.
             let own = p.hashing.digest(ctx.me.id, round.id);
             let next = own.and_then(|digest| digest.next.clone());
-            if !comparison.add(round.id, next, |node| own.and(round.hashes.get(&(p.id, node)).copied())) {
+            let answer_of =
+                |node: NodeId| if own.is_some() { round.hashes.get(&(p.id, node)).copied() } else { None };
+            let is_added = comparison.add(round.id, next, answer_of);
+            if !is_added {
                 return false;
             }
         }

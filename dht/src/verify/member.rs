@@ -20,21 +20,29 @@ const SLICE_BYTES_MAX: usize = 4 << 20;
 /// The first wait for replicas that have not reached their indexes. Each further one is twice as long.
 const POLL_DELAY_MIN: Duration = Duration::from_millis(2);
 
+/// What a leader asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    /// The hash of each slice.
+    Hashes,
+    /// The items of its one slice.
+    Listing,
+}
+
 #[derive(Debug)]
 struct SliceRequest {
     leader: NodeRef,
     round: u64,
     partitions: Vec<PartitionId>,
-    /// Whether it asks for the items of its one slice, and not for hashes.
-    is_listing: bool,
+    wanted: Wanted,
     arrived: Time,
     next_poll: Time,
 }
 
 impl SliceRequest {
-    fn new(now: Time, leader: NodeRef, round: u64, slices: &[StateSlice], is_listing: bool) -> SliceRequest {
+    fn new(now: Time, leader: NodeRef, round: u64, slices: &[StateSlice], wanted: Wanted) -> SliceRequest {
         let partitions = slices.iter().map(|slice| slice.partition).collect();
-        SliceRequest { leader, round, partitions, is_listing, arrived: now, next_poll: now }
+        SliceRequest { leader, round, partitions, wanted, arrived: now, next_poll: now }
     }
 
     /// Sends the answer if all replicas are ready or the time is up, and returns whether it did.
@@ -46,7 +54,7 @@ impl SliceRequest {
             self.next_poll = deadline.min(ctx.now + POLL_DELAY_MIN.max(ctx.now.since(self.arrived)));
             return false;
         }
-        let answer = if self.is_listing {
+        let answer = if self.wanted == Wanted::Listing {
             let p = self.partitions.first().and_then(|id| replicas.get_mut(*id));
             let listing = p.and_then(|p| p.hashing.take_listing(self.leader.id));
             VerifyMessage::Listed { round: self.round, listing }
@@ -103,7 +111,7 @@ impl SliceRequests {
         if self.is_repeated(leader.id, round) || slices.len() > SLICES_MAX || bytes_max > SLICE_BYTES_MAX {
             return;
         }
-        let request = SliceRequest::new(ctx.now, leader, round, &slices, false);
+        let request = SliceRequest::new(ctx.now, leader, round, &slices, Wanted::Hashes);
         for slice in slices {
             if let Some(p) = replicas.get_mut(slice.partition) {
                 p.request_hash(leader.id, round, slice, bytes_max);
@@ -124,7 +132,8 @@ impl SliceRequests {
         if self.is_repeated(leader.id, round) {
             return;
         }
-        let request = SliceRequest::new(ctx.now, leader, round, core::slice::from_ref(&slice), true);
+        let request =
+            SliceRequest::new(ctx.now, leader, round, core::slice::from_ref(&slice), Wanted::Listing);
         if let Some(p) = replicas.get_mut(slice.partition) {
             p.request_listing(leader.id, round, slice, bytes_max.min(LISTING_BYTES_MAX));
         }

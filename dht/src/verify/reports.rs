@@ -19,7 +19,7 @@ impl Reports {
     pub(super) fn add(&mut self, now: Time, report: DifferenceReport) {
         // Of this partition's earlier reports, only those on discarded replicas stay, unless the new one is a duplicate.
         self.0.retain(|(_, kept)| {
-            kept.partition != report.partition || kept.has_discarded() && *kept != report
+            kept.partition != report.partition || (kept.has_discarded() && *kept != report)
         });
         self.0.push_back((now, report));
         let mut bytes: usize = self.0.iter().map(|(_, kept)| kept.size_bytes()).sum();

@@ -36,7 +36,7 @@ pub(super) struct VerifySurveys {
 impl VerifySurveys {
     /// When this node first heard of a verification.
     pub(super) fn start_of(&mut self, now: Time, run: u64) -> Time {
-        if let Some((_, began)) = self.runs.iter().find(|known| known.0 == run) {
+        if let Some((_, began)) = self.runs.iter().find(|(known, _)| *known == run) {
             return *began;
         }
         self.runs.push_front((run, now));
@@ -48,10 +48,12 @@ impl VerifySurveys {
         if self.open.len() >= OPEN_MAX {
             return ctx.reply(id, Reply::Failed(Failure::Busy));
         }
+        let survey = ctx.next_id();
         // Run 0 asks for a new run, whose id must therefore not be 0.
-        let (survey, run) = (ctx.next_id(), if run == 0 { ctx.rng.next_u64() | 1 } else { run });
+        let run = if run == 0 { ctx.rng.next_u64() | 1 } else { run };
         let awaited = Alarms::announce(ctx, &VerifyMessage::Survey { survey, run });
-        let (run_began, due) = (self.start_of(ctx.now, run), ctx.now + ctx.timeout(Timing::AdminReply));
+        let run_began = self.start_of(ctx.now, run);
+        let due = ctx.now + ctx.timeout(Timing::AdminReply);
         let states = ctx.partitions.all().map(|_| None).collect();
         let unanswered = |node: NodeRef| (node, DiskCheck::Unchecked);
         let disks =
@@ -60,8 +62,12 @@ impl VerifySurveys {
     }
 
     pub(super) fn on_disk_progress(&mut self, from: NodeId, survey: u64, state: DiskCheck) {
-        let disks = self.open.get_mut(&survey).into_iter().flat_map(|survey| &mut survey.disks);
-        disks.filter(|(node, _)| node.id == from).for_each(|(_, known)| *known = state);
+        let Some(survey) = self.open.get_mut(&survey) else { return };
+        for (node, known) in &mut survey.disks {
+            if node.id == from {
+                *known = state;
+            }
+        }
     }
 
     pub(super) fn on_progress(

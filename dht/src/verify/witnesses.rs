@@ -5,6 +5,9 @@
 //! independent replicas that its members are, or were copied from. If no group is known to be right, the partition is
 //! *disputed*, and nothing is repaired.
 //!
+//! For example, A and B agree, and C differs from them. If all three are independent, two witnesses stand against one, and C is
+//! repaired. If B is a copy of A, each group has one witness, and the partition is disputed.
+//!
 //! Invariant: a replica whose provenance is in doubt adds no witness. That can turn a repair into a dispute, but never the reverse.
 
 use messages::verify::Provenance;
@@ -35,8 +38,8 @@ fn witnesses(group: &Group, all: &[Group]) -> usize {
 /// Whether the first and largest group is known to be right. If it has all members, no better evidence is left.
 pub(super) fn is_first_proven(groups: &[Group], members: usize, quorum: usize) -> bool {
     let Some((first, others)) = groups.split_first() else { return false };
-    let against = others.iter().map(|group| witnesses(group, groups)).max().unwrap_or(1);
-    first.len() == members || first.len() >= quorum && witnesses(first, groups) > against
+    let witnesses_against = others.iter().map(|group| witnesses(group, groups)).max().unwrap_or(1);
+    first.len() == members || (first.len() >= quorum && witnesses(first, groups) > witnesses_against)
 }
 
 /// The members of a wrong group at which its damage may have begun: its independent replicas or, if it has none, those that are
