@@ -57,7 +57,7 @@ use pending::PendingOperation;
 use ring::backoff::Backoff;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 pub(crate) use sessions::SessionKey;
-use sessions::{GatewaySessions, Opening};
+use sessions::{GatewaySessions, Opener, Opening};
 use smallvec::SmallVec;
 use std::collections::{BTreeSet, VecDeque};
 use store::{CommandResult, SessionSeq};
@@ -79,8 +79,10 @@ pub(crate) struct Gateway {
     pending: Vec<Option<PendingOperation>>,
     /// The empty slots of `pending`.
     free: Vec<usize>,
+    /// The number of pending operations, and the bytes of their keys and values.
     count: usize,
     bytes: usize,
+    /// A counter that is part of each operation id. It is unrelated to the generations of session names.
     generation: u32,
     sessions: GatewaySessions,
     /// The latest generation of session names that any partition has refused.
@@ -126,8 +128,9 @@ impl Gateway {
 
     /// Whether any write is pending.
     pub(crate) fn has_pending_writes(&self) -> bool {
-        let is_change = |o: &PendingOperation| {
-            o.operation.action().is_some() && !matches!(o.waiter, Waiter::Ack | Waiter::DecisionAck(_))
+        let is_change = |pending: &PendingOperation| {
+            pending.operation.action().is_some()
+                && !matches!(pending.waiter, Waiter::Ack | Waiter::DecisionAck(_))
         };
         self.pending.iter().flatten().any(is_change)
     }
@@ -137,7 +140,7 @@ impl Gateway {
     }
 
     fn get(&mut self, op_id: u64) -> Option<&mut PendingOperation> {
-        self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut().filter(|o| o.id == op_id)
+        self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut().filter(|pending| pending.id == op_id)
     }
 
     /// Ends a read whose result is no longer needed, unless it has ended already.
@@ -154,12 +157,8 @@ impl Gateway {
         operation: GatewayOp,
     ) -> u64 {
         // A query of a collection may be a long poll, unless it is a transaction.
-        let poll_timeout = if matches!(&operation, GatewayOp::Query(_, query) if !matches!(query, Query::Txn(_)))
-        {
-            ctx.config.watch_poll_timeout
-        } else {
-            Duration::ZERO
-        };
+        let may_poll = matches!(&operation, GatewayOp::Query(_, query) if !matches!(query, Query::Txn(_)));
+        let poll_timeout = if may_poll { ctx.config.watch_poll_timeout } else { Duration::ZERO };
         let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
         // Slots are reused. The generation keeps a late reply from reaching the next operation in its slot.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
@@ -210,9 +209,10 @@ impl Gateway {
         }
         if may_send {
             self.send_attempt(ctx, op_id);
-        } else if let Some(o) = self.get(op_id) {
+        } else if let Some(pending) = self.get(op_id) {
             // The end of an earlier write wakes it. Otherwise it ends at its deadline, as overload.
-            (o.is_overloaded, o.wake_at) = (true, ctx.now + timeout);
+            pending.is_overloaded = true;
+            pending.wake_at = ctx.now + timeout;
             self.wakeups.insert((ctx.now + timeout, op_id));
         }
         op_id
@@ -222,32 +222,33 @@ impl Gateway {
     fn send_attempt(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(mut op) = self.partition_op(ctx, op_id) else { return };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
-        let Some(o) = self.get(op_id) else { return };
+        let Some(pending) = self.get(op_id) else { return };
         let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
         // An early attempt is sent right behind the opening of its session, without waiting for the result (see `opening`).
-        if o.early_attempts > o.attempt
-            && !o.awaits_opening
-            && (is_silent(&target) || ctx.target_members(o.partition).iter().any(is_silent))
+        if pending.early_attempts > pending.attempt
+            && !pending.awaits_opening
+            && (is_silent(&target) || ctx.target_members(pending.partition).iter().any(is_silent))
         {
             // The partition may have no quorum, and a write that was sent there would end with an unknown
             // outcome. As long as only the opening was sent, the write is certainly not applied.
-            o.awaits_opening = true;
+            pending.awaits_opening = true;
             return self.send_attempt(ctx, op_id);
         }
-        let is_probe = o.replace_with_probe(ctx, target.id, &mut op);
+        let is_probe = pending.replace_with_probe(ctx, target.id, &mut op);
         // A probe is small, so it does not add to the backlog that would hold back the write itself.
-        if !is_probe && ctx.is_link_overloaded(target.id, o.size) {
-            o.is_overloaded = true;
+        if !is_probe && ctx.is_link_overloaded(target.id, pending.size) {
+            pending.is_overloaded = true;
             return self.back_off(ctx, op_id);
         }
-        o.attempt += 1;
-        o.unanswered.push(o.attempt);
-        o.target = Some(target);
-        (o.sent_at, o.wake_at) = (ctx.now, (ctx.now + o.attempt_timeout(ctx)).min(o.began + o.timeout));
-        let (partition, attempt, wake_at, trace) = (o.partition, o.attempt, o.wake_at, o.trace);
+        pending.attempt += 1;
+        pending.unanswered.push(pending.attempt);
+        pending.target = Some(target);
+        pending.sent_at = ctx.now;
+        pending.wake_at = (ctx.now + pending.attempt_timeout(ctx)).min(pending.deadline());
+        let PendingOperation { partition, attempt, wake_at, trace, .. } = *pending;
         let promise_count = ctx.process.promise_count(target.id);
         let waits_for_locks = !matches!(
-            o.operation,
+            pending.operation,
             GatewayOp::Read(_)
                 | GatewayOp::TxRead { waits_for_locks: false, .. }
                 | GatewayOp::FinishTx { is_deferrable: true, .. }
@@ -255,7 +256,7 @@ impl Gateway {
         // The queue must stay in order. Behind the distant timeout of a long poll, every ordinary one would
         // have to go into `wakeups`, and would wake the node even after its operation has ended.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
-        if is_ordinary && self.timeouts.back().is_none_or(|t| t.0 <= wake_at) {
+        if is_ordinary && self.timeouts.back().is_none_or(|(latest, _)| *latest <= wake_at) {
             self.timeouts.push_back((wake_at, op_id));
         } else {
             self.wakeups.insert((wake_at, op_id));
@@ -270,13 +271,13 @@ impl Gateway {
     /// What the next attempt of an operation carries. `None` if it has ended, or has begun to wait.
     #[inline]
     fn partition_op(&mut self, ctx: &mut Context, op_id: u64) -> Option<PartitionOp> {
-        let o = self.get(op_id)?;
+        let pending = self.get(op_id)?;
         let session = SessionKey {
-            partition: o.partition,
-            for_decisions: matches!(o.operation, GatewayOp::ExecuteWithSeq(..)),
+            partition: pending.partition,
+            for_decisions: matches!(pending.operation, GatewayOp::ExecuteWithSeq(..)),
         };
-        let needs_seq = o.seq.is_none();
-        Some(match &o.operation {
+        let needs_seq = pending.seq.is_none();
+        Some(match &pending.operation {
             GatewayOp::TxRead { key, value_bytes_max, turn: Some(turn), .. } => {
                 let value_bytes_max = ring::to_u64(*value_bytes_max);
                 PartitionOp::Reserve(ReservingRead { key: key.clone(), value_bytes_max, turn: *turn })
@@ -297,8 +298,8 @@ impl Gateway {
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
                 let opening = *opening;
-                if let Waiter::Session(opened) = o.waiter {
-                    self.sessions.get(opened).opened_by = Some((opening.nonce(), op_id));
+                if let Waiter::Session(opened) = pending.waiter {
+                    self.sessions.get(opened).opened_by = Some(Opener { nonce: opening.nonce(), op_id });
                 }
                 match opening {
                     Opening::Numbered(nonce) => PartitionOp::OpenSession(nonce),
@@ -327,51 +328,54 @@ impl Gateway {
 
     /// The cached leader if there is one, or else a target member, which should know the leader.
     fn pick_target(&mut self, ctx: &mut Context, op_id: u64) -> Option<NodeRef> {
-        let o = self.get(op_id)?;
-        if let GatewayOp::Backup(Some(node), _) = o.operation {
+        let pending = self.get(op_id)?;
+        if let GatewayOp::Backup(Some(node), _) = pending.operation {
             return Some(node);
         }
-        let (partition, last) = (o.partition, o.target);
-        // Each series of redirects that has led nowhere moves on by one member, whatever the hints say.
-        let turn = if o.distrusts_hints { Some(o.redirects / REDIRECTS_MAX) } else { None };
-        o.distrusts_hints = false;
-        // Here, early means that the operation is younger than one attempt timeout.
-        let is_early = turn.is_none() && ctx.now.since(o.began) < ctx.config.attempt_timeout;
-        let mut cached = if turn.is_none() { self.sessions.leader(partition) } else { None };
+        let PendingOperation { partition, target: last_target, redirects, began, .. } = *pending;
+        let distrusts_hints = core::mem::take(&mut pending.distrusts_hints);
+        let mut cached = if distrusts_hints { None } else { self.sessions.leader(partition) };
         // A live cached leader is used, except that a first attempt reconsiders another node that is outranked, which means
         // that some member is better suited to lead.
         if let Some(leader) = cached {
             let condition = ctx.member(leader.id);
             if !condition.is_live() {
                 cached = None;
-            } else if last.is_some() || leader.id == ctx.me.id || condition.outranked.is_none() {
+            } else if last_target.is_some() || leader.id == ctx.me.id || condition.outranked.is_none() {
                 return cached;
             }
         }
+        let is_struggling = distrusts_hints || ctx.now.since(began) >= ctx.config.attempt_timeout;
         // If the target members have not served it for so long, the member table may be wrong about them.
-        let mut live = ctx.nodes_to_ask(partition, last.is_some() && !is_early);
-        if last.is_none() {
+        let mut candidates = ctx.nodes_to_ask(partition, last_target.is_some() && is_struggling);
+        let Some(last_target) = last_target else {
             // An outranked leader has probably handed over, and would be slow to say so.
-            let best = ctx.best_leader(partition, &live);
-            return cached.into_iter().chain(best).min_by_key(|n| ctx.member(n.id).leader_key());
-        } else if is_early {
+            let best = ctx.best_leader(partition, &candidates);
+            return cached.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key());
+        };
+        if !is_struggling {
             // The leader is most likely one of the members that are best suited to lead.
-            let best = live.iter().map(|n| ctx.member(n.id).leader_key()).min();
-            live.retain(|n| Some(ctx.member(n.id).leader_key()) == best);
+            let best = candidates.iter().map(|node| ctx.member(node.id).leader_key()).min();
+            candidates.retain(|node| Some(ctx.member(node.id).leader_key()) == best);
         }
-        let after_last = live.iter().position(|n| last.is_some_and(|l| l.id == n.id)).map_or(0, |i| i + 1);
-        let from = turn.unwrap_or(after_last);
-        live.get(from % live.len().max(1)).copied()
+        let next = if distrusts_hints {
+            // Each series of redirects that has led nowhere moves on by one member, whatever the hints say.
+            redirects / REDIRECTS_MAX
+        } else {
+            candidates.iter().position(|node| node.id == last_target.id).map_or(0, |last| last + 1)
+        };
+        candidates.get(next % candidates.len().max(1)).copied()
     }
 
     fn back_off(&mut self, ctx: &mut Context, op_id: u64) {
-        let Some(o) = self.get(op_id) else { return };
-        let resend_ms = if o.is_overloaded { ring::to_u64(o.size / OVERLOADED_BYTES_PER_MS) } else { 0 };
-        let backoff = BACKOFF.delay(o.backoffs).max(Duration::from_millis(resend_ms));
-        o.backoffs += 1;
+        let Some(pending) = self.get(op_id) else { return };
+        let resend_ms =
+            if pending.is_overloaded { ring::to_u64(pending.size / OVERLOADED_BYTES_PER_MS) } else { 0 };
+        let backoff = BACKOFF.delay(pending.backoffs).max(Duration::from_millis(resend_ms));
+        pending.backoffs += 1;
         let at = ctx.now + ctx.jitter(backoff);
-        if let Some(o) = self.get(op_id) {
-            o.wake_at = at;
+        if let Some(pending) = self.get(op_id) {
+            pending.wake_at = at;
             self.wakeups.insert((at, op_id));
         }
     }
@@ -385,65 +389,25 @@ impl Gateway {
         attempt: u32,
         result: AttemptResult,
     ) {
-        let Some(o) = self.get(op_id) else { return };
-        let partition = o.partition;
+        let Some(pending) = self.get(op_id) else { return };
+        let partition = pending.partition;
         match result {
             // For a read that reserves its key, this is no refusal: the leader has queued the read until its transaction's
             // turn.
-            AttemptResult::Rejected(Rejection::Locked) if o.operation.reserves() => {
+            AttemptResult::Rejected(Rejection::Locked) if pending.operation.reserves() => {
                 self.sessions.set_leader(partition, Some(from));
                 self.on_queued(ctx, op_id);
             }
             AttemptResult::Rejected(rejection) => {
-                let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
-                o.unanswered.swap_remove(i);
-                if attempt != o.attempt {
-                    // A later attempt has been sent, and its reply or its timeout decides what follows.
-                    return;
-                }
-                o.is_overloaded = rejection == Rejection::Overloaded;
-                match rejection {
-                    Rejection::NotLeader(hint) => {
-                        let hint = hint.filter(|h| h.id != from.id && ctx.member(h.id).has_joined());
-                        o.redirects += usize::from(hint.is_some());
-                        o.distrusts_hints = hint.is_some() && o.redirects.is_multiple_of(REDIRECTS_MAX);
-                        let is_followed = hint.is_some() && !o.distrusts_hints;
-                        let is_new = hint != self.sessions.leader(partition);
-                        self.sessions.set_leader(partition, hint);
-                        // Only a new hint is worth an immediate attempt. Otherwise an operation would go back
-                        // and forth at the speed of the network for as long as an election lasts.
-                        if is_new && is_followed {
-                            self.send_attempt(ctx, op_id)
-                        } else {
-                            self.back_off(ctx, op_id)
-                        }
-                    }
-                    // The leader has answered a probe, and lacks the write. The next attempt carries the write itself
-                    // (invariant 4).
-                    Rejection::NotReceived => {
-                        o.wanted_by = Some(from.id);
-                        self.sessions.set_leader(partition, Some(from));
-                        self.send_attempt(ctx, op_id);
-                    }
-                    Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
-                    Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
-                        // As leader this node has counted the refusal already.
-                        if rejection == Rejection::Full && from.id != ctx.me.id {
-                            ctx.memory.record_refusal(ctx.now);
-                        }
-                        // Invariant 1: an unanswered attempt may have been applied, so a refusal is not yet
-                        // final.
-                        if o.unanswered.is_empty() {
-                            self.complete(ctx, op_id, OperationResult::Rejected(rejection));
-                        } else {
-                            self.back_off(ctx, op_id);
-                        }
-                    }
+                // If a later attempt has been sent, its reply or its timeout decides what follows.
+                let is_first_reply = pending.mark_rejected(attempt);
+                if is_first_reply && attempt == pending.attempt {
+                    self.on_rejected(ctx, from, op_id, rejection);
                 }
             }
             // The next leader may still decide the entry, so the attempt stays unanswered.
             AttemptResult::LeadershipLost => {
-                if attempt == o.attempt {
+                if attempt == pending.attempt {
                     self.sessions.set_leader(partition, None);
                     self.back_off(ctx, op_id);
                 }
@@ -465,7 +429,7 @@ impl Gateway {
             | AttemptResult::History(_)
             | AttemptResult::Backup(_) => {
                 // A backup's step may be addressed to a node that no longer leads.
-                if !matches!(o.operation, GatewayOp::Backup(Some(_), _)) {
+                if !matches!(pending.operation, GatewayOp::Backup(Some(_), _)) {
                     self.sessions.set_leader(partition, Some(from));
                 }
                 self.complete(ctx, op_id, OperationResult::Answered(result));
@@ -473,40 +437,88 @@ impl Gateway {
         }
     }
 
+    /// Handles the rejection of an operation's latest attempt.
+    fn on_rejected(&mut self, ctx: &mut Context, from: NodeRef, op_id: u64, rejection: Rejection) {
+        let Some(pending) = self.get(op_id) else { return };
+        let partition = pending.partition;
+        pending.is_overloaded = rejection == Rejection::Overloaded;
+        match rejection {
+            Rejection::NotLeader(hint) => {
+                let hint = hint.filter(|leader| leader.id != from.id && ctx.member(leader.id).has_joined());
+                pending.redirects += usize::from(hint.is_some());
+                pending.distrusts_hints = hint.is_some() && pending.redirects.is_multiple_of(REDIRECTS_MAX);
+                let is_followed = hint.is_some() && !pending.distrusts_hints;
+                let is_new = hint != self.sessions.leader(partition);
+                self.sessions.set_leader(partition, hint);
+                // Only a new hint is worth an immediate attempt. Otherwise an operation would go back
+                // and forth at the speed of the network for as long as an election lasts.
+                if is_new && is_followed {
+                    self.send_attempt(ctx, op_id);
+                } else {
+                    self.back_off(ctx, op_id);
+                }
+            }
+            // The leader has answered a probe, and lacks the write. The next attempt carries the write itself (invariant 4).
+            Rejection::NotReceived => {
+                pending.wanted_by = Some(from.id);
+                self.sessions.set_leader(partition, Some(from));
+                self.send_attempt(ctx, op_id);
+            }
+            Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
+            Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
+                // As leader this node has counted the refusal already.
+                if rejection == Rejection::Full && from.id != ctx.me.id {
+                    ctx.memory.record_refusal(ctx.now);
+                }
+                // Invariant 1: an unanswered attempt may have been applied, so a refusal is not yet final.
+                if pending.unanswered.is_empty() {
+                    self.complete(ctx, op_id, OperationResult::Rejected(rejection));
+                } else {
+                    self.back_off(ctx, op_id);
+                }
+            }
+        }
+    }
+
     /// Handles the notice that a read waits for its transaction's turn at a key. The read is not repeated, and ends well before
     /// its client gives up.
     fn on_queued(&mut self, ctx: &mut Context, op_id: u64) {
-        let Some(o) = self.get(op_id) else { return };
-        if !o.is_queued {
-            // The time is random, so that a crowd which has arrived together does not return together.
-            (o.is_queued, o.timeout) = (true, o.timeout / 2 + ctx.random_wait(o.timeout * 2 / 5));
+        let Some(pending) = self.get(op_id) else { return };
+        if !pending.is_queued {
+            pending.is_queued = true;
+            // It gets between 50 and 90 % of its time, so that a crowd which has arrived together does not return together.
+            pending.timeout = pending.timeout / 2 + ctx.random_wait(pending.timeout * 2 / 5);
         }
-        let until = (o.began + o.timeout).max(ctx.now);
-        o.wake_at = until;
+        let until = pending.deadline().max(ctx.now);
+        pending.wake_at = until;
         self.wakeups.insert((until, op_id));
     }
 
     /// Handles an attempt that has changed nothing, because its session was not open.
     fn on_session_closed(&mut self, ctx: &mut Context, op_id: u64, attempt: u32) {
-        let Some(o) = self.get(op_id) else { return };
-        let Some(i) = o.unanswered.iter().position(|a| *a == attempt) else { return };
-        o.unanswered.swap_remove(i);
+        let Some(pending) = self.get(op_id) else { return };
+        let is_first_reply = pending.mark_rejected(attempt);
+        if !is_first_reply {
+            return;
+        }
         // The attempt may only have overtaken the opening of its session. It then keeps its sequence number.
         let was_early = self.retry_if_early(ctx, op_id, attempt);
         if was_early {
             return;
         }
-        let Some(o) = self.get(op_id) else { return };
-        let (partition, is_certain, waited) = (o.partition, o.unanswered.is_empty(), ctx.now.since(o.began));
-        let (for_decisions, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &o.operation {
+        let Some(pending) = self.get(op_id) else { return };
+        let partition = pending.partition;
+        let may_be_applied = !pending.unanswered.is_empty();
+        let waited = ctx.now.since(pending.began);
+        let (for_decisions, seq) = if let GatewayOp::ExecuteWithSeq(seq, _) = &pending.operation {
             (true, Some(*seq))
         } else {
-            (false, o.seq.take())
+            (false, pending.seq.take())
         };
         if let Some(seq) = seq {
             self.sessions.on_closed(SessionKey { partition, for_decisions }, seq.session);
         }
-        if !is_certain {
+        if may_be_applied {
             // Another attempt may have been applied, and its cached result has gone with the session.
             self.complete(ctx, op_id, OperationResult::Unknown(waited));
         } else if for_decisions {
@@ -521,16 +533,18 @@ impl Gateway {
 
     /// Serves a query from the local replica, or sends it to the leader if the replica is behind `index`.
     pub(crate) fn follower_read(&mut self, ctx: &mut Context, replicas: &Replicas, op_id: u64, index: Index) {
-        let Some(o) = self.get(op_id) else { return };
-        let GatewayOp::FollowerRead(collection, query) = &o.operation else { return };
-        let has_all =
-            |p: &&Partition| p.log.is_member(&ctx.process) && p.log.chosen() >= index && !p.is_stopped;
-        match replicas.get(o.partition).filter(has_all).and_then(|p| p.page(collection, query)) {
+        let Some(pending) = self.get(op_id) else { return };
+        let GatewayOp::FollowerRead(collection, query) = &pending.operation else { return };
+        let has_all = |replica: &&Partition| {
+            replica.log.is_member(&ctx.process) && replica.log.chosen() >= index && !replica.is_stopped
+        };
+        let current = replicas.get(pending.partition).filter(has_all);
+        match current.and_then(|replica| replica.page(collection, query)) {
             Some(result) => {
                 self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Queried(Box::new(result))))
             }
             None => {
-                o.operation = GatewayOp::Query(collection.clone(), query.clone());
+                pending.operation = GatewayOp::Query(collection.clone(), query.clone());
                 self.send_attempt(ctx, op_id);
             }
         }
@@ -550,7 +564,8 @@ impl Gateway {
             match entry {
                 OwnEntry::Execute(seq) => self.sessions.find(session, seq.session).operation(seq),
                 OwnEntry::OpenSession { nonce, .. } => {
-                    self.sessions.get(session).opened_by.filter(|o| o.0 == nonce).map(|o| o.1)
+                    let opener = self.sessions.get(session).opened_by?;
+                    (opener.nonce == nonce).then_some(opener.op_id)
                 }
             }
         });
@@ -561,17 +576,18 @@ impl Gateway {
         self.on_applied(ctx, op_id, answer);
     }
 
+    /// Ends an operation with this result, unless it has ended already.
     fn complete(&mut self, ctx: &mut Context, op_id: u64, result: OperationResult) {
         let slot_index = Gateway::slot_of(op_id);
         if !self.is_pending(op_id) {
             return;
         }
-        let Some(o) = self.pending[slot_index].take() else { return };
+        let Some(pending) = self.pending[slot_index].take() else { return };
         self.free.push(slot_index);
         self.count -= 1;
-        self.bytes -= o.size;
-        if ctx.config.is_large(o.size) {
-            for next in self.windows.leave(o.partition, slot_index, ctx.config.undecided_bytes_max) {
+        self.bytes -= pending.size;
+        if ctx.config.is_large(pending.size) {
+            for next in self.windows.leave(pending.partition, slot_index, ctx.config.undecided_bytes_max) {
                 if let Some(next) = &mut self.pending[next] {
                     next.wake_at = ctx.now;
                     self.wakeups.insert((ctx.now, next.id));
@@ -580,69 +596,73 @@ impl Gateway {
         }
         #[cfg(feature = "test-hooks")]
         if !ctx.config.caches_leaders {
-            self.sessions.set_leader(o.partition, None);
+            self.sessions.set_leader(pending.partition, None);
         }
-        self.answers.on_end(ctx, o.partition, &result);
-        let mut is_session_open = false;
-        if let Some(t) = o.seq {
-            let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
-            is_session_open = session.is_open_as(t.session);
-            // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
-            session.complete(t.session, t.seq);
-        }
-        if matches!(o.waiter, Waiter::Coordinator(..)) && !result.waited().is_zero() {
-            // The operation has timed out. Later transactions check these sessions first, so they wait for
-            // this partition before they lock keys in healthy ones.
-            for for_decisions in [false, true] {
-                self.sessions.get(SessionKey { partition: o.partition, for_decisions }).doubt();
-            }
-        }
-        if o.seq.is_some() || o.waiter == Waiter::Ack {
-            self.acks.on_end(ctx.now, &o, &result, is_session_open);
-        }
+        self.answers.on_end(ctx, pending.partition, &result);
+        self.end_in_session(ctx, &pending, &result);
         // Otherwise the timeout of an operation that has ended would wake the node.
-        while self.timeouts.front().is_some_and(|t| !self.is_pending(t.1)) {
+        while self.timeouts.front().is_some_and(|(_, timed_id)| !self.is_pending(*timed_id)) {
             self.timeouts.pop_front();
         }
-        if let (Waiter::Session(session), GatewayOp::OpenSession(opening)) = (o.waiter, &o.operation) {
+        if let (Waiter::Session(session), GatewayOp::OpenSession(opening)) =
+            (pending.waiter, &pending.operation)
+        {
             self.on_opening_done(ctx, session, *opening, &result);
         } else {
-            self.completed.push_back((o.waiter, result));
+            self.completed.push_back((pending.waiter, result));
+        }
+    }
+
+    /// Updates a partition's sessions, and the results that they cache, for an operation that has ended.
+    fn end_in_session(&mut self, ctx: &Context, ended: &PendingOperation, result: &OperationResult) {
+        let mut is_session_open = false;
+        if let Some(seq) = ended.seq {
+            let session = self.sessions.get(SessionKey::ordinary(ended.partition));
+            is_session_open = session.is_open_as(seq.session);
+            // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
+            session.complete(seq.session, seq.seq);
+        }
+        let has_timed_out = !result.waited().is_zero();
+        if has_timed_out && matches!(ended.waiter, Waiter::Coordinator(..)) {
+            // Later transactions check these sessions first, so they wait for this partition before they lock keys in healthy
+            // ones.
+            self.sessions.get(SessionKey::ordinary(ended.partition)).doubt();
+            self.sessions.get(SessionKey::decisions(ended.partition)).doubt();
+        }
+        if ended.seq.is_some() || ended.waiter == Waiter::Ack {
+            self.acks.on_end(ctx.now, ended, result, is_session_open);
         }
     }
 
     /// Whether an operation awaits the reply of a live node, as opposed to the end of a backoff or an election.
     pub(crate) fn is_under_way(&mut self, ctx: &Context, op_id: u64) -> bool {
-        self.get(op_id).is_some_and(|o| {
-            o.unanswered.contains(&o.attempt)
-                && o.target.is_some_and(|target| ctx.member(target.id).is_live())
+        self.get(op_id).is_some_and(|pending| {
+            pending.awaits_reply() && pending.target.is_some_and(|target| ctx.member(target.id).is_live())
         })
     }
 
     /// Whether an operation has no result yet.
     pub(crate) fn is_pending(&self, op_id: u64) -> bool {
-        self.pending.get(Gateway::slot_of(op_id)).is_some_and(|o| o.as_ref().is_some_and(|o| o.id == op_id))
+        matches!(self.pending.get(Gateway::slot_of(op_id)), Some(Some(pending)) if pending.id == op_id)
     }
 
     /// Ends all operations and drops all sessions and cached leaders, because this node has changed rings.
     pub(crate) fn forget_ring(&mut self, ctx: &mut Context) {
         (self.sessions, self.acks, self.answers, self.decisions) = Default::default();
-        self.end_now(ctx, self.pending.iter().flatten().map(|o| o.id).collect());
+        self.end_now(ctx, self.pending.iter().flatten().map(|pending| pending.id).collect());
     }
 
     /// Ends the commits that have an id, so that no further attempt of them is sent.
     pub(crate) fn end_commits_with_ids(&mut self, ctx: &mut Context) {
-        let commits = self.pending.iter().flatten().filter(|o| o.operation.is_commit_with_id());
-        self.end_now(ctx, commits.map(|o| o.id).collect());
+        let commits = self.pending.iter().flatten().filter(|pending| pending.operation.is_commit_with_id());
+        self.end_now(ctx, commits.map(|pending| pending.id).collect());
     }
 
     /// Ends operations as if their deadlines had passed.
     fn end_now(&mut self, ctx: &mut Context, op_ids: Vec<u64>) {
         for op_id in op_ids {
-            let now = ctx.now;
-            let Some(result) = self.get(op_id).map(|o| o.timeout_result(ctx, now.since(o.began))) else {
-                continue;
-            };
+            let Some(pending) = self.get(op_id) else { continue };
+            let result = pending.timeout_result(ctx, ctx.now.since(pending.began));
             self.complete(ctx, op_id, result);
         }
     }
@@ -666,7 +686,7 @@ impl Gateway {
         if !ctx.config.caches_leaders {
             return;
         }
-        if let Some(leader) = replicas.get(id).and_then(|p| p.log.leader()) {
+        if let Some(leader) = replicas.get(id).and_then(|replica| replica.log.leader()) {
             self.sessions.set_leader(id, Some(leader));
         }
     }
@@ -678,8 +698,10 @@ impl Gateway {
             .pending
             .iter()
             .flatten()
-            .filter(|o| o.target.is_some_and(|t| t.id == node) && o.unanswered.contains(&o.attempt))
-            .map(|o| o.id)
+            .filter(|pending| {
+                pending.target.is_some_and(|target| target.id == node) && pending.awaits_reply()
+            })
+            .map(|pending| pending.id)
             .collect();
         for op_id in op_ids {
             self.back_off(ctx, op_id);
@@ -695,42 +717,46 @@ impl Gateway {
         while let Some((_, op_id)) = self.timeouts.pop_front_if(|(at, _)| *at <= now) {
             due.push(op_id);
         }
-        while self.wakeups.first().is_some_and(|t| t.0 <= now) {
-            due.extend(self.wakeups.pop_first().map(|t| t.1));
+        while self.wakeups.first().is_some_and(|(at, _)| *at <= now) {
+            due.extend(self.wakeups.pop_first().map(|(_, op_id)| op_id));
         }
         for op_id in due {
-            let Some(o) = self.get(op_id) else { continue };
-            let waited = now.since(o.began);
-            if waited >= o.timeout {
-                let result = o.timeout_result(ctx, waited);
-                self.complete(ctx, op_id, result);
-            } else if o.wake_at <= now {
-                // Timers are never cancelled. Those before `wake_at` are outdated.
-                if o.unanswered.contains(&o.attempt) {
-                    if let Some(at) = o.extended_timeout(ctx) {
-                        o.wake_at = at;
-                        self.wakeups.insert((at, op_id));
-                        continue;
-                    }
-                    // The target of the last attempt has not responded.
-                    let partition = o.partition;
-                    if let Some(target) = o.target {
-                        ctx.members.probe(now, target.id);
-                    }
-                    self.sessions.set_leader(partition, None);
-                }
-                self.send_attempt(ctx, op_id);
-            }
+            self.on_timer(ctx, op_id);
         }
     }
 
+    /// Handles a timer of an operation: its deadline, the timeout of its attempt, or the end of its backoff.
+    fn on_timer(&mut self, ctx: &mut Context, op_id: u64) {
+        let now = ctx.now;
+        let Some(pending) = self.get(op_id) else { return };
+        let waited = now.since(pending.began);
+        if waited >= pending.timeout {
+            let result = pending.timeout_result(ctx, waited);
+            return self.complete(ctx, op_id, result);
+        }
+        // Timers are never cancelled. Those before `wake_at` are outdated.
+        if now < pending.wake_at {
+            return;
+        }
+        if pending.awaits_reply() {
+            if let Some(at) = pending.extended_timeout(ctx) {
+                pending.wake_at = at;
+                self.wakeups.insert((at, op_id));
+                return;
+            }
+            // The target of the last attempt has not responded.
+            let partition = pending.partition;
+            if let Some(target) = pending.target {
+                ctx.members.probe(now, target.id);
+            }
+            self.sessions.set_leader(partition, None);
+        }
+        self.send_attempt(ctx, op_id);
+    }
+
     pub(crate) fn next_timeout(&self) -> Option<Time> {
-        let first = self.timeouts.front().map(|t| t.0);
-        first
-            .into_iter()
-            .chain(self.wakeups.first().map(|p| p.0))
-            .chain(self.acks.due)
-            .chain(self.decisions.due)
-            .min()
+        let timeout = self.timeouts.front().map(|(at, _)| *at);
+        let wakeup = self.wakeups.first().map(|(at, _)| *at);
+        timeout.into_iter().chain(wakeup).chain(self.acks.due).chain(self.decisions.due).min()
     }
 }

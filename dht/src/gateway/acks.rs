@@ -58,57 +58,72 @@ pub(super) struct Acks {
     pub(super) due: Option<Time>,
 }
 
+/// What an operation that has ended means for the results that its session caches.
+struct CacheEffect {
+    /// The replicas have dropped the results up to this sequence number.
+    acked_up_to: u64,
+    /// The size of the operation's own result, or 0 if that is not worth tracking.
+    tracked_bytes: usize,
+    /// How long to wait before an empty commit.
+    ack_delay: Duration,
+}
+
+impl CacheEffect {
+    fn of(ended: &PendingOperation, result: &OperationResult) -> CacheEffect {
+        if let (Some(seq), OperationResult::Answered(AttemptResult::Applied(answer))) = (ended.seq, result) {
+            let bytes = cached_bytes(answer);
+            let is_negligible = bytes <= SMALL_RESULT_BYTES && seq.seq - seq.acked_up_to <= UNTRACKED_MAX;
+            let tracked_bytes = if is_negligible { 0 } else { bytes };
+            return CacheEffect { acked_up_to: seq.acked_up_to, tracked_bytes, ack_delay: DELAY };
+        }
+        // The replicas may cache a result that never arrived here, so its size is assumed to be large.
+        let may_be_cached = matches!(result, OperationResult::Unknown(_))
+            && ended.operation.action().is_some_and(may_return_data);
+        let tracked_bytes = if may_be_cached { LARGE_BYTES } else { 0 };
+        CacheEffect { acked_up_to: 0, tracked_bytes, ack_delay: RETRY_DELAY }
+    }
+}
+
 impl Acks {
     /// Records how an operation has ended, and whether its session is still the open one.
     pub(super) fn on_end(
         &mut self,
         now: Time,
-        o: &PendingOperation,
+        ended: &PendingOperation,
         result: &OperationResult,
-        is_open: bool,
+        is_session_open: bool,
     ) {
-        // What this operation has acknowledged, the size of the result to track for it (0 for none), and the wait before an
-        // empty commit. The defaults are for an operation that is not known to be applied.
-        let (mut acked_up_to, mut bytes, mut delay) = (0, 0, RETRY_DELAY);
-        if let (Some(seq), OperationResult::Answered(AttemptResult::Applied(answer))) = (o.seq, result) {
-            (acked_up_to, bytes, delay) = (seq.acked_up_to, cached_bytes(answer), DELAY);
-            if bytes <= SMALL_RESULT_BYTES && seq.seq - acked_up_to <= UNTRACKED_MAX {
-                bytes = 0;
-            }
-        } else if matches!(result, OperationResult::Unknown(_))
-            && o.operation.action().is_some_and(may_return_data)
+        let CacheEffect { acked_up_to, tracked_bytes, ack_delay } = CacheEffect::of(ended, result);
+        if let Some(seq) = ended.seq
+            && tracked_bytes > 0
         {
-            // The replicas may cache a result that never arrived here, so its size is assumed to be large.
-            bytes = LARGE_BYTES;
-        }
-        if let Some(seq) = o.seq
-            && bytes > 0
-        {
-            let unacked = self.partitions.entry(o.partition).or_default();
+            let unacked = self.partitions.entry(ended.partition).or_default();
             // The results of an earlier session were dropped when it was closed.
-            if is_open && unacked.session != seq.session {
+            if is_session_open && unacked.session != seq.session {
                 *unacked = Unacked { session: seq.session, ..Unacked::default() };
             }
             if unacked.session == seq.session {
-                unacked.results.push_back((seq.seq, bytes));
-                (unacked.bytes, unacked.latest) = (unacked.bytes + bytes, unacked.latest.max(seq.seq));
+                unacked.results.push_back((seq.seq, tracked_bytes));
+                unacked.bytes += tracked_bytes;
+                unacked.latest = unacked.latest.max(seq.seq);
             }
         }
-        let Some(unacked) = self.partitions.get_mut(&o.partition) else { return };
-        // If the operation that has ended was the empty commit, another may be sent.
-        unacked.is_sending &= o.waiter != Waiter::Ack;
+        let Some(unacked) = self.partitions.get_mut(&ended.partition) else { return };
+        if ended.waiter == Waiter::Ack {
+            unacked.is_sending = false;
+        }
         // Each applied write has carried an acknowledgement itself.
-        if o.seq.is_some_and(|seq| seq.session == unacked.session) {
+        if ended.seq.is_some_and(|seq| seq.session == unacked.session) {
             while let Some((_, bytes)) = unacked.results.pop_front_if(|(seq, _)| *seq <= acked_up_to) {
                 unacked.bytes -= bytes;
             }
         }
         if unacked.results.is_empty() {
-            self.partitions.remove(&o.partition);
+            self.partitions.remove(&ended.partition);
         } else if unacked.bytes < LARGE_BYTES {
             unacked.due = None;
         } else if !unacked.is_sending {
-            let at = *unacked.due.get_or_insert(now + delay);
+            let at = *unacked.due.get_or_insert(now + ack_delay);
             self.due = Some(self.due.map_or(at, |due| due.min(at)));
         }
     }
@@ -141,10 +156,11 @@ impl Gateway {
     /// Whether a new operation has to wait, because its entry would leave too many results unacknowledged.
     pub(super) fn is_held_back(&mut self, ctx: &Context, partition: PartitionId) -> bool {
         let bytes_max = ctx.config.value_bytes_max.max(LARGE_BYTES);
-        let Some(unacked) = self.acks.partitions.get(&partition).filter(|u| u.bytes > bytes_max) else {
+        let Some(unacked) = self.acks.partitions.get(&partition).filter(|unacked| unacked.bytes > bytes_max)
+        else {
             return false;
         };
-        let session = self.sessions.get(SessionKey { partition, for_decisions: false });
+        let session = self.sessions.get(SessionKey::ordinary(partition));
         let acked_up_to = session.acked_up_to(unacked.session);
         // The new entry would acknowledge up to `acked_up_to` itself, so only the later results count.
         let left = unacked.results.iter().filter(|(seq, _)| *seq > acked_up_to).map(|(_, bytes)| bytes);
@@ -157,7 +173,7 @@ impl Gateway {
         }
         let mut ready = Vec::new();
         self.acks.partitions.retain(|&partition, unacked| {
-            let session = self.sessions.get(SessionKey { partition, for_decisions: false });
+            let session = self.sessions.get(SessionKey::ordinary(partition));
             if !session.is_open_as(unacked.session) {
                 return false;
             }
@@ -167,7 +183,8 @@ impl Gateway {
                     // An acknowledgement could not cover all of these results yet.
                     unacked.due = Some(ctx.now + DELAY);
                 } else {
-                    (unacked.due, unacked.is_sending) = (None, true);
+                    unacked.due = None;
+                    unacked.is_sending = true;
                     ready.push(partition);
                 }
             }

@@ -21,6 +21,9 @@ use store::{Action, SessionSeq, TxId};
 /// A session is idle after this time without a transaction. Idle ones are looked for at the same interval.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 
+/// Stands for the operation of a sequence number that is only reserved. No operation has this id.
+const NO_OPERATION: u64 = 0;
+
 /// The sessions whose latest released id is not acknowledged yet.
 #[derive(Debug, Default)]
 pub(super) struct UnackedDecisions {
@@ -29,21 +32,18 @@ pub(super) struct UnackedDecisions {
     pub(super) due: Option<Time>,
 }
 
-fn session_of(partition: PartitionId) -> SessionKey {
-    SessionKey { partition, for_decisions: true }
-}
-
 impl Gateway {
     /// Reserves the sequence number of a transaction's decision, if the session is open.
     pub(crate) fn allocate_tx_id(&mut self, partition: PartitionId) -> Option<TxId> {
-        let SessionSeq { session, seq, .. } = self.sessions.get(session_of(partition)).next_seq(0)?;
+        let SessionSeq { session, seq, .. } =
+            self.sessions.get(SessionKey::decisions(partition)).next_seq(NO_OPERATION)?;
         Some(TxId { partition, session, seq })
     }
 
     /// Lets the session drop the decision of a transaction. Any lock that is left then counts as aborted.
     pub(crate) fn release_decision(&mut self, ctx: &Context, tx: &TxId) {
-        self.sessions.find(session_of(tx.partition), tx.session).complete(tx.session, tx.seq);
-        self.sessions.replace_if_blocked(session_of(tx.partition));
+        self.sessions.find(SessionKey::decisions(tx.partition), tx.session).complete(tx.session, tx.seq);
+        self.sessions.replace_if_blocked(SessionKey::decisions(tx.partition));
         self.decisions.released_at.insert((tx.partition, tx.session), ctx.now);
         self.decisions.due.get_or_insert(ctx.now + IDLE_AFTER);
     }
@@ -54,13 +54,16 @@ impl Gateway {
             return;
         }
         let idle = self.decisions.released_at.iter().filter(|(_, at)| ctx.now.since(**at) >= IDLE_AFTER);
-        for (partition, index) in idle.map(|(session, _)| *session).collect::<Vec<_>>() {
-            let Some(seq) = self.sessions.find(session_of(partition), index).next_seq(0) else {
+        let idle: Vec<(PartitionId, Index)> = idle.map(|(session, _)| *session).collect();
+        for (partition, session_id) in idle {
+            let Some(seq) =
+                self.sessions.find(SessionKey::decisions(partition), session_id).next_seq(NO_OPERATION)
+            else {
                 // The session is closed, or may have been. It stays in `released_at`, so the next round tries again.
-                self.open_session(ctx, session_of(partition));
+                self.open_session(ctx, SessionKey::decisions(partition));
                 continue;
             };
-            self.decisions.released_at.remove(&(partition, index));
+            self.decisions.released_at.remove(&(partition, session_id));
             let tx = TxId { partition, session: seq.session, seq: seq.seq };
             let empty = Action::Commit { keys: Vec::new(), op: None };
             self.begin(ctx, Waiter::DecisionAck(tx), partition, GatewayOp::ExecuteWithSeq(seq, empty));
@@ -71,7 +74,9 @@ impl Gateway {
     /// Handles the end of such an empty commit, which had the id `ack`.
     pub(crate) fn on_decisions_acknowledged(&mut self, ctx: &Context, ack: &TxId, result: &OperationResult) {
         if matches!(result, OperationResult::Answered(_)) {
-            self.sessions.find(session_of(ack.partition), ack.session).complete(ack.session, ack.seq);
+            self.sessions
+                .find(SessionKey::decisions(ack.partition), ack.session)
+                .complete(ack.session, ack.seq);
         } else {
             // The acknowledgement may be lost. Releasing its own number schedules another one.
             self.release_decision(ctx, ack);

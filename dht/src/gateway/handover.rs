@@ -13,15 +13,17 @@ impl Gateway {
     pub(crate) fn on_successor(&mut self, ctx: &mut Context, id: PartitionId, successor: NodeRef) {
         // The successor queues only small writes. A write is sent again only if its latest attempt went to another node and is
         // unanswered. One that is backing off will find the new leader in the cache.
-        let is_misdirected = |o: &&PendingOperation| {
-            o.partition == id
-                && o.operation.action().is_some()
-                && o.size <= SMALL_BYTES_MAX
-                && o.target.is_some_and(|target| target.id != successor.id)
-                && o.unanswered.contains(&o.attempt)
+        let is_misdirected = |pending: &&PendingOperation| {
+            pending.partition == id
+                && pending.operation.action().is_some()
+                && pending.size <= SMALL_BYTES_MAX
+                && pending.target.is_some_and(|target| target.id != successor.id)
+                && pending.awaits_reply()
         };
         self.sessions.set_leader(id, Some(successor));
-        for op_id in self.pending.iter().flatten().filter(is_misdirected).map(|o| o.id).collect::<Vec<_>>() {
+        let misdirected: Vec<u64> =
+            self.pending.iter().flatten().filter(is_misdirected).map(|pending| pending.id).collect();
+        for op_id in misdirected {
             self.send_attempt(ctx, op_id);
         }
     }

@@ -45,11 +45,11 @@ impl Gateway {
         key: SessionKey,
         op_id: u64,
     ) -> Option<SessionSeq> {
-        let o = self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut()?;
+        let pending = self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut()?;
         let session = self.sessions.get(key);
         // Invariant 2. A commit has an id if its client may send it again through another node.
-        let awaits_confirmation = !session.is_usable() && o.operation.is_commit_with_id();
-        if o.seq.is_none() && !awaits_confirmation {
+        let awaits_confirmation = !session.is_usable() && pending.operation.is_commit_with_id();
+        if pending.seq.is_none() && !awaits_confirmation {
             if session.needs_name() {
                 // A partition refuses names of old generations, so that a late duplicate of an opening cannot reopen a closed
                 // session.
@@ -60,36 +60,37 @@ impl Gateway {
                     generation,
                 });
             }
-            (o.seq, o.awaits_opening) = (session.next_seq(op_id), false);
+            pending.seq = session.next_seq(op_id);
+            pending.awaits_opening = false;
         }
-        let seq = o.seq.map(|seq| SessionSeq { acked_up_to: session.acked_up_to(seq.session), ..seq });
+        let seq = pending.seq.map(|seq| SessionSeq { acked_up_to: session.acked_up_to(seq.session), ..seq });
         if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
             return seq;
         }
         // The session is not known to be open. A write that has a number is sent early, unless it has to await the opening.
-        let early = if o.awaits_opening { None } else { seq };
-        if early.is_some() {
-            o.early_attempts = o.attempt + 1;
+        let early_seq = if pending.awaits_opening { None } else { seq };
+        if early_seq.is_some() {
+            pending.early_attempts = pending.attempt + 1;
         } else {
             // The end of the opening continues the write. This timer only enforces its deadline.
-            self.wakeups.insert((o.began + o.timeout, op_id));
+            self.wakeups.insert((pending.deadline(), op_id));
             session.enqueue(op_id);
         }
         self.open_session(ctx, key);
-        early
+        early_seq
     }
 
     /// Handles an attempt that found no session, if it may have overtaken the opening. Returns whether that is so.
     pub(super) fn retry_if_early(&mut self, ctx: &mut Context, op_id: u64, attempt: u32) -> bool {
-        let Some(o) = self.pending.get_mut(Gateway::slot_of(op_id)).and_then(Option::as_mut) else {
+        let Some(pending) = self.pending.get_mut(Gateway::slot_of(op_id)).and_then(Option::as_mut) else {
             return false;
         };
-        let session = self.sessions.get(SessionKey { partition: o.partition, for_decisions: false });
-        let is_early =
-            attempt <= o.early_attempts && o.seq.is_some_and(|seq| session.is_open_as(seq.session));
-        o.awaits_opening |= is_early;
+        let session = self.sessions.get(SessionKey::ordinary(pending.partition));
+        let is_early = attempt <= pending.early_attempts
+            && pending.seq.is_some_and(|seq| session.is_open_as(seq.session));
+        pending.awaits_opening |= is_early;
         // The reply to an older attempt needs no retry, because a later attempt has been sent already.
-        if is_early && attempt == o.attempt {
+        if is_early && attempt == pending.attempt {
             self.send_attempt(ctx, op_id);
         }
         is_early
@@ -103,11 +104,12 @@ impl Gateway {
         opening: Opening,
         result: &OperationResult,
     ) {
-        let (session, mut index) = (self.sessions.get(key), None);
+        let session = self.sessions.get(key);
+        let mut opened_id = None;
         if let OperationResult::Answered(AttemptResult::Applied(answer)) = result {
             if let CommandResult::Done { version, .. } = answer {
                 // The result of an opening has the session's ID in place of a version.
-                index = Some(*version);
+                opened_id = Some(*version);
             } else if let (CommandResult::NameSpent { generation_floor }, Opening::Named(name)) =
                 (answer, opening)
             {
@@ -115,8 +117,8 @@ impl Gateway {
                 session.on_name_spent(name, *generation_floor);
             }
         }
-        for waiting in session.on_opened(opening, index) {
-            match index {
+        for waiting in session.on_opened(opening, opened_id) {
+            match opened_id {
                 Some(_) => self.send_attempt(ctx, waiting),
                 // Its next attempt starts another opening.
                 None => self.back_off(ctx, waiting),

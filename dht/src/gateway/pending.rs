@@ -63,6 +63,22 @@ pub(super) struct PendingOperation {
 }
 
 impl PendingOperation {
+    pub(super) fn deadline(&self) -> Time {
+        self.began + self.timeout
+    }
+
+    /// Whether its latest attempt is unanswered.
+    pub(super) fn awaits_reply(&self) -> bool {
+        self.unanswered.contains(&self.attempt)
+    }
+
+    /// Records that an attempt has had no effect. Returns false if that was known, so that the reply is a duplicate.
+    pub(super) fn mark_rejected(&mut self, attempt: u32) -> bool {
+        let Some(position) = self.unanswered.iter().position(|sent| *sent == attempt) else { return false };
+        self.unanswered.swap_remove(position);
+        true
+    }
+
     /// The result if the gateway stops waiting now.
     pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
         if self.is_queued {
@@ -85,10 +101,9 @@ impl PendingOperation {
             || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
         // While a leader checks a long comparison, it refuses the repetitions and leaves the first attempt unanswered.
         let is_comparing = matches!(self.operation, GatewayOp::Query(_, Query::Txn(_)));
+        let was_refused_as_overload = self.is_overloaded && (self.unanswered.is_empty() || is_comparing);
         // A ring that is only slow must not be reported as one without a quorum.
-        if (self.unanswered.is_empty() || is_comparing) && self.is_overloaded
-            || is_reading && waits_behind_replies()
-        {
+        if was_refused_as_overload || (is_reading && waits_behind_replies()) {
             OperationResult::Rejected(Rejection::Overloaded)
         } else if self.unanswered.is_empty() || is_reading {
             // Nothing was applied: every attempt was rejected, or the operation only reads.
@@ -102,7 +117,7 @@ impl PendingOperation {
         ctx.config.is_large(self.size * PROBED_WRITES_PER_LARGE)
     }
 
-    /// Replaces the repetition of a large write with a probe, unless the target has just asked for it.
+    /// Replaces the repetition of a large write with a probe, unless the target has just asked for it. Returns whether it did.
     #[inline]
     pub(super) fn replace_with_probe(&mut self, ctx: &Context, target: NodeId, op: &mut PartitionOp) -> bool {
         let PartitionOp::Execute(seq, _) = *op else { return false };
@@ -141,13 +156,20 @@ impl PendingOperation {
         if ctx.now < self.sent_at + timeout {
             // The attempt is not overdue, so a loss of leadership has woken the operation, and waiting longer is of no use.
             return None;
-        } else if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition))
-            || self.size >= PAYLOAD_BYTES_MIN && !ctx.links.has_room(target, Class::Small)
-        {
-            // It may still be in the send queue, where a repetition would only wait behind it.
+        }
+        if self.may_be_in_send_queue(ctx, target) {
+            // A repetition would only wait behind it.
             self.sent_at = ctx.now;
         }
         let extra = ctx.timeout(Timing::Attempt(target)).saturating_sub(ctx.config.attempt_timeout);
-        Some((self.sent_at + timeout + extra).min(self.began + self.timeout)).filter(|at| *at > ctx.now)
+        let overdue_at = (self.sent_at + timeout + extra).min(self.deadline());
+        (overdue_at > ctx.now).then_some(overdue_at)
+    }
+
+    fn may_be_in_send_queue(&self, ctx: &Context, target: NodeId) -> bool {
+        if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition)) {
+            return true;
+        }
+        self.size >= PAYLOAD_BYTES_MIN && !ctx.links.has_room(target, Class::Small)
     }
 }

@@ -2,9 +2,8 @@
 //!
 //! A gateway is the node that received a client's request. It numbers its writes in a *client session* with each partition,
 //! whose replicas cache the results, so that a repeated write is applied only once. The gateway *acknowledges* the numbers
-//! whose results can be dropped. A session's ID, called `index` here, is chosen either by the partition (*numbered*) or by the
-//! gateway (*named*). Its *nonce* is the serial number of the request that opened it. See `docs/design/log.md`, "Client
-//! sessions".
+//! whose results can be dropped. A session's ID is chosen either by the partition (*numbered*) or by the gateway (*named*).
+//! Its *nonce* is the serial number of the request that opened it. See `docs/design/log.md`, "Client sessions".
 
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, to_u64};
@@ -20,6 +19,16 @@ const BLOCKED_DECISIONS_MAX: u64 = 256;
 pub(crate) struct SessionKey {
     pub(crate) partition: PartitionId,
     pub(crate) for_decisions: bool,
+}
+
+impl SessionKey {
+    pub(crate) fn ordinary(partition: PartitionId) -> SessionKey {
+        SessionKey { partition, for_decisions: false }
+    }
+
+    pub(crate) fn decisions(partition: PartitionId) -> SessionKey {
+        SessionKey { partition, for_decisions: true }
+    }
 }
 
 /// How a session is opened, or found to be still open.
@@ -40,15 +49,29 @@ impl Opening {
     }
 }
 
+/// The gateway's operation that is opening a session.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Opener {
+    pub(super) nonce: u64,
+    pub(super) op_id: u64,
+}
+
+/// A sequence number, and the gateway's operation that uses it.
+#[derive(Debug)]
+struct InFlight {
+    seq: u64,
+    op_id: u64,
+}
+
 /// The gateway's side of one client session.
 #[derive(Debug, Default)]
 pub(super) struct GatewaySession {
     /// The session's ID, or `None` if there is no session.
-    index: Option<Index>,
+    session_id: Option<Index>,
     /// The last sequence number that was assigned.
-    last: u64,
-    /// Sequence numbers without a final result, in ascending order, each with the id of its operation.
-    in_flight: VecDeque<(u64, u64)>,
+    last_seq: u64,
+    /// The sequence numbers without a final result, in ascending order.
+    in_flight: VecDeque<InFlight>,
     is_opening: bool,
     /// The nonce with which the open session was opened.
     nonce: u64,
@@ -61,8 +84,7 @@ pub(super) struct GatewaySession {
     /// Whether the partition may have closed the open session. It is then opened again before the next write, with the same
     /// nonce, which finds it if it still exists.
     is_doubted: bool,
-    /// The nonce and the id of the operation that is opening the session.
-    pub(super) opened_by: Option<(u64, u64)>,
+    pub(super) opened_by: Option<Opener>,
     /// Operations that wait for the session to open.
     waiting: Vec<u64>,
 }
@@ -70,95 +92,106 @@ pub(super) struct GatewaySession {
 impl GatewaySession {
     /// Assigns the next sequence number, if the session is open or has a name.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
-        let index = self.index?;
+        let session_id = self.session_id?;
         if self.is_doubted {
             return None;
         }
-        let acked_up_to = self.acked_up_to(index);
-        self.last += 1;
-        self.in_flight.push_back((self.last, operation));
-        Some(SessionSeq { session: index, seq: self.last, acked_up_to })
+        let acked_up_to = self.acked_up_to(session_id);
+        self.last_seq += 1;
+        self.in_flight.push_back(InFlight { seq: self.last_seq, op_id: operation });
+        Some(SessionSeq { session: session_id, seq: self.last_seq, acked_up_to })
     }
 
     pub(super) fn is_usable(&self) -> bool {
-        self.index.is_some() && !self.is_doubted && !self.is_unconfirmed
+        self.session_id.is_some() && !self.is_doubted && !self.is_unconfirmed
     }
 
     /// Whether there is no session yet, and one can be named.
     #[inline]
     pub(super) fn needs_name(&self) -> bool {
-        self.index.is_none() && !self.is_opening && !self.has_refused_nonce
+        self.session_id.is_none() && !self.is_opening && !self.has_refused_nonce
     }
 
     pub(super) fn set_name(&mut self, name: SessionName) {
-        (self.index, self.nonce, self.generation) = (Some(name.session), name.nonce, Some(name.generation));
+        self.session_id = Some(name.session);
+        self.nonce = name.nonce;
+        self.generation = Some(name.generation);
         self.is_unconfirmed = true;
     }
 
     /// Whether the session with this ID is the current one, and may not be open yet.
     #[inline]
-    pub(super) fn is_unconfirmed(&self, index: Index) -> bool {
-        self.is_unconfirmed && self.index == Some(index)
+    pub(super) fn is_unconfirmed(&self, session_id: Index) -> bool {
+        self.is_unconfirmed && self.session_id == Some(session_id)
     }
 
     /// Marks an open session as possibly closed, so that it is opened again before its next use.
     pub(super) fn doubt(&mut self) {
-        self.is_doubted = self.index.is_some();
+        self.is_doubted = self.session_id.is_some();
     }
 
     /// Whether the session with this ID is the open one.
-    pub(super) fn is_open_as(&self, index: Index) -> bool {
-        self.index == Some(index)
+    pub(super) fn is_open_as(&self, session_id: Index) -> bool {
+        self.session_id == Some(session_id)
     }
 
     /// The sequence number up to which all operations have ended.
-    pub(super) fn acked_up_to(&self, index: Index) -> u64 {
-        if self.index != Some(index) {
+    pub(super) fn acked_up_to(&self, session_id: Index) -> u64 {
+        if self.session_id != Some(session_id) {
             return 0;
         }
-        self.in_flight.front().map_or(self.last, |(n, _)| n - 1)
+        self.in_flight.front().map_or(self.last_seq, |oldest| oldest.seq - 1)
     }
 
     /// The number of operations that have ended, but cannot be acknowledged before an earlier one.
     fn blocked_count(&self) -> u64 {
-        self.in_flight.front().map_or(0, |(first, _)| self.last + 1 - first - to_u64(self.in_flight.len()))
+        let Some(oldest) = self.in_flight.front() else { return 0 };
+        let unacknowledged = self.last_seq + 1 - oldest.seq;
+        unacknowledged - to_u64(self.in_flight.len())
+    }
+
+    /// Where a sequence number of the session with this ID is in `in_flight`.
+    fn position(&self, session_id: Index, seq: u64) -> Option<usize> {
+        // Each session counts from 1, so the number alone may be that of another session's operation.
+        if !self.is_open_as(session_id) {
+            return None;
+        }
+        self.in_flight.binary_search_by_key(&seq, |write| write.seq).ok()
     }
 
     /// Marks a sequence number as ended.
-    pub(super) fn complete(&mut self, index: Index, number: u64) {
-        if self.index == Some(index)
-            && let Ok(i) = self.in_flight.binary_search_by_key(&number, |(n, _)| *n)
-        {
-            self.in_flight.remove(i);
+    pub(super) fn complete(&mut self, session_id: Index, seq: u64) {
+        if let Some(position) = self.position(session_id, seq) {
+            self.in_flight.remove(position);
         }
     }
 
     /// Records the operation that uses a sequence number which was reserved earlier.
-    pub(super) fn assign(&mut self, seq: SessionSeq, operation: u64) {
-        if self.index == Some(seq.session)
-            && let Ok(i) = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n)
-        {
-            self.in_flight[i].1 = operation;
+    pub(super) fn assign(&mut self, seq: SessionSeq, op_id: u64) {
+        if let Some(position) = self.position(seq.session, seq.seq) {
+            self.in_flight[position].op_id = op_id;
         }
     }
 
     /// The operation with this sequence number, if it is still in flight.
     pub(super) fn operation(&self, seq: SessionSeq) -> Option<u64> {
-        let i = self.in_flight.binary_search_by_key(&seq.seq, |(n, _)| *n).ok()?;
-        // Each session counts from 1, so the number alone may be that of another session's operation.
-        if self.index == Some(seq.session) { Some(self.in_flight[i].1) } else { None }
+        let position = self.position(seq.session, seq.seq)?;
+        Some(self.in_flight[position].op_id)
     }
 
     /// Whether an operation up to this sequence number is still in flight in the same session.
     pub(super) fn has_in_flight_up_to(&self, seq: SessionSeq) -> bool {
-        self.index == Some(seq.session) && self.acked_up_to(seq.session) < seq.seq
+        self.session_id == Some(seq.session) && self.acked_up_to(seq.session) < seq.seq
     }
 
     /// The partition has closed the session, so the next write needs a new one.
-    fn on_closed(&mut self, index: Index) {
-        if self.index == Some(index) {
-            (self.index, self.last, self.is_doubted) = (None, 0, false);
-            (self.generation, self.is_unconfirmed) = (None, false);
+    fn on_closed(&mut self, session_id: Index) {
+        if self.session_id == Some(session_id) {
+            self.session_id = None;
+            self.generation = None;
+            self.last_seq = 0;
+            self.is_doubted = false;
+            self.is_unconfirmed = false;
             self.in_flight.clear();
         }
     }
@@ -176,12 +209,13 @@ impl GatewaySession {
         }
         self.is_opening = true;
         // A session that is in doubt or unconfirmed keeps its nonce, by which the partition finds it.
-        if self.index.is_none() {
+        if self.session_id.is_none() {
             self.nonce = new_nonce();
         }
-        let named =
-            |(session, generation)| Opening::Named(SessionName { session, nonce: self.nonce, generation });
-        Some(self.index.zip(self.generation).map_or(Opening::Numbered(self.nonce), named))
+        if let (Some(session), Some(generation)) = (self.session_id, self.generation) {
+            return Some(Opening::Named(SessionName { session, nonce: self.nonce, generation }));
+        }
+        Some(Opening::Numbered(self.nonce))
     }
 
     /// The partition will never open a session with this name.
@@ -193,15 +227,18 @@ impl GatewaySession {
     }
 
     /// Records the opened session, or `None` on failure. Returns the operations that were waiting for it.
-    pub(super) fn on_opened(&mut self, opening: Opening, index: Option<Index>) -> Vec<u64> {
-        (self.is_opening, self.opened_by) = (false, None);
-        // Only a successful opening shows that the session is open.
-        self.is_doubted &= index.is_none();
-        self.is_unconfirmed &= index.is_none();
-        // A higher index is a new session, whose numbers start again. A lower one comes from a lagging local
+    pub(super) fn on_opened(&mut self, opening: Opening, session_id: Option<Index>) -> Vec<u64> {
+        self.is_opening = false;
+        self.opened_by = None;
+        if session_id.is_some() {
+            self.is_doubted = false;
+            self.is_unconfirmed = false;
+        }
+        // A higher ID is a new session, whose numbers start again. A lower one comes from a lagging local
         // replica, and is an earlier session with this nonce that has been closed since.
-        if matches!(opening, Opening::Numbered(_)) && index > self.index {
-            (self.index, self.last) = (index, 0);
+        if matches!(opening, Opening::Numbered(_)) && session_id > self.session_id {
+            self.session_id = session_id;
+            self.last_seq = 0;
             self.in_flight.clear();
         }
         core::mem::take(&mut self.waiting)
@@ -219,8 +256,8 @@ pub(super) struct GatewaySessions {
 }
 
 impl GatewaySessions {
-    pub(super) fn get(&mut self, id: SessionKey) -> &mut GatewaySession {
-        let i = id.partition.index() * 2 + usize::from(id.for_decisions);
+    pub(super) fn get(&mut self, key: SessionKey) -> &mut GatewaySession {
+        let i = key.partition.index() * 2 + usize::from(key.for_decisions);
         if i >= self.sessions.len() {
             self.sessions.resize_with(i + 1, || None);
         }
@@ -228,31 +265,33 @@ impl GatewaySessions {
     }
 
     /// The session with this ID if it is set aside, and otherwise the current one.
-    pub(super) fn find(&mut self, id: SessionKey, index: Index) -> &mut GatewaySession {
-        if !self.set_aside.contains_key(&(id.partition, index)) {
-            return self.get(id);
+    pub(super) fn find(&mut self, key: SessionKey, session_id: Index) -> &mut GatewaySession {
+        if !self.set_aside.contains_key(&(key.partition, session_id)) {
+            return self.get(key);
         }
-        self.set_aside.get_mut(&(id.partition, index)).expect("it was just found")
+        self.set_aside.get_mut(&(key.partition, session_id)).expect("it was just found")
     }
 
     /// The partition has closed the session with this ID.
-    pub(super) fn on_closed(&mut self, id: SessionKey, index: Index) {
-        self.set_aside.remove(&(id.partition, index));
-        self.get(id).on_closed(index);
+    pub(super) fn on_closed(&mut self, key: SessionKey, session_id: Index) {
+        self.set_aside.remove(&(key.partition, session_id));
+        self.get(key).on_closed(session_id);
     }
 
     /// Sets the current session aside if it has too many blocked decisions. An idle or a new one takes its place.
-    pub(super) fn replace_if_blocked(&mut self, id: SessionKey) {
-        let current = self.get(id);
-        let is_blocked = current.is_usable() && current.blocked_count() >= BLOCKED_DECISIONS_MAX;
-        let (Some(index), true) = (current.index, is_blocked) else { return };
-        let of_partition = (id.partition, 0)..=(id.partition, Index::MAX);
+    pub(super) fn replace_if_blocked(&mut self, key: SessionKey) {
+        let current = self.get(key);
+        let Some(session_id) = current.session_id else { return };
+        if !current.is_usable() || current.blocked_count() < BLOCKED_DECISIONS_MAX {
+            return;
+        }
+        let of_partition = (key.partition, 0)..=(key.partition, Index::MAX);
         let idle = self.set_aside.extract_if(of_partition, |_, session| session.in_flight.is_empty()).next();
         let mut next = idle.map(|(_, session)| session).unwrap_or_default();
         // `doubt_all` has not reached it while it was set aside, so it may have been closed unnoticed.
         next.doubt();
-        let blocked = core::mem::replace(self.get(id), next);
-        self.set_aside.insert((id.partition, index), blocked);
+        let blocked = core::mem::replace(self.get(key), next);
+        self.set_aside.insert((key.partition, session_id), blocked);
     }
 
     /// Marks all current sessions as possibly closed. Leaders close the sessions of a gateway that seems to be gone.
@@ -269,9 +308,7 @@ impl GatewaySessions {
         if i >= self.leaders.len() {
             self.leaders.resize(i + 1, None);
         }
-        if let Some(l) = self.leaders.get_mut(i) {
-            *l = leader;
-        }
+        self.leaders[i] = leader;
     }
 
     /// Removes a node from the leader cache.

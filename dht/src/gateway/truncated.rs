@@ -15,15 +15,15 @@ use store::collection::Txn;
 impl Gateway {
     /// Ends an operation with the result of its entry, unless it has to run again.
     pub(super) fn on_applied(&mut self, ctx: &mut Context, op_id: u64, answer: CommandResult) {
-        let Some(o) = self.get(op_id) else { return };
-        let Some(action) = o.operation.action().filter(|action| answer.is_truncated(action)) else {
+        let Some(pending) = self.get(op_id) else { return };
+        let Some(action) = pending.operation.action().filter(|action| answer.is_truncated(action)) else {
             return self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Applied(answer)));
         };
         let is_read_only = action.edit().and_then(|(_, edit)| edit.txn()).is_some_and(Txn::is_read_only);
         if is_read_only || matches!(answer, CommandResult::Refused { .. } | CommandResult::Conflict(_)) {
             self.run_again(ctx, op_id);
         } else {
-            let waited = ctx.now.since(o.began);
+            let waited = ctx.now.since(pending.began);
             self.complete(ctx, op_id, OperationResult::Unknown(waited));
         }
     }
@@ -32,12 +32,14 @@ impl Gateway {
     fn run_again(&mut self, ctx: &mut Context, op_id: u64) {
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         // The id keeps its slot and its boot count. Only the 32 bits of the generation between them change.
-        let new_id = op_id & !(u64::from(u32::MAX) << SLOT_BITS) | u64::from(self.generation) << SLOT_BITS;
-        let Some(o) = self.get(op_id) else { return };
-        (o.id, o.attempt) = (new_id, 0);
-        o.unanswered.clear();
-        let session = SessionKey { partition: o.partition, for_decisions: false };
-        if let Some(seq) = o.seq.take() {
+        let generation_mask = u64::from(u32::MAX) << SLOT_BITS;
+        let new_id = (op_id & !generation_mask) | (u64::from(self.generation) << SLOT_BITS);
+        let Some(pending) = self.get(op_id) else { return };
+        pending.id = new_id;
+        pending.attempt = 0;
+        pending.unanswered.clear();
+        let session = SessionKey::ordinary(pending.partition);
+        if let Some(seq) = pending.seq.take() {
             self.sessions.get(session).complete(seq.session, seq.seq);
         }
         self.back_off(ctx, new_id);

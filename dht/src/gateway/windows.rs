@@ -9,10 +9,16 @@
 use ring::PartitionId;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The slot and size of the large writes of each partition that has any. A write keeps its slot when it gets a new id.
-/// Those within the window come first.
+#[derive(Debug)]
+struct LargeWrite {
+    /// A write keeps its slot when it gets a new id.
+    slot: usize,
+    size_bytes: usize,
+}
+
+/// The queue of each partition that has large writes. Those within the window come first.
 #[derive(Debug, Default)]
-pub(super) struct Windows(BTreeMap<PartitionId, VecDeque<(usize, usize)>>);
+pub(super) struct Windows(BTreeMap<PartitionId, VecDeque<LargeWrite>>);
 
 impl Windows {
     /// Adds a write, and returns whether it may be sent now.
@@ -24,19 +30,21 @@ impl Windows {
         window_bytes: usize,
     ) -> bool {
         let writes = self.0.entry(partition).or_default();
-        writes.push_back((slot, size_bytes));
+        writes.push_back(LargeWrite { slot, size_bytes });
         count_within(writes, window_bytes) == writes.len()
     }
 
     /// Removes a write that has ended, and returns those that may be sent in its place.
     pub(super) fn leave(&mut self, partition: PartitionId, slot: usize, window_bytes: usize) -> Vec<usize> {
         let Some(writes) = self.0.get_mut(&partition) else { return Vec::new() };
-        let Some(i) = writes.iter().position(|(s, _)| *s == slot) else { return Vec::new() };
-        let sent = count_within(writes, window_bytes);
-        writes.remove(i);
-        let now_sent = writes.iter().take(count_within(writes, window_bytes));
-        // The writes that were within the window before have been sent already.
-        let released = now_sent.skip(sent - usize::from(i < sent)).map(|(s, _)| *s).collect();
+        let Some(position) = writes.iter().position(|write| write.slot == slot) else { return Vec::new() };
+        let mut already_sent = count_within(writes, window_bytes);
+        writes.remove(position);
+        if position < already_sent {
+            already_sent -= 1;
+        }
+        let within_window = writes.iter().take(count_within(writes, window_bytes));
+        let released = within_window.skip(already_sent).map(|write| write.slot).collect();
         if writes.is_empty() {
             self.0.remove(&partition);
         }
@@ -45,14 +53,14 @@ impl Windows {
 }
 
 /// The number of writes that start within the window.
-fn count_within(writes: &VecDeque<(usize, usize)>, window_bytes: usize) -> usize {
+fn count_within(writes: &VecDeque<LargeWrite>, window_bytes: usize) -> usize {
     // A write counts by its start, so the first one is sent even if it is larger than the window.
     let mut start = 0;
-    for (count, (_, size_bytes)) in writes.iter().enumerate() {
+    for (count, write) in writes.iter().enumerate() {
         if start >= window_bytes {
             return count;
         }
-        start += size_bytes;
+        start += write.size_bytes;
     }
     writes.len()
 }
