@@ -45,6 +45,8 @@ use store::{CommandResult, Key};
 
 /// The backoff after the first conflict. It grows with the number of conflicts.
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(2);
+/// The backoff stops growing after this many conflicts.
+const BACKOFF_CONFLICTS_MAX: u32 = 15;
 /// The most unread reports. Further ones are dropped.
 const REPORTS_MAX: usize = 1024;
 /// A transaction checks its opening sessions at first this often, and later after a fraction of the time so far.
@@ -113,15 +115,15 @@ pub(crate) struct Transactions {
     /// A call that began before this time may have arrived before a long stall.
     stalled_until: Option<Time>,
     /// The timers, by their time and a serial number.
-    wakes: BTreeMap<(Time, u64), TxWakeup>,
-    last_wake: u64,
+    wakeups: BTreeMap<(Time, u64), TxWakeup>,
+    last_wakeup: u64,
     reports: VecDeque<TxReport>,
 }
 
 impl Transactions {
     /// Whether no transaction is in progress.
     pub(crate) fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.waiting.is_empty() && self.wakes.is_empty()
+        self.jobs.is_empty() && self.waiting.is_empty() && self.wakeups.is_empty()
     }
 
     /// The number of runs in progress.
@@ -194,8 +196,15 @@ impl Transactions {
         self.last_job += 1;
         let coordinator = Coordinator::begin(ctx, call);
         let sessions = coordinator.sessions();
-        let (client, progress) = (Some(client), Progress::default());
-        let job = TxJob { coordinator, client, inquiry: None, progress, charge, value_bytes: 0, trace };
+        let job = TxJob {
+            coordinator,
+            client: Some(client),
+            inquiry: None,
+            progress: Progress::default(),
+            charge,
+            value_bytes: 0,
+            trace,
+        };
         self.jobs.insert(self.last_job, job);
         self.process_outputs(ctx, gateway, self.last_job);
         // Sessions open during the reads. They are requested second, because a read waits for earlier entries.
@@ -302,7 +311,7 @@ impl Transactions {
             job.progress.transfers.push(op_id);
             // One timer serves all transfers of a job, and renews itself while there are any.
             if job.progress.transfers.len() == 1 {
-                self.wake(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
+                self.wake_at(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
             }
         }
     }
@@ -316,7 +325,7 @@ impl Transactions {
         if let Some(tx) = tx {
             coordinator.on_id_allocated(tx, gateway.has_just_answered(ctx, tx.partition));
         } else if waited < ctx.config.operation_deadline {
-            self.wake(
+            self.wake_at(
                 ctx.now + SESSION_POLL_INTERVAL.max(waited / SESSION_POLL_FRACTION),
                 TxWakeup::AllocateId(id),
             );
@@ -325,9 +334,9 @@ impl Transactions {
         }
     }
 
-    fn wake(&mut self, at: Time, wake: TxWakeup) {
-        self.last_wake += 1;
-        self.wakes.insert((at, self.last_wake), wake);
+    fn wake_at(&mut self, at: Time, wakeup: TxWakeup) {
+        self.last_wakeup += 1;
+        self.wakeups.insert((at, self.last_wakeup), wakeup);
     }
 
     fn reply(&mut self, ctx: &mut Context, gateway: &Gateway, id: u64, reply: Reply) {
@@ -352,9 +361,10 @@ impl Transactions {
         if let Some(recorder) = job.recorder() {
             recorder.record_conflict(&keys);
         }
-        if job.client.as_ref().is_some_and(|c| ctx.now.since(c.began) < ctx.config.transaction_retry_timeout)
-        {
-            let factor = job.coordinator.call().request.conflicts.min(15) + 1;
+        let retry_timeout = ctx.config.transaction_retry_timeout;
+        let has_time = job.client.as_ref().is_some_and(|client| ctx.now.since(client.began) < retry_timeout);
+        if has_time {
+            let factor = job.coordinator.call().request.conflicts.min(BACKOFF_CONFLICTS_MAX) + 1;
             // The pause is random, so that two contenders do not meet again in the same order.
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
             self.schedule_run(ctx, id, ctx.now + pause, 1);
@@ -367,22 +377,23 @@ impl Transactions {
     fn schedule_run(&mut self, ctx: &mut Context, id: u64, at: Time, new_conflicts: u32) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let Some(client) = job.client.take() else { return };
-        let (mut call, trace, charge) = (job.coordinator.call().clone(), job.trace, job.charge);
+        let TxJob { trace, charge, .. } = *job;
+        let mut call = job.coordinator.call().clone();
         call.request.conflicts = call.request.conflicts.saturating_add(new_conflicts);
         // The old job keeps its own charge until it has released its locks.
         self.quota.add(ctx, charge);
-        self.wake(at, TxWakeup::Run(Box::new(Run { call, client, trace, charge })));
+        self.wake_at(at, TxWakeup::Run(Box::new(Run { call, client, trace, charge })));
     }
 
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
-        while let Some(wake) = self.wakes.first_entry().filter(|wake| wake.key().0 <= ctx.now) {
-            match wake.remove() {
+        while let Some(wakeup) = self.wakeups.first_entry().filter(|wakeup| wakeup.key().0 <= ctx.now) {
+            match wakeup.remove() {
                 TxWakeup::Run(run) => self.start(ctx, gateway, *run),
                 TxWakeup::Progress(id) => {
                     let Some(job) = self.jobs.get_mut(&id) else { continue };
                     job.progress.check_transfers(ctx, gateway, &job.coordinator);
                     if !job.progress.transfers.is_empty() {
-                        self.wake(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
+                        self.wake_at(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
                     }
                 }
                 TxWakeup::AllocateId(id) => {
@@ -396,7 +407,8 @@ impl Transactions {
 
     pub(crate) fn next_timeout(&self) -> Option<Time> {
         let refusal = self.waiting.first_key_value().map(|((at, _), _)| *at);
-        self.wakes.first_key_value().map(|((at, _), _)| *at).into_iter().chain(refusal).min()
+        let wakeup = self.wakeups.first_key_value().map(|((at, _), _)| *at);
+        wakeup.into_iter().chain(refusal).min()
     }
 
     /// A summary of the transactions in progress, for debugging a failed simulator run.
@@ -404,7 +416,7 @@ impl Transactions {
     pub(crate) fn describe(&self) -> String {
         let jobs: std::collections::BTreeSet<String> =
             self.jobs.values().map(|j| format!("{:?}", j.coordinator.phase())).collect();
-        format!("{} jobs {jobs:?}, {} to wake", self.jobs.len(), self.wakes.len())
+        format!("{} jobs {jobs:?}, {} to wake", self.jobs.len(), self.wakeups.len())
     }
 }
 

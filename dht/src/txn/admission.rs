@@ -11,6 +11,7 @@ use crate::replication::Replicas;
 use messages::api::{Denial, Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
 use messages::compat::Capability;
+use messages::tx::TxLog;
 use std::collections::BTreeSet;
 use store::collection::Txn;
 use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
@@ -18,13 +19,14 @@ use store::{CollectionEdit, Key, StoreError};
 
 /// The reason to reject a call, if there is one.
 pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
-    let (config, log) = (&ctx.config, &request.log);
-    if let Some(failure) = request.steps.iter().find_map(|s| limits::check(config, &s.key, s.change.as_ref()))
-    {
-        return Some(failure);
+    let config = &ctx.config;
+    for step in &request.steps {
+        if let Some(failure) = limits::check(config, &step.key, step.change.as_ref()) {
+            return Some(failure);
+        }
     }
     // The log comes from the client and cannot be trusted.
-    for (key, entry) in &log.entries {
+    for (key, entry) in &request.log.entries {
         if let Some(failure) = limits::check(config, key, None) {
             return Some(failure);
         }
@@ -33,7 +35,8 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
             return Some(Failure::ValueTooLong { size_bytes, limit_bytes: config.value_bytes_max });
         }
     }
-    let (mut keys, keys_max) = (request.keys_len(), config.transaction_keys_max);
+    let keys_max = config.transaction_keys_max;
+    let mut keys = request.keys_len();
     // The quick count has a key once for each of its steps. Only a call that seems too large pays for a set.
     if keys > keys_max {
         keys = request.keys().collect::<BTreeSet<_>>().len();
@@ -75,35 +78,26 @@ fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
     if request.collection().is_some() {
         return None;
     }
-    let (logged, trailer) = (&request.log.entries, &request.log.trailer);
-    let written = request.possible_writes().filter(|key| logged.contains_key(*key)).min();
-    let (ring, partition) = (trailer.ring?, ctx.partition(written.or(logged.keys().next())?));
-    // Another ring may have other partitions. Its point is refused, whatever the position.
-    let foreign = if Some(ring) == ctx.ring { None } else { trailer.read_points.values().next() };
-    let position = *trailer.read_points.get(&partition).or(foreign)?;
+    let TxLog { entries, trailer, .. } = &request.log;
+    let ring = trailer.ring?;
+    let first_written = request.possible_writes().filter(|key| entries.contains_key(*key)).min();
+    let deciding_key = first_written.or(entries.keys().next())?;
+    let partition = ctx.partition(deciding_key);
+    let position = match trailer.read_points.get(&partition) {
+        Some(position) => *position,
+        // Another ring may have other partitions. Its point is refused anyway, so any position will do.
+        None if Some(ring) != ctx.ring => *trailer.read_points.values().next()?,
+        None => return None,
+    };
     Some(CommitPoint { ring, partition, position, started_us: None })
 }
 
+/// Adapts a commit's part in a collection to this ring. Returns the reply that rejects it, if there is one.
 fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply> {
-    let config = &ctx.config;
-    let (keys, keys_max) = (part.reads.len() + part.ranges().count(), config.transaction_keys_max);
     if let Some(txn) = part.edit.as_mut().and_then(CollectionEdit::txn_mut) {
         limits::adapt_txn(ctx, txn);
     }
-    let guarded = part
-        .guards
-        .iter()
-        .filter_map(|guard| if let Guard::Lock { key, .. } = guard { Some(key) } else { None });
-    let mut named = part.reads.iter().map(|(key, _)| key).chain(guarded);
-    let failure = limits::check_edit(config, &part.name, part.edit.as_ref())
-        .or_else(|| limits::check_feature_level(ctx.peers.feature_level, part.edit.as_ref()?))
-        .or(part.name.is_ring_collection().then_some(Failure::KeyReserved))
-        .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
-        .or_else(|| named.find_map(|key| limits::key_too_long(config, key)))
-        .or_else(|| part.ranges().find_map(|read| limits::range_too_long(config, &read.span)))
-        .or((part.ranges().next().is_some() && !ctx.ring_has(Capability::RangeGuards))
-            .then_some(Failure::UpgradeNotFinished));
-    if let Some(failure) = failure {
+    if let Some(failure) = check_collection(ctx, part) {
         return Some(Reply::Failed(failure));
     }
     let edit = part.edit.as_mut()?;
@@ -111,6 +105,41 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
     // This denial depends on the request alone, so every node gives it to every sending, and no log has to record it.
     let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
     edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
+}
+
+/// The reason to reject a commit's part in a collection, if there is one.
+fn check_collection(ctx: &Context, part: &CollectionPart) -> Option<Failure> {
+    let config = &ctx.config;
+    if let Some(failure) = limits::check_edit(config, &part.name, part.edit.as_ref()) {
+        return Some(failure);
+    }
+    if let Some(edit) = &part.edit
+        && let Some(failure) = limits::check_feature_level(ctx.peers.feature_level, edit)
+    {
+        return Some(failure);
+    }
+    if part.name.is_ring_collection() {
+        return Some(Failure::KeyReserved);
+    }
+    let keys = part.reads.len() + part.ranges().count();
+    if keys > config.transaction_keys_max {
+        return Some(Failure::TooManyKeys { keys, keys_max: config.transaction_keys_max });
+    }
+    let read_keys = part.reads.iter().map(|(key, _)| key);
+    let lock_keys = part
+        .guards
+        .iter()
+        .filter_map(|guard| if let Guard::Lock { key, .. } = guard { Some(key) } else { None });
+    if let Some(failure) = read_keys.chain(lock_keys).find_map(|key| limits::key_too_long(config, key)) {
+        return Some(failure);
+    }
+    if let Some(failure) = part.ranges().find_map(|read| limits::range_too_long(config, &read.span)) {
+        return Some(failure);
+    }
+    if part.ranges().next().is_some() && !ctx.ring_has(Capability::RangeGuards) {
+        return Some(Failure::UpgradeNotFinished);
+    }
+    None
 }
 
 /// The keys of a commit's log that a local replica shows to have changed. Such a commit need not take any lock.
@@ -121,7 +150,7 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
     let overwritten = request.log.entries.iter().filter(|(key, entry)| {
         replicas
             .get(ctx.partition(key))
-            .is_some_and(|p| !p.is_stopped && p.records.is_overwritten(key, entry.seen))
+            .is_some_and(|replica| !replica.is_stopped && replica.records.is_overwritten(key, entry.seen))
     });
     overwritten.map(|(key, _)| key.clone()).collect()
 }
@@ -129,7 +158,7 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
 /// Whether a call only reads, and the local replicas show that transactions are about to write several of its keys.
 pub(super) fn is_contended(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
     let has_intent = |key: &&Key| {
-        replicas.get(ctx.partition(key)).is_some_and(|p| p.records.lookup(key).is_write_locked())
+        replicas.get(ctx.partition(key)).is_some_and(|replica| replica.records.lookup(key).is_write_locked())
     };
     let keys = request.steps.iter().map(|step| &step.key);
     (request.commit || request.is_read_only)

@@ -148,6 +148,7 @@ pub(super) struct Coordinator {
     large_bytes_min: usize,
     stage: Stage,
     outputs: VecDeque<CoordinatorOutput>,
+    /// The results that the current round has so far, and the number of its operations.
     round: Round,
     round_len: usize,
     log: TxLog,
@@ -290,9 +291,10 @@ impl Coordinator {
 
     /// Starts a round.
     fn submit(&mut self, stage: Stage, operations: Operations) {
-        (self.stage, self.round_len) = (stage, operations.len());
-        self.outputs
-            .extend(operations.into_iter().map(|(index, id, op)| CoordinatorOutput::Submit(index, id, op)));
+        self.stage = stage;
+        self.round_len = operations.len();
+        let submit = |(index, partition, operation)| CoordinatorOutput::Submit(index, partition, operation);
+        self.outputs.extend(operations.into_iter().map(submit));
         // No result will arrive to end an empty round.
         if self.round_len == 0 {
             self.on_round(Round::new());
@@ -312,22 +314,24 @@ impl Coordinator {
     }
 
     fn on_round(&mut self, round: Round) {
-        let only = |mut round: Round| round.pop().expect("the round has one operation").1;
-        let step = match self.stage {
+        let only_result = |mut round: Round| round.pop().expect("the round has one operation").1;
+        let handled = match self.stage {
             Stage::Locking | Stage::WritingIntents => self.on_locked(round),
-            Stage::Confirming => self.on_confirmed(&only(round)),
-            Stage::Deciding => self.on_decided(only(round)),
+            Stage::Confirming => self.on_confirmed(&only_result(round)),
+            Stage::Deciding => self.on_decided(only_result(round)),
             Stage::Resolving => self.on_resolved(&round),
-            Stage::Aborting => return self.on_aborted(&only(round)),
+            Stage::Aborting => return self.on_aborted(&only_result(round)),
             Stage::Unlocking => return self.on_unlocked(&round),
             Stage::Reading | Stage::Validating | Stage::ReadingLocked | Stage::Rereading => return,
             Stage::AllocatingId | Stage::Done => return,
         };
-        step.unwrap_or_else(|failure| self.fail(failure));
+        if let Err(failure) = handled {
+            self.fail(failure);
+        }
     }
 
     fn on_fetched(&mut self, reads: Result<Fetched, Failure>) {
-        let step = match self.stage {
+        let handled = match self.stage {
             Stage::Reading => reads.and_then(|reads| self.on_read(reads)),
             Stage::Validating => reads.and_then(|reads| self.on_validated(reads)),
             Stage::ReadingLocked => reads.and_then(|reads| self.on_read_locked(reads)),
@@ -342,7 +346,9 @@ impl Coordinator {
             | Stage::Unlocking
             | Stage::Done => return,
         };
-        step.unwrap_or_else(|failure| self.fail(failure));
+        if let Err(failure) = handled {
+            self.fail(failure);
+        }
     }
 
     /// Executes the steps, once the log has all values that they need.
@@ -359,11 +365,13 @@ impl Coordinator {
         // that was read as absent proves less, because it can be deleted again.
         let logged = &self.call.request.log.entries;
         let has_version = |key| logged.get(key).is_some_and(|e| matches!(e.seen, ObservedState::Version(_)));
-        let sendings = match keys.iter().any(has_version) {
+        let sendings = if !keys.iter().any(has_version) {
+            OtherSendings::MayStillCommit
+        } else if self.stage == Stage::Deciding {
             // The decision partition looks for the id before it compares the keys.
-            true if self.stage == Stage::Deciding => OtherSendings::NotApplied,
-            true => OtherSendings::MayHaveCommitted,
-            false => OtherSendings::MayStillCommit,
+            OtherSendings::NotApplied
+        } else {
+            OtherSendings::MayHaveCommitted
         };
         self.on_conflict(keys, sendings);
     }
@@ -401,23 +409,37 @@ impl Coordinator {
 
     /// Replies to a call that has executed its steps and has nothing to write.
     fn end_without_writes(&mut self) {
-        let outcome = match &self.log.failed {
-            _ if !self.call.request.commit => TxOutcome::Open,
-            Some(key) => TxOutcome::Failed(key.clone()),
-            None => TxOutcome::Committed(Vec::new()),
+        let outcome = if !self.call.request.commit {
+            TxOutcome::Open
+        } else if let Some(key) = &self.log.failed {
+            TxOutcome::Failed(key.clone())
+        } else {
+            TxOutcome::Committed(Vec::new())
         };
         self.end(outcome);
     }
 
+    /// The log with which the client continues an open transaction.
+    fn take_log_for_client(&mut self) -> TxLog {
+        let mut log = core::mem::take(&mut self.log);
+        // A log without reads is valid in any ring.
+        log.trailer.ring = if log.entries.is_empty() { None } else { self.ring };
+        log.trailer.started_us = log.trailer.started_us.or(self.call.turn.map(|turn| turn.started_us));
+        log.omit_earlier_values(&self.call.request.steps);
+        log
+    }
+
+    /// The point that the client can use for its next commit, if this one had a point and has reached the log.
+    fn next_point(&self) -> Option<CommitPoint> {
+        let point = self.kind.point()?;
+        let position = self.next_position?;
+        Some(CommitPoint { position, started_us: None, ..point })
+    }
+
+    /// Reports the outcome of the call, and releases the locks.
     fn end(&mut self, outcome: TxOutcome) {
-        let mut log = TxLog::default();
-        if outcome == TxOutcome::Open {
-            log = core::mem::take(&mut self.log);
-            // A log without reads is valid in any ring.
-            log.trailer.ring = if log.entries.is_empty() { None } else { self.ring };
-            log.trailer.started_us = log.trailer.started_us.or(self.call.turn.map(|turn| turn.started_us));
-            log.omit_earlier_values(&self.call.request.steps);
-        }
+        let is_open = outcome == TxOutcome::Open;
+        let log = if is_open { self.take_log_for_client() } else { TxLog::default() };
         let mut results = self.results.take().unwrap_or_default();
         if matches!(outcome, TxOutcome::Conflict(_) | TxOutcome::Denied(_)) {
             // The results may rest on values that never existed at the same instant.
@@ -428,11 +450,15 @@ impl Coordinator {
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
         // A commit with a point is reported as not applied only after the decision partition has recorded that.
         let needs_proof = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
-        let next = self.kind.point().zip(self.next_position);
-        let next_point = next.map(|(point, position)| CommitPoint { position, started_us: None, ..point });
-        let (edited, point_lifetime) = (self.edited.take(), self.point_lifetime);
-        let level = (outcome == TxOutcome::Open).then_some(self.level);
-        let reply = TxResponse { log, results, outcome, edited, next_point, point_lifetime, level }.into();
+        let reply = Reply::from(TxResponse {
+            log,
+            results,
+            outcome,
+            edited: self.edited.take(),
+            next_point: self.next_point(),
+            point_lifetime: self.point_lifetime,
+            level: is_open.then_some(self.level),
+        });
         if may_differ || needs_proof {
             self.deny(reply, OtherSendings::MayStillCommit);
         } else {

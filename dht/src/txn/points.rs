@@ -31,12 +31,16 @@ pub(super) fn lifetime(ctx: &Context) -> Duration {
 
 /// The reason to reject a request for a point, if there is one.
 pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
-    let (config, keys) = (&ctx.config, request.reserved_keys.len() + request.reserved_prefixes.len());
+    let config = &ctx.config;
+    if let Some(failure) = limits::check(config, &request.decider, None) {
+        return Some(failure);
+    }
+    let keys = request.reserved_keys.len() + request.reserved_prefixes.len();
+    if keys > config.transaction_keys_max {
+        return Some(Failure::TooManyKeys { keys, keys_max: config.transaction_keys_max });
+    }
     let mut names = request.reserved_keys.iter().chain(&request.reserved_prefixes);
-    let keys_max = config.transaction_keys_max;
-    limits::check(config, &request.decider, None)
-        .or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
-        .or_else(|| names.find_map(|key| limits::key_too_long(config, key)))
+    names.find_map(|key| limits::key_too_long(config, key))
 }
 
 /// The operation that reads the point, and the age of its reservation if it makes one.

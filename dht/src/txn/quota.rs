@@ -25,7 +25,9 @@ const ITEM_OVERHEAD_BYTES: usize = 128;
 const SMALL_BYTES_MAX: usize = 256 << 10;
 /// This much is not counted, so that small calls are served even if data and other calls have taken all memory.
 const UNCOUNTED_BYTES: usize = 4 << 20;
-/// The large calls share this fraction of the gateway's operations.
+/// All calls together share this fraction of the gateway's operations (invariant 1).
+const OPERATIONS_DIVISOR: usize = 2;
+/// The large calls share this fraction of them.
 const LARGE_OPERATIONS_DIVISOR: usize = 8;
 
 /// What one run of a call uses, or several together.
@@ -74,12 +76,13 @@ impl Quota {
     /// [`Failure::Busy`] if other calls have taken the room, and [`Failure::TooMuchRead`] if data has.
     pub(super) fn check(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         self.check_memory(ctx, charge)?;
-        let (others, divisor) = match charge.is_large() {
-            true => (self.large.operations, LARGE_OPERATIONS_DIVISOR),
-            false => (self.small.operations + self.large.operations, 2),
+        let (used, share) = if charge.is_large() {
+            (self.large.operations, ctx.config.operations_max / LARGE_OPERATIONS_DIVISOR)
+        } else {
+            (self.small.operations + self.large.operations, ctx.config.operations_max / OPERATIONS_DIVISOR)
         };
         // A call that exceeds the share by itself must still be able to run alone.
-        let fits = others == 0 || others + charge.operations <= ctx.config.operations_max / divisor;
+        let fits = used == 0 || used + charge.operations <= share;
         if fits { Ok(()) } else { Err(Failure::Busy) }
     }
 
@@ -90,16 +93,20 @@ impl Quota {
         let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
         let free_bytes =
             ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(external.granted_bytes + margin_bytes);
-        // Transactions share half of the free memory. Small calls get the uncounted bytes on top of that (invariant 2).
-        let fits = if !charge.is_large() {
-            small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
-        } else if large.bytes == 0 {
-            // The exception of invariant 1: the only large call may take all free memory.
+        let is_only_large_call = charge.is_large() && large.bytes == 0;
+        let fits = if is_only_large_call {
+            // The exception of invariant 1: it may take all free memory.
             charge.bytes <= free_bytes.saturating_add(UNCOUNTED_BYTES).saturating_sub(small.bytes)
-        } else {
+        } else if charge.is_large() {
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
+        } else {
+            // Small calls get the uncounted bytes on top of the half that all transactions share (invariant 2).
+            small.bytes + charge.bytes <= (free_bytes / 2).saturating_sub(large.bytes) + UNCOUNTED_BYTES
         };
-        if !fits && charge.is_large() && large.bytes == 0 {
+        if fits {
+            return Ok(());
+        }
+        if is_only_large_call {
             // No other large call will return memory, so old revisions have to be discarded to make room for the retry.
             let lacking_bytes =
                 (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
@@ -107,11 +114,10 @@ impl Quota {
         }
         // Other calls end and history can be discarded, so only live data limits what a later call can get.
         let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
-        match fits {
-            true => Ok(()),
-            false if charge.bytes <= limit_bytes => Err(Failure::Busy),
-            false => Err(Failure::TooMuchRead { size_bytes: charge.bytes, limit_bytes }),
+        if charge.bytes > limit_bytes {
+            return Err(Failure::TooMuchRead { size_bytes: charge.bytes, limit_bytes });
         }
+        Err(Failure::Busy)
     }
 
     /// Whether the runs in progress could double without delaying a call.
@@ -121,23 +127,27 @@ impl Quota {
         let free_bytes = ctx
             .call_bytes_max(self.core.total_bytes())
             .saturating_sub(external.granted_bytes + external.margin_bytes);
-        2 * (small.bytes + large.bytes) <= free_bytes / 2
-            && 2 * (small.operations + large.operations)
-                <= ctx.config.operations_max / LARGE_OPERATIONS_DIVISOR
+        let doubled_bytes = 2 * (small.bytes + large.bytes);
+        let doubled_operations = 2 * (small.operations + large.operations);
+        doubled_bytes <= free_bytes / 2
+            && doubled_operations <= ctx.config.operations_max / LARGE_OPERATIONS_DIVISOR
     }
 
     pub(super) fn add(&mut self, ctx: &mut Context, charge: Charge) {
         let total = if charge.is_large() { &mut self.large } else { &mut self.small };
-        (total.bytes, total.operations) = (total.bytes + charge.bytes, total.operations + charge.operations);
+        total.bytes += charge.bytes;
+        total.operations += charge.operations;
         self.publish(ctx);
     }
 
     pub(super) fn remove(&mut self, ctx: &mut Context, charge: Charge) {
         let total = if charge.is_large() { &mut self.large } else { &mut self.small };
-        (total.bytes, total.operations) = (total.bytes - charge.bytes, total.operations - charge.operations);
+        total.bytes -= charge.bytes;
+        total.operations -= charge.operations;
         self.publish(ctx);
     }
 
+    /// Reports the charges to the node's memory budget.
     fn publish(&self, ctx: &mut Context) {
         ctx.memory.transaction_bytes = (self.small.bytes + self.large.bytes).saturating_sub(UNCOUNTED_BYTES);
     }

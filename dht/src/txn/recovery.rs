@@ -52,15 +52,28 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// A transaction holds a lock for about this many round trips: two for its other locks, and two for its decision.
 const LOCKED_ROUND_TRIPS: u32 = 4;
 
-/// Returns how long a transaction may block an operation before it is aborted, and how long that operation waits before it is
-/// refused. Both grow with the round trip, as far as the abort still precedes the refusal, and the refusal reaches the gateway
-/// before its deadline.
-fn lock_timeouts(ctx: &Context) -> (Duration, Duration) {
-    let (config, round_trip) = (&ctx.config, ctx.round_trip_max());
-    let grown =
-        |floor: Duration, limit: Duration| (floor + round_trip * LOCKED_ROUND_TRIPS).min(limit).max(floor);
-    let wait = grown(config.lock_wait_timeout, config.operation_deadline.saturating_sub(round_trip * 2));
-    (grown(config.lock_age_max, wait * 3 / 4), wait)
+/// The limits on a wait for a lock.
+struct LockTimeouts {
+    /// How long a transaction may block an operation before it is aborted.
+    abort_after: Duration,
+    /// How long that operation waits before it is refused.
+    refuse_after: Duration,
+}
+
+impl LockTimeouts {
+    /// Both grow with the round trip, as far as the abort still precedes the refusal, and the refusal reaches the gateway before
+    /// its deadline.
+    fn current(ctx: &Context) -> LockTimeouts {
+        let config = &ctx.config;
+        let round_trip = ctx.round_trip_max();
+        let extend = |configured: Duration, limit: Duration| {
+            (configured + round_trip * LOCKED_ROUND_TRIPS).min(limit).max(configured)
+        };
+        let latest_refusal = config.operation_deadline.saturating_sub(round_trip * 2);
+        let refuse_after = extend(config.lock_wait_timeout, latest_refusal);
+        let abort_after = extend(config.lock_age_max, refuse_after * 3 / 4);
+        LockTimeouts { abort_after, refuse_after }
+    }
 }
 
 /// A holder of locks in one partition.
@@ -74,7 +87,7 @@ struct TrackedTx {
     checked_at: Option<Time>,
     backoff: Backoff,
     /// The earliest time for the next status check.
-    next: Time,
+    next_check_at: Time,
 }
 
 /// The most urgent of the requests that wait for a holder.
@@ -88,7 +101,7 @@ enum Blocked {
 impl TrackedTx {
     fn new(now: Time) -> TrackedTx {
         let backoff = Backoff::new(STATUS_CHECK_DELAY * 2, STATUS_CHECK_BACKOFF_MAX);
-        TrackedTx { progressed_at: now, blocking_since: None, checked_at: None, backoff, next: now }
+        TrackedTx { progressed_at: now, blocking_since: None, checked_at: None, backoff, next_check_at: now }
     }
 
     /// The abort or status check that is due, if any.
@@ -97,32 +110,34 @@ impl TrackedTx {
         ctx: &mut Context,
         tx: TxId,
         blocked: Option<Blocked>,
-        lock_age_max: Duration,
+        abort_after: Duration,
     ) -> Option<GatewayOp> {
         self.blocking_since = if blocked.is_some() { self.blocking_since.or(Some(ctx.now)) } else { None };
-        let (stalled, waited) =
-            (ctx.now.since(self.progressed_at), self.blocking_since.map(|at| ctx.now.since(at)));
-        let round_trip = ctx.round_trip_max();
-        let is_overdue = match waited {
+        if self.checked_at.is_some() {
+            return None;
+        }
+        let stalled_for = ctx.now.since(self.progressed_at);
+        let blocking_for = self.blocking_since.map(|since| ctx.now.since(since));
+        let is_overdue = match blocking_for {
             // Only the time counts in which it has both blocked a request and made no progress.
-            Some(waited) => waited.min(stalled) >= lock_age_max,
+            Some(blocking_for) => blocking_for.min(stalled_for) >= abort_after,
             // A large transaction takes time, and does no harm until it blocks a request.
             None => {
-                stalled >= lock_age_max.max(ctx.config.operation_deadline + round_trip * LOCKED_ROUND_TRIPS)
+                let longest_commit =
+                    ctx.config.operation_deadline + ctx.round_trip_max() * LOCKED_ROUND_TRIPS;
+                stalled_for >= abort_after.max(longest_commit)
             }
         };
         // Whether the holder has used up the short time that it gets to finish by itself.
-        let is_late = waited.is_some_and(|waited| waited >= ctx.timeout(Timing::Wound));
-        let operation = if self.checked_at.is_some() {
-            return None;
-        } else if is_overdue {
+        let is_late = blocking_for.is_some_and(|time| time >= ctx.timeout(Timing::Wound));
+        let operation = if is_overdue {
             ctx.totals.stalled_aborts += 1;
             GatewayOp::Execute(Action::Abort { tx })
         } else if is_late && blocked == Some(Blocked::OlderTx) {
             // The holder may in turn be waiting for the older transaction, so it is aborted to prevent a deadlock (wound-wait).
             ctx.totals.wounds += 1;
             GatewayOp::Execute(Action::Abort { tx })
-        } else if self.next <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
+        } else if self.next_check_at <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
             // Even the status "pending" lets a read go on. A write gains only if the holder is decided, and
             // its coordinator usually releases the lock sooner than a check could.
             GatewayOp::TxStatus(tx)
@@ -172,7 +187,7 @@ impl TxRecovery {
     }
 
     fn schedule(&mut self, at: Time) {
-        self.next_check = Some(self.next_check.map_or(at, |n| n.min(at)));
+        self.next_check = Some(self.next_check.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// Whether no lock is tracked and no orphan is being finished.
@@ -202,11 +217,13 @@ impl TxRecovery {
         }
         for id in due {
             let mut holders = self.tracked.remove(&id).unwrap_or_default();
-            if self.check_partition(ctx, replicas, gateway, id, &mut holders) {
+            let has_waiting_request = self.check_partition(ctx, replicas, gateway, id, &mut holders);
+            if has_waiting_request {
                 self.contended.insert(id);
                 // A holder with a pending check needs no timer, because the answer schedules the next check.
-                let is_open = holders.values().any(|holder| holder.checked_at.is_none());
-                self.schedule(ctx.now + if is_open { STATUS_CHECK_DELAY } else { STATUS_CHECK_BACKOFF_MAX });
+                let has_unchecked_holder = holders.values().any(|holder| holder.checked_at.is_none());
+                let delay = if has_unchecked_holder { STATUS_CHECK_DELAY } else { STATUS_CHECK_BACKOFF_MAX };
+                self.schedule(ctx.now + delay);
             }
             if !holders.is_empty() {
                 self.tracked.insert(id, holders);
@@ -228,37 +245,38 @@ impl TxRecovery {
         holders: &mut BTreeMap<TxId, TrackedTx>,
     ) -> bool {
         if replicas.get(id).is_some_and(Partition::has_reservations) {
-            replicas.change(id, |p| p.expire_reservations(ctx));
+            replicas.change(id, |replica| replica.expire_reservations(ctx));
         }
-        let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_leader()) else {
+        let Some(replica) = replicas.get_mut(id).filter(|replica| replica.log.is_leader()) else {
             holders.clear();
             return false;
         };
-        self.forgetting.start_timer(ctx, p);
-        let current = p.records.lock_holders();
+        self.forgetting.start_timer(ctx, replica);
+        let current = replica.records.lock_holders();
         holders.retain(|tx, _| current.contains(tx));
-        let (lock_age_max, wait_max) = lock_timeouts(ctx);
-        p.reject_late_reads(ctx, wait_max);
-        p.reject_late_writes(ctx, wait_max, lock_age_max);
-        let (of_reads, of_writes) = (p.blockers_of_reads(), p.blockers_of_writes());
+        let LockTimeouts { abort_after, refuse_after } = LockTimeouts::current(ctx);
+        replica.reject_late_reads(ctx, refuse_after);
+        replica.reject_late_writes(ctx, refuse_after, abort_after);
+        let read_blockers = replica.blockers_of_reads();
+        let write_blockers = replica.blockers_of_writes();
         for tx in current {
             // The flags say whether the waiting request belongs to an older transaction.
-            let blocked = match (of_reads.get(&tx), of_writes.get(&tx)) {
+            let blocked = match (read_blockers.get(&tx), write_blockers.get(&tx)) {
                 (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTx),
                 (Some(false), _) => Some(Blocked::Read),
                 (None, Some(false)) => Some(Blocked::Write),
                 (None, None) => None,
             };
             let holder = holders.entry(tx).or_insert_with(|| TrackedTx::new(ctx.now));
-            if p.is_finishing(tx) {
+            if replica.is_finishing(tx) {
                 // The release of its locks is already under way.
                 continue;
             }
-            if let Some(operation) = holder.poll(ctx, tx, blocked, lock_age_max) {
+            if let Some(operation) = holder.poll(ctx, tx, blocked, abort_after) {
                 gateway.begin(ctx, Waiter::TxRecovery(id, tx, ctx.now), tx.partition, operation);
             }
         }
-        if p.has_unsent {
+        if replica.has_unsent {
             replicas.mark_unsent(id);
         }
         self.adopt_orphans(ctx, replicas, gateway, id);
@@ -273,8 +291,8 @@ impl TxRecovery {
         gateway: &mut Gateway,
         id: PartitionId,
     ) {
-        let Some(p) = replicas.get(id) else { return };
-        let committed = |(session, seq, d): (Index, u64, &Decision)| match d {
+        let Some(replica) = replicas.get(id) else { return };
+        let committed = |(session, seq, decision): (Index, u64, &Decision)| match decision {
             Decision::Committed(participants) => {
                 Some((TxId { partition: id, session, seq }, participants.clone()))
             }
@@ -282,7 +300,7 @@ impl TxRecovery {
             Decision::Aborted => None,
         };
         let found: Vec<(TxId, Vec<PartitionId>)> =
-            p.records.orphaned_decisions().filter_map(committed).collect();
+            replica.records.orphaned_decisions().filter_map(committed).collect();
         for (tx, participants) in found {
             if self.orphans.contains_key(&tx) {
                 continue;
@@ -302,14 +320,14 @@ impl TxRecovery {
         (id, tx, checked_at): (PartitionId, TxId, Time),
         result: &OperationResult,
     ) {
-        let Some(m) = self.tracked.get_mut(&id).and_then(|holders| holders.get_mut(&tx)) else { return };
+        let Some(holder) = self.tracked.get_mut(&id).and_then(|holders| holders.get_mut(&tx)) else { return };
         // A check from an earlier leadership of this node may end while another one is pending. Its late
         // "pending" would let a read that began after the commit return the old value.
-        if m.checked_at != Some(checked_at) {
+        if holder.checked_at != Some(checked_at) {
             return;
         }
-        m.checked_at = None;
-        m.next = ctx.now + m.backoff.next_delay();
+        holder.checked_at = None;
+        holder.next_check_at = ctx.now + holder.backoff.next_delay();
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
             OperationResult::Answered(AttemptResult::TxStatus(status)) => *status,

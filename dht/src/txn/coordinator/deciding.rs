@@ -104,8 +104,8 @@ impl Coordinator {
         let index = self.decider_index();
         // For a commit with a point, the conclusion has recorded a refusal itself, so that needs no fence. The entry's position
         // can be the point of the client's next commit.
-        (self.is_fenced, self.next_position) =
-            (evaluated.evaluation == Evaluation::Refused, Some(evaluated.point));
+        self.is_fenced = evaluated.evaluation == Evaluation::Refused;
+        self.next_position = Some(evaluated.point);
         self.record_answer(index, evaluated.point.version, &evaluated.reads);
         match evaluated.evaluation {
             Evaluation::Complete => {
@@ -162,15 +162,19 @@ impl Coordinator {
 
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
-        let holders = self.participants.iter().enumerate().filter(|(_, p)| p.may_hold_locks);
+        let commits = self.is_committed;
         // A leader may keep a deferrable release back until its partition's next entry. The values stay in memory for that
         // long.
-        let (commits, is_deferrable) = (self.is_committed, self.is_committed && self.has_small_values());
-        let releases: Operations = holders
-            .filter_map(|(i, p)| {
-                Some((i, p.id, GatewayOp::FinishTx { tx: self.tx?, commits, is_deferrable }))
-            })
-            .collect();
+        let is_deferrable = commits && self.has_small_values();
+        let mut releases = Operations::new();
+        if let Some(tx) = self.tx {
+            for (index, participant) in self.participants.iter().enumerate() {
+                if participant.may_hold_locks {
+                    let release = GatewayOp::FinishTx { tx, commits, is_deferrable };
+                    releases.push((index, participant.id, release));
+                }
+            }
+        }
         if releases.is_empty() {
             self.stage = Stage::Done;
             self.outputs.extend(self.tx.take().map(CoordinatorOutput::ReleaseId));

@@ -49,36 +49,41 @@ pub(super) struct Fetch {
 
 impl Fetch {
     fn record(&mut self, index: usize, result: OperationResult) {
-        let read = &mut self.reads[index];
-        let state = if let OperationResult::Answered(AttemptResult::ValueOmitted {
-            version,
-            size_bytes,
-            ..
-        }) = result
-        {
-            // The value is needed, so it is read again with a larger limit.
-            if read.value_bytes_max > 0 {
-                // A value that keeps growing would never fit a limit of its last size.
-                let factor = if read.was_omitted { 2 } else { 1 };
-                read.was_omitted = true;
-                read.value_bytes_max =
-                    usize::try_from(size_bytes).unwrap_or(usize::MAX).saturating_mul(factor);
-                return self.omitted.push(index);
+        if let OperationResult::Answered(AttemptResult::ValueOmitted { version, size_bytes, .. }) = result {
+            let needs_value = self.reads[index].value_bytes_max > 0;
+            if needs_value {
+                self.read_again(index, size_bytes);
+            } else {
+                self.keep(index, KeyState::without_value(version));
             }
-            KeyState::without_value(version)
         } else if let OperationResult::Answered(AttemptResult::TxRead { version, value, .. }) = result {
-            KeyState::of(version, value)
+            self.keep(index, KeyState::of(version, value));
         } else {
-            return self.fail(not_applied(&result));
-        };
-        if self.failure.is_none() {
-            self.fetched.push((read.key.clone(), state));
+            self.fail(not_applied(&result));
         }
+    }
+
+    fn keep(&mut self, index: usize, state: KeyState) {
+        if self.failure.is_none() {
+            self.fetched.push((self.reads[index].key.clone(), state));
+        }
+    }
+
+    /// Prepares another read of an omitted value of this size, with a larger limit.
+    fn read_again(&mut self, index: usize, size_bytes: u64) {
+        let read = &mut self.reads[index];
+        // A value that keeps growing would never fit a limit of its last size.
+        let factor = if read.was_omitted { 2 } else { 1 };
+        read.was_omitted = true;
+        read.value_bytes_max = usize::try_from(size_bytes).unwrap_or(usize::MAX).saturating_mul(factor);
+        self.omitted.push(index);
     }
 
     fn fail(&mut self, failure: Failure) {
         self.failure.get_or_insert(failure);
-        (self.queued, self.omitted, self.fetched) = Default::default();
+        self.queued = VecDeque::new();
+        self.omitted = Vec::new();
+        self.fetched = Vec::new();
     }
 }
 
@@ -90,21 +95,25 @@ impl Coordinator {
             && !keys.is_empty()
             && stage != Stage::Rereading
             && stage != Stage::Validating;
-        let mut is_wanted = BTreeMap::new();
+        let mut wants_value = BTreeMap::new();
         if needs_values {
             // The first step on a key decides, because later ones see what it has read or written.
             for step in &self.call.request.steps {
-                is_wanted.entry(&step.key).or_insert_with(|| !step.needs_only_version());
+                wants_value.entry(&step.key).or_insert_with(|| !step.needs_only_version());
             }
         }
-        let limit_bytes = STEP_VALUE_BYTES + CALL_VALUE_BYTES / is_wanted.len().max(1);
+        let limit_bytes = STEP_VALUE_BYTES + CALL_VALUE_BYTES / wants_value.len().max(1);
         let read = |key| {
-            let value_bytes_max = if is_wanted.get(&key) == Some(&true) { limit_bytes } else { 0 };
+            let value_bytes_max = if wants_value.get(&key) == Some(&true) { limit_bytes } else { 0 };
             Read { key, value_bytes_max, was_omitted: false }
         };
-        let (queued, fetched) = ((0..keys.len()).collect(), Vec::with_capacity(keys.len()));
-        let reads = keys.into_iter().map(read).collect();
-        (self.stage, self.fetch) = (stage, Some(Fetch { reads, queued, fetched, ..Fetch::default() }));
+        self.stage = stage;
+        self.fetch = Some(Fetch {
+            queued: (0..keys.len()).collect(),
+            fetched: Vec::with_capacity(keys.len()),
+            reads: keys.into_iter().map(read).collect(),
+            ..Fetch::default()
+        });
         self.continue_fetch();
     }
 
@@ -141,6 +150,7 @@ impl Coordinator {
         self.continue_fetch();
     }
 
+    /// Takes the round's next step: reserves memory for the omitted values, submits queued reads, or ends the round.
     fn continue_fetch(&mut self) {
         let Some(fetch) = &mut self.fetch else { return };
         if fetch.failure.is_none() {

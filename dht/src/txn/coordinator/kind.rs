@@ -57,18 +57,14 @@ impl CommitKind {
 impl Coordinator {
     /// The action that decides the commit. `accesses` are those in the decision partition.
     pub(super) fn conclusion(&self, accesses: Accesses) -> Action {
-        let (tx, participants) = (self.tx, self.participants.iter().map(|p| p.id).collect());
+        let tx = self.tx;
+        let participants = self.participants.iter().map(|participant| participant.id).collect();
         let ticket = match self.kind {
             CommitKind::WithPoint { id, point } => {
-                let (ticket, collection) =
-                    (OnceTicket { id, point: point.position }, self.call.request.collection().cloned());
-                return Action::ConcludeOnce(Box::new(OnceConclusion {
-                    ticket,
-                    tx,
-                    participants,
-                    accesses,
-                    collection,
-                }));
+                let ticket = OnceTicket { id, point: point.position };
+                let collection = self.call.request.collection().cloned();
+                let conclusion = OnceConclusion { ticket, tx, participants, accesses, collection };
+                return Action::ConcludeOnce(Box::new(conclusion));
             }
             CommitKind::WithId { id, is_repeated } => {
                 Some(CommitTicket { id, read: self.read_point(self.decider), is_repeated })

@@ -14,7 +14,7 @@ use messages::api::Failure;
 use messages::message::{AttemptResult, Rejection};
 use messages::tx::KeyState;
 use ring::PartitionId;
-use store::transaction::access::{Access, Evaluation, KeyAccess};
+use store::transaction::access::{Access, Evaluation};
 use store::{Action, CommandResult, Index, ObservedState, Record, TxId};
 
 impl Coordinator {
@@ -23,7 +23,7 @@ impl Coordinator {
         if let Err(failure) = self.plan() {
             return self.fail(failure);
         }
-        if !self.participants.iter().any(|p| self.needs_locks(p)) {
+        if !self.participants.iter().any(|participant| self.needs_locks(participant)) {
             self.decide();
         } else if !self.call.overwritten.is_empty() {
             // The conflict is certain, so locks would only delay others.
@@ -59,19 +59,35 @@ impl Coordinator {
     /// An undecided transaction, and the partitions that may have its locks.
     pub(in crate::txn) fn held_locks(&self) -> Option<(TxId, impl Iterator<Item = PartitionId>)> {
         let tx = self.tx?;
-        self.phase()?;
-        Some((tx, self.participants.iter().filter(|p| p.may_hold_locks).map(|p| p.id)))
+        let has_outcome = self.phase().is_none();
+        if has_outcome {
+            return None;
+        }
+        let locked = self.participants.iter().filter(|participant| participant.may_hold_locks);
+        Some((tx, locked.map(|participant| participant.id)))
     }
 
     fn request_locks(&mut self, has_decider_answered: bool) {
-        let unlocked = self.participants.iter().enumerate().filter(|(_, p)| self.needs_locks(p));
-        // Keys that were not read cannot conflict, so they stay free for others while large values are sent.
-        let is_large = |p: &Participant| p.size_bytes() >= self.large_bytes_min;
-        let has_large = unlocked.clone().any(|(_, p)| is_large(p));
-        let mut requests: Operations = unlocked
-            .filter(|(_, p)| !has_large || is_large(p) || p.keys.iter().any(|k| k.seen != ObservedState::Any))
-            .map(|(i, p)| (i, p.id, self.lock_request(p)))
-            .collect();
+        let is_large = |participant: &Participant| participant.size_bytes() >= self.large_bytes_min;
+        let has_read_keys = |participant: &Participant| {
+            participant.keys.iter().any(|planned| planned.seen != ObservedState::Any)
+        };
+        let sends_large_values = self
+            .participants
+            .iter()
+            .any(|participant| self.needs_locks(participant) && is_large(participant));
+        let mut requests = Operations::new();
+        for (index, participant) in self.participants.iter().enumerate() {
+            if !self.needs_locks(participant) {
+                continue;
+            }
+            // Keys that were not read cannot conflict, so they stay free for others while large values are sent. The next round
+            // locks them.
+            let is_postponed = sends_large_values && !is_large(participant) && !has_read_keys(participant);
+            if !is_postponed {
+                requests.push((index, participant.id, self.lock_request(participant)));
+            }
+        }
         // A request may take its locks even if no answer arrives.
         for (index, ..) in &requests {
             self.participants[*index].may_hold_locks = true;
@@ -89,10 +105,13 @@ impl Coordinator {
     }
 
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
-        let (tx, mut keys) = (self.tx.expect("locks are requested with an id"), participant.keys.clone());
+        let tx = self.tx.expect("locks are requested with an id");
+        let mut keys = participant.keys.clone();
         if participant.id == self.decider {
             // The decision partition's writes travel with the conclusion, so `Access::Reserve` locks the keys without intents.
-            keys.iter_mut().filter(|k| k.access != Access::Read).for_each(|k| k.access = Access::Reserve);
+            for written in keys.iter_mut().filter(|planned| planned.access != Access::Read) {
+                written.access = Access::Reserve;
+            }
         }
         GatewayOp::Execute(Action::Prepare { tx, accesses: Box::new(self.accesses(keys)) })
     }
@@ -100,18 +119,22 @@ impl Coordinator {
     /// Records what a partition has answered about a participant's keys.
     pub(super) fn record_answer(&mut self, index: usize, version: Index, reads: &[Record]) {
         let keys = &mut self.participants[index].keys;
-        self.versions
-            .extend(keys.iter().filter(|k| k.access != Access::Read).map(|k| (k.key.clone(), version)));
-        for (k, read) in keys.iter_mut().filter(|k| k.wants_value).zip(reads) {
-            k.wants_value = false;
-            self.log.replace_read(&k.key, KeyState::of(read.version, read.value.clone()));
+        let written = keys.iter().filter(|planned| planned.access != Access::Read);
+        self.versions.extend(written.map(|planned| (planned.key.clone(), version)));
+        for (planned, read) in keys.iter_mut().filter(|planned| planned.wants_value).zip(reads) {
+            planned.wants_value = false;
+            self.log.replace_read(&planned.key, KeyState::of(read.version, read.value.clone()));
         }
     }
 
+    /// Handles a round of lock requests or of write intents.
     pub(super) fn on_locked(&mut self, round: Round) -> Result<(), Failure> {
-        let (mut changed, mut locked, mut failure) = (None, Vec::new(), None);
+        let mut failure = None;
+        let mut changed_keys = None;
+        let mut blocked_keys = Vec::new();
         for (index, result) in round {
-            let (answer, participant) = (applied(&result), &mut self.participants[index]);
+            let answer = applied(&result);
+            let participant = &mut self.participants[index];
             if let Some(CommandResult::Evaluated(evaluated)) = answer {
                 participant.evaluation = Some(evaluated.evaluation);
                 if !self.call.request.commit {
@@ -120,6 +143,7 @@ impl Coordinator {
                 self.record_answer(index, evaluated.point.version, &evaluated.reads);
                 continue;
             } else if matches!(result, OperationResult::Answered(AttemptResult::TxStatus(_))) {
+                // This read has only tested the decision partition for a quorum.
                 continue;
             }
             // A request that has failed for certain has locked nothing. But write intents are sent to
@@ -127,34 +151,46 @@ impl Coordinator {
             participant.may_hold_locks =
                 self.stage == Stage::WritingIntents || matches!(result, OperationResult::Unknown(_));
             if let Some(CommandResult::Conflict(keys)) = answer {
-                changed.get_or_insert_with(Vec::new).extend_from_slice(keys);
+                changed_keys.get_or_insert_with(Vec::new).extend_from_slice(keys);
             } else if result == OperationResult::Rejected(Rejection::Locked) {
                 // The rejection names no key, so the first one stands for the partition.
-                locked.extend(participant.keys.first().map(|k| k.key.clone()));
+                blocked_keys.extend(participant.keys.first().map(|planned| planned.key.clone()));
             } else {
                 failure = Some(not_applied(&result));
             }
         }
-        match (failure, changed) {
-            (Some(failure), _) => return Err(failure),
-            (None, Some(changed)) => self.on_changed(changed),
-            (None, None) if !locked.is_empty() => self.on_interrupted(locked),
-            (None, None) if self.stage == Stage::WritingIntents => self.decide(),
-            (None, None) => self.on_granted(),
+        if let Some(failure) = failure {
+            return Err(failure);
+        }
+        if let Some(keys) = changed_keys {
+            self.on_changed(keys);
+        } else if !blocked_keys.is_empty() {
+            self.on_interrupted(blocked_keys);
+        } else if self.stage == Stage::WritingIntents {
+            self.decide();
+        } else {
+            self.on_granted();
         }
         Ok(())
     }
 
+    /// Continues after a round in which all requested locks were granted.
     fn on_granted(&mut self) {
         // If a partition has refused a change, or found the values too large, the coordinator has to execute the steps itself.
-        let is_incomplete = |p: &Participant| p.evaluation.is_some_and(|e| e != Evaluation::Complete);
+        let is_incomplete =
+            |participant: &Participant| participant.evaluation.is_some_and(|e| e != Evaluation::Complete);
         self.call.locks_decider |= self.participants.iter().any(is_incomplete);
-        if self.participants.iter().any(|p| self.needs_locks(p)) {
-            self.request_locks(false);
+        if self.participants.iter().any(|participant| self.needs_locks(participant)) {
+            let has_decider_answered = false;
+            self.request_locks(has_decider_answered);
         } else if self.results.is_none() && self.call.locks_decider {
             // The steps are not executed yet. Every key is now locked, so the coordinator can read the values and execute them.
-            let unread = self.participants.iter().flat_map(|p| &p.keys).filter(|k| k.wants_value);
-            self.read(Stage::ReadingLocked, unread.map(|k| k.key.clone()).collect());
+            let unread = self
+                .participants
+                .iter()
+                .flat_map(|participant| &participant.keys)
+                .filter(|planned| planned.wants_value);
+            self.read(Stage::ReadingLocked, unread.map(|planned| planned.key.clone()).collect());
         } else if self.versions.is_empty() && self.call.locks_decider && !self.kind.always_concludes() {
             // No key is written, because `versions` has one entry for each that may be. So there is no decision to log.
             self.confirm();
@@ -183,23 +219,32 @@ impl Coordinator {
     fn write_intents(&mut self) -> Result<(), Failure> {
         // The decision partition gets its writes with the conclusion, and so needs no intents.
         let decider = self.decider;
-        for Participant { id, keys, evaluation, .. } in &mut self.participants {
-            let has_intent = |k: &KeyAccess| match k.access {
-                Access::Read | Access::Write(_) | Access::Rewrite(_) => true,
-                Access::Update(_) => *evaluation == Some(Evaluation::Complete),
-                Access::Reserve => false,
-            };
-            keys.retain_mut(|k| {
-                let is_missing = *id == decider || !has_intent(k);
+        for participant in &mut self.participants {
+            let is_decider = participant.id == decider;
+            let has_computed_updates = participant.evaluation == Some(Evaluation::Complete);
+            participant.keys.retain_mut(|planned| {
+                let has_intent = match planned.access {
+                    Access::Read | Access::Write(_) | Access::Rewrite(_) => true,
+                    Access::Update(_) => has_computed_updates,
+                    Access::Reserve => false,
+                };
+                planned.access = self.log.access(&planned.key);
+                planned.wants_value = false;
                 // The key is locked, so its version needs no second comparison.
-                (k.seen, k.access, k.wants_value) = (ObservedState::Any, self.log.access(&k.key), false);
-                is_missing && k.access != Access::Read
+                planned.seen = ObservedState::Any;
+                planned.access != Access::Read && (is_decider || !has_intent)
             });
         }
         self.check_sizes()?;
-        let writers =
-            self.participants.iter().enumerate().filter(|(_, p)| p.id != decider && !p.keys.is_empty());
-        self.submit(Stage::WritingIntents, writers.map(|(i, p)| (i, p.id, self.lock_request(p))).collect());
+        let writers = self
+            .participants
+            .iter()
+            .enumerate()
+            .filter(|(_, participant)| participant.id != decider && !participant.keys.is_empty());
+        let requests = writers
+            .map(|(index, participant)| (index, participant.id, self.lock_request(participant)))
+            .collect();
+        self.submit(Stage::WritingIntents, requests);
         Ok(())
     }
 }

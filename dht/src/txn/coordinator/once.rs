@@ -38,7 +38,8 @@ impl Coordinator {
             Err(denial) => {
                 // The conclusion has recorded this denial itself, so no fence is needed. The client can use the entry's
                 // position as the point of its next commit.
-                (self.is_fenced, self.next_position) = (true, Some(concluded.evaluated.point));
+                self.is_fenced = true;
+                self.next_position = Some(concluded.evaluated.point);
                 self.end(TxOutcome::Denied(Denial::Collection(denial)));
                 Ok(())
             }
@@ -58,8 +59,12 @@ impl Coordinator {
             return self.outputs.push_back(CoordinatorOutput::Reply(reply));
         }
         // The inquiry logs the fence before it replies. If an earlier sending has committed, it reports that instead.
-        let (question, deciders) = (Question::FenceOnce(ticket), [self.decider].into());
-        let inquiry = Inquiry { question, deciders, reply, results: Vec::new() };
+        let inquiry = Inquiry {
+            question: Question::FenceOnce(ticket),
+            deciders: [self.decider].into(),
+            reply,
+            results: Vec::new(),
+        };
         self.outputs.push_back(CoordinatorOutput::Inquire(Box::new(inquiry)));
     }
 }

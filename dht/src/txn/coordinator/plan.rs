@@ -55,23 +55,24 @@ impl Coordinator {
         let keys = self.key_accesses();
         // `Access::Reserve` locks a key whose new value the coordinator computes. It then executes all steps itself, and so has
         // to read the decision partition's keys under locks too.
-        self.call.locks_decider |= keys.iter().any(|k| k.access == Access::Reserve);
+        self.call.locks_decider |= keys.iter().any(|planned| planned.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
         if self.kind.point().is_some() {
             // `start` has taken the decision partition from the point. It is a participant even if it has none of the plain
             // keys.
             by_partition.insert(self.decider, Vec::new());
         } else {
-            let writes = || keys.iter().filter(|k| k.access != Access::Read).map(|k| &k.key);
-            let deciding_key = self.deciding_key(writes).or(keys.first().map(|k| &k.key));
+            let writes =
+                || keys.iter().filter(|planned| planned.access != Access::Read).map(|planned| &planned.key);
+            let deciding_key = self.deciding_key(writes).or(keys.first().map(|planned| &planned.key));
             self.decider = deciding_key.map_or(PartitionId(0), |key| self.partition(key));
             // A transaction without writes logs no decision, which is the entry that would compare the decision partition's
             // keys. So those keys are locked like the others.
-            self.call.locks_decider |= keys.iter().all(|k| k.access == Access::Read);
+            self.call.locks_decider |= keys.iter().all(|planned| planned.access == Access::Read);
         }
-        for k in keys {
-            self.log.add_unread(&k.key);
-            by_partition.entry(self.partition(&k.key)).or_default().push(k);
+        for planned in keys {
+            self.log.add_unread(&planned.key);
+            by_partition.entry(self.partition(&planned.key)).or_default().push(planned);
         }
         let participant = |(id, keys)| Participant { id, keys, may_hold_locks: false, evaluation: None };
         self.participants = by_partition.into_iter().map(participant).collect();
@@ -85,21 +86,15 @@ impl Coordinator {
         W: Iterator<Item = &'a Key>,
     {
         let logged = &self.call.request.log.entries;
-        writes().find(|key| logged.contains_key(*key)).or(logged.keys().next()).or_else(|| writes().next())
+        let first_logged_write = writes().find(|key| logged.contains_key(*key));
+        first_logged_write.or(logged.keys().next()).or_else(|| writes().next())
     }
 
     /// The access to each key, in order: from the log, and from the steps unless they are executed.
     fn key_accesses(&self) -> Vec<KeyAccess> {
         let logged = self.log.entries.iter().map(|(key, entry)| {
-            (
-                key,
-                KeyAccess {
-                    key: key.clone(),
-                    seen: entry.seen,
-                    access: self.log.access(key),
-                    wants_value: false,
-                },
-            )
+            let access = self.log.access(key);
+            (key, KeyAccess { key: key.clone(), seen: entry.seen, access, wants_value: false })
         });
         // Results exist once the steps are executed. The log then has all their reads and writes.
         if self.results.is_some() {
@@ -107,59 +102,75 @@ impl Coordinator {
         }
         let mut keys: BTreeMap<&Key, KeyAccess> = logged.collect();
         for step in &self.call.request.steps {
-            let k = keys.entry(&step.key).or_insert_with(|| KeyAccess {
+            let planned = keys.entry(&step.key).or_insert_with(|| KeyAccess {
                 key: step.key.clone(),
                 seen: ObservedState::Any,
                 access: Access::Read,
                 wants_value: false,
             });
-            let is_unwritten = k.access == Access::Read;
+            let is_unwritten = planned.access == Access::Read;
             // A step that follows a write of its key sees that write, and not the stored value.
-            k.wants_value |= is_unwritten && step.needs_value();
+            planned.wants_value |= is_unwritten && step.needs_value();
             if let Some(change) = &step.change {
                 // A partition evaluates only one change of a key. The coordinator computes the result of
                 // several.
-                k.access = if is_unwritten { access_of(change) } else { Access::Reserve };
+                planned.access = if is_unwritten { access_of(change) } else { Access::Reserve };
             }
         }
         keys.into_values().collect()
     }
 
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
-        let size_bytes =
-            |p: &Participant| p.size_bytes() + if p.id == self.decider { self.collection_bytes() } else { 0 };
-        let sizes = self.participants.iter().map(size_bytes);
-        limits::check_action_size(sizes.max().unwrap_or(0), self.participant_bytes_max).map_or(Ok(()), Err)
+        let entry_bytes = |participant: &Participant| {
+            let collection_bytes = if participant.id == self.decider { self.collection_bytes() } else { 0 };
+            participant.size_bytes() + collection_bytes
+        };
+        let largest_bytes = self.participants.iter().map(entry_bytes).max().unwrap_or(0);
+        match limits::check_action_size(largest_bytes, self.participant_bytes_max) {
+            Some(failure) => Err(failure),
+            None => Ok(()),
+        }
     }
 
     /// Adds the transaction's age and the limit on values to the keys of one partition.
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
-        let head_start_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0)
-            * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX));
-        // A transaction that is retried after a conflict *reserves* its keys, to queue for them (`txn::reservations`). It keeps
-        // the start time of that reservation, `reserved_us`, which already includes a head start. The time comes back from the
-        // client, in its log or its point, and can be forged. So it counts only for a call that may write, which needs the
-        // permission to write.
-        let ages = [self.log.trailer.started_us, self.kind.point().and_then(|point| point.started_us)];
-        let reserved_us =
-            if self.call.request.may_write_any_key() { ages.into_iter().flatten().min() } else { None };
+        let arrival_with_head_start_us = self.call.started_us.saturating_sub(self.head_start_us());
         Accesses {
             keys,
-            started_us: reserved_us.unwrap_or(self.call.started_us.saturating_sub(head_start_us)),
+            started_us: self.reserved_at_us().unwrap_or(arrival_with_head_start_us),
             clock_us: self.call.started_us,
             value_bytes_max: ring::to_u64(self.value_bytes_max),
         }
+    }
+
+    fn head_start_us(&self) -> u64 {
+        let per_partition_us = u64::try_from((HEAD_START + self.call.round_trip).as_micros()).unwrap_or(0);
+        per_partition_us * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX))
+    }
+
+    /// The start time of a transaction that has *reserved* its keys after a conflict, to queue for them (`txn::reservations`). It
+    /// already includes a head start.
+    fn reserved_at_us(&self) -> Option<u64> {
+        // The time comes back from the client and can be forged. So it counts only for a call that may write, which needs the
+        // permission to write.
+        if !self.call.request.may_write_any_key() {
+            return None;
+        }
+        let in_log = self.log.trailer.started_us;
+        let in_point = self.kind.point().and_then(|point| point.started_us);
+        in_log.into_iter().chain(in_point).min()
     }
 
     /// The client sessions that the commit needs. A session lets a partition apply this node's retried writes only once, and a
     /// transaction's id is a sequence number in a separate session for decisions. While the keys are being read, the result is
     /// a guess, so that the sessions can open meanwhile.
     pub(in crate::txn) fn sessions(&self) -> SmallVec<[SessionKey; 4]> {
-        let ordinary = |partition| SessionKey { partition, for_decisions: false };
-        let decisions = |partition| SessionKey { partition, for_decisions: true };
         if self.is_allocating_id() {
-            let locked = self.participants.iter().filter(|p| self.needs_locks(p));
-            return locked.map(|p| ordinary(p.id)).chain([decisions(self.decider)]).collect();
+            let locked = self.participants.iter().filter(|participant| self.needs_locks(participant));
+            return locked
+                .map(|participant| SessionKey::ordinary(participant.id))
+                .chain([SessionKey::decisions(self.decider)])
+                .collect();
         }
         let request = &self.call.request;
         // There is nothing to open in advance if the call does not commit, if its commit is already planned (one that needs
@@ -167,16 +178,19 @@ impl Coordinator {
         if !request.commit || !self.participants.is_empty() || self.is_done() {
             return SmallVec::new();
         }
-        let of_first_write = || Some(self.partition(request.possible_writes().min()?));
-        // Without a point or a write, the call usually only reads, which needs no session.
-        let Some(decider) = self.kind.point().map(|point| point.partition).or_else(of_first_write) else {
+        let decider = if let Some(point) = self.kind.point() {
+            point.partition
+        } else if let Some(first_written) = request.possible_writes().min() {
+            self.partition(first_written)
+        } else {
+            // The call usually only reads, which needs no session.
             return SmallVec::new();
         };
         let partitions: BTreeSet<PartitionId> =
             request.keys().map(|key| self.partition(key)).chain([decider]).collect();
         // A commit within one partition usually takes no locks, and then needs no transaction id.
-        let decider = (partitions.len() > 1).then(|| decisions(decider));
-        partitions.into_iter().map(ordinary).chain(decider).collect()
+        let for_decision = (partitions.len() > 1).then(|| SessionKey::decisions(decider));
+        partitions.into_iter().map(SessionKey::ordinary).chain(for_decision).collect()
     }
 }
 

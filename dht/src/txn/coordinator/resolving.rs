@@ -105,8 +105,8 @@ impl Coordinator {
     /// The partitions in which an earlier sending may have recorded the id.
     fn possible_deciders(&self) -> BTreeSet<PartitionId> {
         let request = &self.call.request;
-        let (writes, first_written) =
-            (request.possible_writes().collect::<BTreeSet<_>>(), self.log.written_keys().next());
+        let writes: BTreeSet<&Key> = request.possible_writes().collect();
+        let first_written = self.log.written_keys().next();
         // This repeats the choice of `plan`. With keys outside the client's log, that chooses before the steps are executed.
         // Otherwise it chooses afterwards, which is when `results` is set.
         let keys: Vec<&Key> = if request.has_new_keys() {
