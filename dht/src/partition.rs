@@ -60,7 +60,7 @@ use messages::link::size::{log_size_estimate, size_estimate};
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::trace::Trace;
 use messages::verify::Provenance;
-use paxos::{Index, Outbox, Replica};
+use paxos::{EntryPayload, Index, Outbox, Replica};
 use points::KeptPoints;
 use proposals::Proposals;
 pub(crate) use quota::SERVICE_REGISTRY;
@@ -104,6 +104,11 @@ impl AttemptCaller {
             promise_count: 0,
             is_traced: false,
         }
+    }
+
+    /// Whether both have sent attempts of one operation.
+    pub(crate) fn is_same_operation(self, other: AttemptCaller) -> bool {
+        self.node.id == other.node.id && self.operation == other.operation
     }
 
     pub(crate) fn respond(self, ctx: &mut Context, outcome: AttemptResult) {
@@ -314,7 +319,8 @@ impl Partition {
 
     /// Takes the records of a snapshot that the log has just installed.
     pub(crate) fn replace_records(&mut self, records: Records, source: NodeId) {
-        (self.records, self.indexes) = (records, Indexes::default());
+        self.records = records;
+        self.indexes = Indexes::default();
         self.provenance = Provenance::CopyOf(source);
         self.hashing = Hashing::default();
         self.records.change_log = ChangeLog::starting_at(self.log.chosen());
@@ -323,20 +329,23 @@ impl Partition {
     /// The numbers of pending reads, proposals and blocked requests, for debugging.
     #[cfg(feature = "test-hooks")]
     pub(crate) fn describe_waiting(&self) -> String {
-        let d = &self.pending;
+        let pending = &self.pending;
         format!(
             "{}/{}/{} {:?}",
-            d.reads.len(),
-            d.proposals.len(),
-            d.blocked.len() + d.locks.len(),
-            d.proposals.any_key()
+            pending.reads.len(),
+            pending.proposals.len(),
+            pending.blocked.len() + pending.locks.len(),
+            pending.proposals.any_key()
         )
     }
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_client_command = |c: &paxos::EntryPayload<Command>| matches!(c, paxos::EntryPayload::Apply(Command::Execute { action, .. }) if !writes_layout(action));
-        !self.records.is_empty() || self.log.undecided().any(|(_, e)| is_client_command(&e.command))
+        let is_client_command = |payload: &EntryPayload<Command>| {
+            let EntryPayload::Apply(Command::Execute { action, .. }) = payload else { return false };
+            !writes_layout(action)
+        };
+        !self.records.is_empty() || self.log.undecided().any(|(_, entry)| is_client_command(&entry.command))
     }
 
     /// The replica's current keys and memory usage.
@@ -387,8 +396,9 @@ impl Partition {
             return AttemptEffect::Nothing;
         }
         let is_edit = matches!(&op, PartitionOp::Execute(_, action) if action.edit().is_some());
-        self.collection_operations +=
-            u64::from(is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex));
+        if is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex) {
+            self.collection_operations += 1;
+        }
         match op {
             PartitionOp::Read(key) => {
                 let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX, started_us: None };
@@ -465,9 +475,12 @@ impl Partition {
             self.pending.holds.waiting.push((Some(caller), command));
             return AttemptEffect::Nothing;
         }
-        let (name, bytes) = (ProposalKey::of(&command), command.size_bytes() + command.amplification_bytes());
+        let proposal_key = ProposalKey::of(&command);
+        let bytes = command.size_bytes() + command.amplification_bytes();
         // If a proposal with this key is still undecided, the caller waits for that entry instead of adding another.
-        if name.is_some_and(|name| self.pending.proposals.join(name, caller)) {
+        if let Some(key) = proposal_key
+            && self.pending.proposals.join(key, caller)
+        {
             return AttemptEffect::Nothing;
         }
         let (work_bytes, recorded_bytes) = if let Command::Execute { action, .. } = &command {
@@ -477,7 +490,7 @@ impl Partition {
         };
         self.spend_write_credit(&command);
         // The gateway can take these results from its own replica, see `own_entry`.
-        let is_awaited = matches!(name, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
+        let is_awaited = matches!(proposal_key, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
         let Some(index) = self.log.propose(command) else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
@@ -494,8 +507,8 @@ impl Partition {
         }
         ctx.count_for_batch(bytes);
         self.trace = self.trace.or(ctx.trace);
-        if let Some(name) = name {
-            self.pending.proposals.begin(name, index, caller);
+        if let Some(key) = proposal_key {
+            self.pending.proposals.begin(key, index, caller);
         }
         AttemptEffect::Proposed
     }
@@ -531,7 +544,7 @@ impl Partition {
     pub(crate) fn replay_decided(&mut self) -> usize {
         let mut work_bytes = 0;
         while let Some((index, entry)) = self.log.next_decided() {
-            let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
+            let EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
             if !self.log.is_stale(&entry) {
                 self.records.apply(index, command);
@@ -544,11 +557,12 @@ impl Partition {
 
     /// Applies the decided entries and replies to their callers. Returns the work that this took.
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
-        let (mut work_bytes, mut have_locks_changed) = (0, false);
+        let mut work_bytes = 0;
+        let mut have_locks_changed = false;
         let mut index_steps = ctx.config.settle_steps();
         while let Some((index, entry)) = self.log.next_decided() {
             self.hash_if_due(index - 1);
-            let paxos::EntryPayload::Apply(command) = &entry.command else { continue };
+            let EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
             // An election has recovered this entry from a deposed leader. It was never acknowledged, and all replicas skip it.
             if self.log.is_stale(&entry) {
@@ -573,18 +587,7 @@ impl Partition {
             } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
                 ctx.local_results.push_back((self.id, own, answer.clone()));
             }
-            let end = |key| self.pending.proposals.end(key, index, is_final(&answer));
-            let Some(callers) = ProposalKey::of(command).and_then(end) else {
-                continue;
-            };
-            for &caller in &callers {
-                // The entry met a key lock and had no effect, so the write goes through the queue for locks again.
-                if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (&answer, command) {
-                    self.execute(ctx, caller, *seq, action.clone());
-                } else if !learns_result_locally(&self.log, caller, index, command, &answer) {
-                    caller.respond_applied(ctx, &answer);
-                }
-            }
+            self.answer_callers(ctx, index, command, &answer);
         }
         self.hash_if_due(self.log.chosen());
         if have_locks_changed {
@@ -596,6 +599,20 @@ impl Partition {
         work_bytes
     }
 
+    /// Passes the result of an applied entry to the callers that wait for it here.
+    fn answer_callers(&mut self, ctx: &mut Context, index: Index, command: &Command, answer: &CommandResult) {
+        let Some(key) = ProposalKey::of(command) else { return };
+        let Some(callers) = self.pending.proposals.end(key, index, is_final(answer)) else { return };
+        for &caller in &callers {
+            // The entry met a key lock and had no effect, so the write goes through the queue for locks again.
+            if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (answer, command) {
+                self.execute(ctx, caller, *seq, action.clone());
+            } else if !learns_result_locally(&self.log, caller, index, command, answer) {
+                caller.respond_applied(ctx, answer);
+            }
+        }
+    }
+
     /// Identifies an applied command whose result the gateway on this node can take from this replica. That saves
     /// a round trip if the replica learns decisions before the leader does.
     fn own_entry(&self, me: NodeId, command: &Command, answer: &CommandResult) -> Option<OwnEntry> {
@@ -603,7 +620,7 @@ impl Partition {
             return (gateway == me).then(|| OwnEntry::OpenSession { nonce, leader: self.log.leader() });
         }
         let Command::Execute { seq, .. } = command else { return None };
-        let is_own = self.records.sessions().get(seq.session).is_some_and(|t| t.gateway == me);
+        let is_own = self.records.sessions().get(seq.session).is_some_and(|session| session.gateway == me);
         (is_own && is_final(answer)).then_some(OwnEntry::Execute(*seq))
     }
 
@@ -611,16 +628,21 @@ impl Partition {
     pub(crate) fn fail_pending(&mut self, ctx: &mut Context) {
         self.expiry.reset(&mut ctx.garbage);
         self.led_until = self.led_until.map(|end| end.min(ctx.now));
-        (self.proposed_bytes, self.undecided) = (0, UndecidedWork::default());
+        self.proposed_bytes = 0;
+        self.undecided = UndecidedWork::default();
         let pending = core::mem::take(&mut self.pending);
         pending.holds.reject(ctx);
-        let refused =
-            pending.reads.into_iter().map(|r| r.caller).chain(pending.blocked.into_iter().map(|b| b.caller));
-        let refused = refused.chain(pending.locks.into_callers()).chain(pending.reservations.into_callers());
-        let refused = refused.chain(pending.watches.into_iter().map(|f| f.caller));
-        let refused = refused.chain(pending.large_watches.into_iter().map(|watch| watch.caller));
-        let refused = refused.chain(pending.finds.into_iter().map(|(caller, _)| caller));
-        let refused = refused.chain(pending.finishes.into_iter().map(|finish| finish.caller));
+        let refused = pending
+            .reads
+            .into_iter()
+            .map(|read| read.caller)
+            .chain(pending.blocked.into_iter().map(|read| read.caller))
+            .chain(pending.locks.into_callers())
+            .chain(pending.reservations.into_callers())
+            .chain(pending.watches.into_iter().map(|watch| watch.caller))
+            .chain(pending.large_watches.into_iter().map(|watch| watch.caller))
+            .chain(pending.finds.into_iter().map(|(caller, _)| caller))
+            .chain(pending.finishes.into_iter().map(|finish| finish.caller));
         for caller in refused {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
         }

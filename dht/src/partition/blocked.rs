@@ -107,17 +107,16 @@ impl Partition {
     pub(crate) fn on_tx_status(&mut self, ctx: &mut Context, tx: TxId, status: TxStatus, checked_at: Time) {
         // While the transaction is pending, the old value is correct, but a caller that waits for locks wants the outcome. The
         // status says nothing about a read that arrived after the check began.
-        let is_answerable = |b: &mut BlockedRead| {
+        let is_answerable = |blocked: &mut BlockedRead| {
             let tells_value = match status {
                 TxStatus::Committed => true,
-                TxStatus::Pending => !b.caller.waits_for_locks,
+                TxStatus::Pending => !blocked.caller.waits_for_locks,
                 TxStatus::Aborted => false,
             };
-            b.tx == tx && b.since < checked_at && tells_value
+            blocked.tx == tx && blocked.since < checked_at && tells_value
         };
-        for BlockedRead { caller, read, .. } in
-            self.pending.blocked.extract_if(.., is_answerable).collect::<Vec<_>>()
-        {
+        let answerable: Vec<BlockedRead> = self.pending.blocked.extract_if(.., is_answerable).collect();
+        for BlockedRead { caller, read, .. } in answerable {
             let state = self.records.lookup(&read.key);
             if state.lock.is_some_and(|lock| lock.tx == tx) {
                 caller.respond(ctx, self.read_result(&read, &state, status));
@@ -135,7 +134,7 @@ impl Partition {
     /// those locks when the reads arrived, so the reads need no further leadership check, during which the next transaction
     /// would block them again.
     pub(super) fn unblock_reads(&mut self, ctx: &mut Context, tx: TxId) {
-        for blocked in self.pending.blocked.extract_if(.., |b| b.tx == tx).collect::<Vec<_>>() {
+        for blocked in self.pending.blocked.extract_if(.., |blocked| blocked.tx == tx).collect::<Vec<_>>() {
             self.read_key(ctx, blocked.caller, blocked.read);
         }
     }
@@ -143,7 +142,7 @@ impl Partition {
     /// Rejects the reads that have waited for `wait_max`.
     pub(crate) fn reject_late_reads(&mut self, ctx: &mut Context, wait_max: Duration) {
         let now = ctx.now;
-        for blocked in self.pending.blocked.extract_if(.., |b| now.since(b.since) > wait_max) {
+        for blocked in self.pending.blocked.extract_if(.., |blocked| now.since(blocked.since) > wait_max) {
             blocked.caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
     }

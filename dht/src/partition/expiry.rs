@@ -59,10 +59,18 @@ pub(super) struct Expiry {
 /// The checkpoints for a planned end of the term.
 #[derive(Clone, Copy, Debug)]
 struct Handover {
+    /// When the first and the latest checkpoint were proposed.
     first_at: Time,
     last_at: Time,
     /// The last entry of the checkpoint that was proposed at `last_at`.
     index: Index,
+}
+
+impl Handover {
+    /// Whether its latest checkpoint is so long ago that a further one belongs to another handover.
+    fn has_lapsed(&self, now: Time) -> bool {
+        now.since(self.last_at) > self.last_at.since(self.first_at) + 4 * HANDOVER_AGE_MIN
+    }
 }
 
 impl Expiry {
@@ -96,11 +104,12 @@ impl Partition {
         if self.expiry.is_started || !self.log.is_serving() || self.records.is_restoring() {
             return;
         }
-        let (applied, interval) =
-            (self.records.version_at(self.log.chosen()), ctx.config.ttl_checkpoint_interval);
+        let applied = self.records.version_at(self.log.chosen());
+        let interval = ctx.config.ttl_checkpoint_interval;
         let mut timers = ExpiryTimers::start(ctx.running_time, &self.records, applied, interval);
         timers.continue_samples(core::mem::take(&mut self.expiry.earlier_samples));
-        (self.expiry.is_started, self.expiry.timers) = (true, (!timers.is_empty()).then(|| Box::new(timers)));
+        self.expiry.is_started = true;
+        self.expiry.timers = if timers.is_empty() { None } else { Some(Box::new(timers)) };
     }
 
     /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
@@ -109,11 +118,8 @@ impl Partition {
         let (version, _) = self.records.expiring().get(key)?;
         if self.expiry.is_started && self.log.is_serving() {
             // A key has no timer once its expiry is proposed, and then no time left.
-            Some(
-                self.expiry
-                    .remaining(ctx, &self.records, &Expiring::Key(key.clone(), *version))
-                    .unwrap_or(Duration::ZERO),
-            )
+            let expiring = Expiring::Key(key.clone(), *version);
+            Some(self.expiry.remaining(ctx, &self.records, &expiring).unwrap_or(Duration::ZERO))
         } else {
             self.records.logged_ttl_ms(key).map(Duration::from_millis)
         }
@@ -146,10 +152,11 @@ impl Partition {
     /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged.
     pub(super) fn renew(&mut self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<Index, Rejection> {
         let collection = self.records.collections().get(name);
-        let (mut checkpointed, mut index) = (Vec::new(), 0);
+        let mut checkpointed = Vec::new();
+        let mut index = 0;
         for (id, lease) in ids.iter().filter_map(|id| Some((*id, collection.lease(*id)?))) {
-            let (timers, expiring) =
-                (self.expiry.timers(&ctx.config), Expiring::Lease(name.clone(), id, lease.granted));
+            let timers = self.expiry.timers(&ctx.config);
+            let expiring = Expiring::Lease(name.clone(), id, lease.granted);
             timers.resume(ctx.running_time, &self.records, &expiring);
             index = index.max(timers.renewal_index(&expiring));
             if timers.is_checkpointed(&expiring) {
@@ -163,9 +170,7 @@ impl Partition {
             return Ok(index);
         }
         let commands = lease_checkpoints(name, &checkpointed, round_bytes_max(&ctx.config));
-        if self.pending.holds.is_active()
-            || !commands.into_iter().all(|command| self.propose_internal(command))
-        {
+        if self.pending.holds.is_active() || !self.propose_all(commands) {
             return Err(Rejection::Busy);
         }
         for LeaseCheckpoint { lease, granted, .. } in checkpointed {
@@ -173,6 +178,11 @@ impl Partition {
             self.expiry.timers(&ctx.config).on_renewal_proposed(&expiring, self.log.last());
         }
         Ok(self.log.last())
+    }
+
+    /// Proposes commands until the log refuses one. Returns whether it has accepted all.
+    fn propose_all(&mut self, commands: impl IntoIterator<Item = Command>) -> bool {
+        commands.into_iter().all(|command| self.propose_internal(command))
     }
 
     /// The plain keys to which a command may give a TTL, with their new versions. The command is not applied yet.
@@ -327,7 +337,9 @@ impl Partition {
             for command in timers.more_checkpoints(&self.records, round_bytes_max(&ctx.config)) {
                 self.propose_internal(command);
             }
-            (self.expiry.checkpoint_index, *steps) = (self.log.last(), 0);
+            self.expiry.checkpoint_index = self.log.last();
+            // A round takes the rest of the slice.
+            *steps = 0;
         }
     }
 
@@ -372,7 +384,7 @@ impl Partition {
     /// The time of the next expiry, or timeout of a parked watch or a hold.
     #[inline]
     pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
-        let running_time = self.expiry.timers.as_ref().and_then(|timers| {
+        let timer_due = self.expiry.timers.as_ref().and_then(|timers| {
             let not_before = if self.expiry.is_checking {
                 ctx.running_time + POLL_INTERVAL
             } else {
@@ -381,12 +393,9 @@ impl Partition {
             let deadline = timers.next_deadline().map(|at| at.max(not_before));
             deadline.into_iter().chain(timers.next_compaction(ctx.config.history_retention)).min()
         });
-        running_time
-            .map(|at| ctx.now + at.since(ctx.running_time))
-            .into_iter()
-            .chain(self.next_watch_timeout())
-            .chain(self.pending.holds.next_deadline())
-            .min()
+        // The timers use running time, and the result is by the node's clock.
+        let timer_due = timer_due.map(|at| ctx.now + at.since(ctx.running_time));
+        timer_due.into_iter().chain(self.next_watch_timeout()).chain(self.pending.holds.next_deadline()).min()
     }
 
     /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers parked watches that
@@ -429,8 +438,10 @@ impl Partition {
         let is_slow = ctx.running_time.since(began) > ctx.timeout(Timing::ExpiryCheck);
         let grace = ctx.timeout(Timing::Renewal);
         // Slow checks in direct succession mean a slow network. A grace period for each would prevent all expiries.
-        let previous = core::mem::replace(&mut expiry.slow_check_at, is_slow.then_some(ctx.running_time));
-        if is_slow && previous.is_none_or(|at| began.since(at) > grace + config.ping_interval) {
+        let follows_slow_check =
+            expiry.slow_check_at.is_some_and(|at| began.since(at) <= grace + config.ping_interval);
+        expiry.slow_check_at = is_slow.then_some(ctx.running_time);
+        if is_slow && !follows_slow_check {
             // The quorum was gone for too short a time to end the term. Gateways now repeat the renewals that were lost.
             expiry.paused_until = ctx.running_time + grace;
             return;
@@ -475,16 +486,12 @@ impl Partition {
         }
         let Some(timers) = &mut self.expiry.timers else { return true };
         let commands = timers.checkpoints(now, &self.records, false, round_bytes_max(&ctx.config));
-        if commands.is_empty() || !commands.into_iter().all(|command| self.propose_internal(command)) {
+        if commands.is_empty() || !self.propose_all(commands) {
             return true;
         }
-        // After a long pause this is another handover.
-        let earlier = self
-            .expiry
-            .handover
-            .filter(|h| now.since(h.last_at) <= h.last_at.since(h.first_at) + 4 * HANDOVER_AGE_MIN);
+        let earlier = self.expiry.handover.filter(|handover| !handover.has_lapsed(now));
         self.expiry.handover = Some(Handover {
-            first_at: earlier.map_or(now, |h| h.first_at),
+            first_at: earlier.map_or(now, |handover| handover.first_at),
             last_at: now,
             index: self.log.last(),
         });

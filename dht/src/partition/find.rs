@@ -53,11 +53,19 @@ pub(crate) struct RunningFind {
     filter: Option<Arc<Filter>>,
     page: FindPage,
     page_bytes: u64,
-    /// If an index has supplied candidates: those that are left, in order, and the key at which the list was cut short, if it
-    /// was.
-    candidates: Option<(VecDeque<Key>, Option<Key>)>,
+    /// Set if an index has supplied the keys to read.
+    candidates: Option<UnreadCandidates>,
     index: Option<Arc<IndexDefinition>>,
     began: Time,
+}
+
+/// The keys from an index that a find has yet to read.
+#[derive(Debug)]
+struct UnreadCandidates {
+    /// In order.
+    keys: VecDeque<Key>,
+    /// The key at which the list was cut short, if it was.
+    end: Option<Key>,
 }
 
 /// The terms that one filter's matches can have in each index. A sweep needs the same ones in every partition.
@@ -134,7 +142,7 @@ impl RunningFind {
 
     /// Whether an index has shown that nothing in the range matches.
     pub(crate) fn has_no_candidates(&self) -> bool {
-        self.candidates.as_ref().is_some_and(|(keys, end)| keys.is_empty() && end.is_none())
+        self.candidates.as_ref().is_some_and(|unread| unread.keys.is_empty() && unread.end.is_none())
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -145,7 +153,7 @@ impl RunningFind {
     pub(crate) fn held_bytes(&self) -> usize {
         self.page.found.len() * size_of::<Found>()
             + usize::try_from(self.page_bytes).unwrap_or(0)
-            + self.candidates.as_ref().map_or(0, |(keys, _)| keys.capacity() * size_of::<Key>())
+            + self.candidates.as_ref().map_or(0, |unread| unread.keys.capacity() * size_of::<Key>())
             + self.filter.as_ref().map_or(0, |filter| filter.pattern_bytes())
     }
 
@@ -161,7 +169,7 @@ impl RunningFind {
         loop {
             let (key, visited) = keys.next()?;
             // A page reads at least one key, so that the next one starts later (invariant 1).
-            if self.is_full() || *work_left == 0 && self.page.keys_read > 0 {
+            if self.is_full() || (*work_left == 0 && self.page.keys_read > 0) {
                 return Some(key.clone());
             }
             self.page.keys_read += 1;
@@ -193,11 +201,10 @@ impl RunningFind {
 impl Partition {
     /// Queues a find for the node's time slices.
     pub(super) fn begin_find(&mut self, ctx: &mut Context, caller: AttemptCaller, mut query: FindQuery) {
-        let is_same = |(earlier, _): &&mut (AttemptCaller, RunningFind)| {
-            (earlier.node.id, earlier.operation) == (caller.node.id, caller.operation)
-        };
         // A retry takes over the work of its earlier attempt.
-        if let Some((earlier, _)) = self.pending.finds.iter_mut().find(is_same) {
+        if let Some((earlier, _)) =
+            self.pending.finds.iter_mut().find(|(earlier, _)| earlier.is_same_operation(caller))
+        {
             *earlier = caller;
             return;
         } else if ctx.find_turns.len() >= FINDS_MAX {
@@ -265,7 +272,7 @@ impl Partition {
     /// The page of a find whose last slice has returned `next`.
     pub(crate) fn finish_find(&self, ctx: &Context, mut find: RunningFind, next: Option<Key>) -> FindPage {
         // If the candidates were cut short, the next page continues where they end.
-        find.page.next = next.or(find.candidates.and_then(|(_, end)| end));
+        find.page.next = next.or(find.candidates.and_then(|unread| unread.end));
         find.page.index = find.index.map(|index| index.field.to_string());
         if find.query.collection().is_none() {
             let view = find.cut.and_then(|cut| self.at_cut(cut));
@@ -298,38 +305,34 @@ impl Partition {
         terms: &mut FilterTerms,
         work_left: &mut usize,
     ) {
-        let (Some(filter), span) = (&find.filter, &find.query.span) else { return };
+        let Some(filter) = &find.filter else { return };
+        let span = &find.query.span;
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
         // While a deletion is deferred, the keys that have changed since the revision are not all known (invariant 2).
         if collection.as_ref().is_some_and(|c| c.is_deleting() && find.page.revision < c.revision()) {
             return;
         }
+        // The index and the further candidates get half of the steps each.
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
-            let found = index.candidates(terms.of(filter, &index.definition)?, span, visits_max);
-            *work_left = work_left
-                .saturating_sub(STEP_WORK_BYTES * found.as_ref().map_or(visits_max, |c| c.keys.len()));
+            let ranges = terms.of(filter, &index.definition)?;
+            let found = index.candidates(ranges, span, visits_max);
+            let visits = found.as_ref().map_or(visits_max, |found| found.keys.len());
+            *work_left = work_left.saturating_sub(STEP_WORK_BYTES * visits);
             Some((index, found?))
         });
-        let Some((index, Candidates { mut keys, end })) =
-            usable.min_by_key(|(_, c)| (c.end.is_some(), c.keys.len()))
-        else {
-            return;
-        };
+        // A complete list is better than one that was cut short.
+        let best = usable.min_by_key(|(_, found)| (found.end.is_some(), found.keys.len()));
+        let Some((index, Candidates { mut keys, end })) = best else { return };
         // These are the further candidates of invariant 2. Taking one more than the limit shows that there are too many.
         let mut unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
             let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
             changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
+        } else if let Some(collection) = &collection {
+            collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
         } else {
-            match collection {
-                Some(collection) => {
-                    collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
-                }
-                None => {
-                    let locked = self.records.locks().filter(|(_, lock)| lock.intent != Intent::Keep);
-                    locked.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
-                }
-            }
+            let locked = self.records.locks().filter(|(_, lock)| lock.intent != Intent::Keep);
+            locked.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
         };
         unlisted.extend(index.waiting_keys().take(visits_max + 1).cloned());
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * unlisted.len());
@@ -339,7 +342,7 @@ impl Partition {
             keys.sort_unstable();
             keys.dedup();
             find.index = Some(Arc::clone(&index.definition));
-            find.candidates = Some((keys.into(), end));
+            find.candidates = Some(UnreadCandidates { keys: keys.into(), end });
         }
     }
 
@@ -352,17 +355,20 @@ impl Partition {
     ) -> Result<Option<Key>, StoreError> {
         let (span, revision) = (find.query.span.clone(), find.page.revision);
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
-        collection.iter().try_for_each(|collection| collection.check_revision(revision))?;
+        if let Some(collection) = &collection {
+            collection.check_revision(revision)?;
+        }
         let view = find.cut.and_then(|cut| self.at_cut(cut));
-        if let Some((mut keys, end)) = find.candidates.take() {
+        if let Some(UnreadCandidates { mut keys, end }) = find.candidates.take() {
             let visit = |key| match (&collection, view) {
                 (Some(collection), _) => (key, Visited::Collection(collection.version_at(key, revision))),
                 (None, Some(view)) => (key, Visited::pinned(view.get(key))),
                 (None, None) => (key, Visited::Plain(self.records.lookup(key))),
             };
             let next = find.read(ctx, keys.iter().map(visit), LOOKUP_WORK_BYTES, work_left);
-            keys.drain(..keys.partition_point(|key| next.as_ref().is_none_or(|next| key < next)));
-            find.candidates = Some((keys, end));
+            let read_count = keys.partition_point(|key| next.as_ref().is_none_or(|next| key < next));
+            keys.drain(..read_count);
+            find.candidates = Some(UnreadCandidates { keys, end });
             Ok(next)
         } else if let Some(collection) = &collection {
             let keys = collection

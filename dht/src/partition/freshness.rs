@@ -19,11 +19,17 @@ struct Confirmation {
     at: Time,
 }
 
+/// A check that has yet to confirm the replica.
+#[derive(Clone, Copy, Debug)]
+struct OpenCheck {
+    id: u64,
+    began: Time,
+}
+
 /// What the checks have shown about one replica.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// The id and time of the check that has yet to confirm the replica.
-    open: Option<(u64, Time)>,
+    open: Option<OpenCheck>,
     /// The answers to the open check: each member, with the index at which its votes end.
     reports: SmallVec<[(NodeId, Index); 3]>,
     latest: Option<Confirmation>,
@@ -43,13 +49,14 @@ impl Freshness {
 
     /// Replaces the open check.
     pub(crate) fn begin_check(&mut self, check_id: u64, now: Time) {
-        self.open = Some((check_id, now));
+        self.open = Some(OpenCheck { id: check_id, began: now });
         self.reports.clear();
     }
 
     /// Records where a member's votes end, if that answers the open check.
     pub(crate) fn record(&mut self, check_id: u64, from: NodeId, votes_end: Index) {
-        if self.open.is_some_and(|(open, _)| open == check_id) && self.reports.iter().all(|r| r.0 != from) {
+        let answers_open_check = self.open.is_some_and(|check| check.id == check_id);
+        if answers_open_check && self.reports.iter().all(|(member, _)| *member != from) {
             self.reports.push((from, votes_end));
         }
     }
@@ -58,14 +65,15 @@ impl Freshness {
 impl Partition {
     /// Concludes the open check, if this replica has caught up with the reports of a quorum.
     pub(crate) fn conclude_check(&mut self, ctx: &Context) {
-        let f = &mut self.freshness;
-        let Some((_, at)) = f.open else { return };
-        let Some(index) = self.log.decided_bound(&ctx.process, &f.reports) else { return };
+        let freshness = &mut self.freshness;
+        let Some(check) = freshness.open else { return };
+        let Some(index) = self.log.decided_bound(&ctx.process, &freshness.reports) else { return };
         let first_lock = self.records.locks().map(|(_, lock)| lock.version).min().unwrap_or(Index::MAX);
-        let previous = f.latest.replace(Confirmation { index, at });
-        f.before_locks =
-            previous.filter(|c| self.records.version_at(c.index) < first_lock).or(f.before_locks);
-        f.open = None;
+        let previous = freshness.latest.replace(Confirmation { index, at: check.began });
+        if previous.is_some_and(|previous| self.records.version_at(previous.index) < first_lock) {
+            freshness.before_locks = previous;
+        }
+        freshness.open = None;
     }
 
     /// The age of this replica, or of a key that has a write lock with the version `lock`.
@@ -76,7 +84,9 @@ impl Partition {
         let now = alone.map(|index| Confirmation { index, at: ctx.now });
         let mut newest_first =
             [now, self.freshness.latest, self.freshness.before_locks].into_iter().flatten();
-        let valid = newest_first.find(|c| lock.is_none_or(|lock| self.records.version_at(c.index) < lock))?;
+        let valid = newest_first.find(|confirmation| {
+            lock.is_none_or(|lock| self.records.version_at(confirmation.index) < lock)
+        })?;
         Some(ctx.now.since(valid.at))
     }
 }

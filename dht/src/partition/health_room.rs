@@ -41,6 +41,13 @@ pub(super) struct HealthLimits {
     services: Option<usize>,
 }
 
+/// The size limit of one of those two collections.
+struct HealthLimit<'a> {
+    stored: &'a mut Option<usize>,
+    /// The limit that would be set now: the collection's present size plus its room.
+    fresh_bytes: usize,
+}
+
 impl Partition {
     /// The memory that this replica reserves for changes of health. A restore has to fit without it.
     pub(crate) fn health_room_bytes(&self) -> usize {
@@ -48,15 +55,16 @@ impl Partition {
         if self.records.is_restoring() { 0 } else { records * RECORD_ROOM_BYTES }
     }
 
-    /// Returns the stored limit of a collection, and the limit that would be set now: its present size plus its room. Returns
-    /// `None` for any collection but the registry and `services`.
-    fn health_limit(&mut self, name: &Key) -> Option<(&mut Option<usize>, usize)> {
-        let (reserved_bytes, limit) = match name.as_bytes() {
+    /// Returns `None` for any collection but the registry and `services`.
+    fn health_limit(&mut self, name: &Key) -> Option<HealthLimit<'_>> {
+        let (reserved_bytes, stored) = match name.as_bytes() {
             SERVICE_REGISTRY => (self.health_room_bytes(), &mut self.pending.health_limits.registry),
             SERVICES => (0, &mut self.pending.health_limits.services),
             _ => return None,
         };
-        Some((limit, self.records.collections().get(name).data_bytes() + reserved_bytes + BASE_ROOM_BYTES))
+        let fresh_bytes =
+            self.records.collections().get(name).data_bytes() + reserved_bytes + BASE_ROOM_BYTES;
+        Some(HealthLimit { stored, fresh_bytes })
     }
 
     /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none of the room.
@@ -66,10 +74,10 @@ impl Partition {
         if let Some((collection, edit)) = action.edit() {
             // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit, or each deletion
             // would grant the whole room again.
-            if let Some((limit, bytes)) = self.health_limit(collection)
-                && (limit.is_none() || !edit.is_allowed_when_full())
+            if let Some(HealthLimit { stored, fresh_bytes }) = self.health_limit(collection)
+                && (stored.is_none() || !edit.is_allowed_when_full())
             {
-                *limit = Some(bytes + undecided_bytes);
+                *stored = Some(fresh_bytes + undecided_bytes);
             }
         } else if action.admin_step().is_some() || action.restores_partition() {
             // Such a step can replace a collection's contents, so the next write sets the limits from the new sizes.
@@ -85,13 +93,16 @@ impl Partition {
             return Some(Rejection::Full);
         }
         let is_serving = self.log.is_serving();
-        let Some((limit, bytes)) = self.health_limit(name) else { return Some(Rejection::Full) };
+        let Some(HealthLimit { stored, fresh_bytes }) = self.health_limit(name) else {
+            return Some(Rejection::Full);
+        };
         if !is_serving {
             // A new leader has yet to apply the last registrations.
             return Some(Rejection::Busy);
         }
         // Deletions shrink the collection and leave its limit, so they add to the room, but by no more than `FREED_BYTES_MAX`.
-        let bytes_max = *limit.insert(limit.unwrap_or(bytes).min(bytes + FREED_BYTES_MAX));
+        let bytes_max = stored.unwrap_or(fresh_bytes).min(fresh_bytes + FREED_BYTES_MAX);
+        *stored = Some(bytes_max);
         let collection = self.records.collections().get(name);
         let free_bytes = bytes_max.saturating_sub(collection.data_bytes());
         if size_bytes > free_bytes || name.as_bytes() == SERVICE_REGISTRY && registers(&collection, edit) {

@@ -120,7 +120,10 @@ impl Partition {
         // One more entry may follow, whose value can be of any size.
         let bytes_max = query.bytes_max.min(ctx.config.payload_bytes_max() / 4);
         let mut events: Vec<(Event, u64)> = Vec::new();
-        let (mut bytes, mut end, mut reached) = (0, SearchEnd::Complete, Index::MAX);
+        let mut bytes = 0;
+        let mut end = SearchEnd::Complete;
+        // The log index of the last event that was looked at.
+        let mut reached = Index::MAX;
         // A trim can discard the events of single keys that fill most of a queue, so a key can have a floor of its own. Events
         // below that floor may still exist, but some that followed them are missing, so the search ends there.
         let floor = queue.floor_of(&query.key);

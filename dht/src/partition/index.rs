@@ -31,14 +31,28 @@ pub(super) struct Candidates {
     pub(super) end: Option<Key>,
 }
 
+/// A key that was written, and waits to be indexed.
+#[derive(Debug)]
+struct WaitingKey {
+    key: Key,
+    /// The value whose terms have to be removed.
+    previous: Option<Value>,
+}
+
+impl WaitingKey {
+    fn size_bytes(&self) -> usize {
+        ENTRY_BYTES + self.key.heap_bytes() + self.previous.as_ref().map_or(0, |value| value.as_bytes().len())
+    }
+}
+
 /// One index in one replica.
 #[derive(Debug)]
 pub(super) struct FieldIndex {
     pub(super) definition: Arc<IndexDefinition>,
     /// Pairs of a term and a key whose value has that term.
     entries: BTreeSet<(Key, Key)>,
-    /// The written keys that wait to be indexed, oldest first, each with its previous value, whose terms have to be removed.
-    waiting: VecDeque<(Key, Option<Value>)>,
+    /// Oldest first.
+    waiting: VecDeque<WaitingKey>,
     bytes: usize,
     /// The keys that have yet to be read, until it is complete.
     unread: Option<KeyRange>,
@@ -47,10 +61,6 @@ pub(super) struct FieldIndex {
 fn entry_bytes((term, key): &(Key, Key)) -> usize {
     // A long key shares its bytes with the record, unless that was written again.
     ENTRY_BYTES + term.heap_bytes() + key.heap_bytes()
-}
-
-fn waiting_bytes((key, previous): &(Key, Option<Value>)) -> usize {
-    ENTRY_BYTES + key.heap_bytes() + previous.as_ref().map_or(0, |value| value.as_bytes().len())
 }
 
 impl FieldIndex {
@@ -66,7 +76,7 @@ impl FieldIndex {
 
     /// The keys that it may not list under their current values.
     pub(super) fn waiting_keys(&self) -> impl Iterator<Item = &Key> {
-        self.waiting.iter().map(|(key, _)| key)
+        self.waiting.iter().map(|waiting| &waiting.key)
     }
 
     /// Indexes a key that was written. Unless it `was_listed`, the index may lack the terms of its previous value.
@@ -100,19 +110,21 @@ impl FieldIndex {
         current: Option<ValueRef<'_>>,
         was_listed: bool,
     ) -> usize {
-        let [removed, added] =
-            [previous, current].map(|v| v.map_or_else(Vec::new, |v| self.definition.field.terms(v)));
+        let old_terms = previous.map_or_else(Vec::new, |value| self.definition.field.terms(value));
+        let new_terms = current.map_or_else(Vec::new, |value| self.definition.field.terms(value));
         let value_bytes: usize = previous.iter().chain(&current).map(|value| value.as_bytes().len()).sum();
-        let work_bytes = value_bytes + INSERT_WORK_BYTES * (removed.len() + added.len()).max(1);
-        for entry in
-            removed.iter().filter(|term| !added.contains(term)).map(|term| (term.clone(), key.clone()))
-        {
+        let work_bytes = value_bytes + INSERT_WORK_BYTES * (old_terms.len() + new_terms.len()).max(1);
+        for term in old_terms.iter().filter(|term| !new_terms.contains(term)) {
+            let entry = (term.clone(), key.clone());
             if self.entries.remove(&entry) {
                 self.bytes -= entry_bytes(&entry);
             }
         }
-        let is_listed = |term: &Key| was_listed && removed.contains(term);
-        for entry in added.into_iter().filter(|term| !is_listed(term)).map(|term| (term, key.clone())) {
+        for term in new_terms {
+            if was_listed && old_terms.contains(&term) {
+                continue;
+            }
+            let entry = (term, key.clone());
             let bytes = entry_bytes(&entry);
             if self.entries.insert(entry) {
                 self.bytes += bytes;
@@ -123,27 +135,35 @@ impl FieldIndex {
 
     /// Reads further keys, until the work that is left is used up.
     fn build(&mut self, records: &Records, work_left: &mut usize) {
-        let (Some(unread), definition) = (self.unread.clone(), Arc::clone(&self.definition)) else { return };
-        let mut stops_at = |(key, value): &(&Key, Option<ValueRef<'_>>)| {
-            let is_done = *work_left == 0;
-            if !is_done {
-                *work_left = work_left.saturating_sub(self.replace(key, None, *value, false));
-            }
-            is_done
-        };
+        let Some(unread) = self.unread.clone() else { return };
+        let definition = Arc::clone(&self.definition);
         let next = if let Some(name) = &definition.collection {
             let collection = records.collections().get(name);
-            let mut values = collection
-                .versions_at(&unread, Index::MAX)
-                .map(|(key, v)| (key, v.and_then(VersionRef::value)));
-            values.find(&mut stops_at).map(|(key, _)| key.clone())
+            let versions = collection.versions_at(&unread, Index::MAX);
+            let values = versions.map(|(key, version)| (key, version.and_then(VersionRef::value)));
+            self.add_keys(values, work_left)
         } else {
             let keys =
                 records.keys_from(Bound::Included(&unread.from)).take_while(|(key, _)| unread.contains(key));
-            let mut values = keys.map(|(key, state)| (key, state.record.and_then(|record| record.value)));
-            values.find(&mut stops_at).map(|(key, _)| key.clone())
+            let values = keys.map(|(key, state)| (key, state.record.and_then(|record| record.value)));
+            self.add_keys(values, work_left)
         };
         self.unread = next.map(|from| KeyRange { from, ..unread });
+    }
+
+    /// Indexes keys until the work that is left is used up. Returns the first key that was not indexed.
+    fn add_keys<'k, 'v>(
+        &mut self,
+        values: impl Iterator<Item = (&'k Key, Option<ValueRef<'v>>)>,
+        work_left: &mut usize,
+    ) -> Option<Key> {
+        for (key, value) in values {
+            if *work_left == 0 {
+                return Some(key.clone());
+            }
+            *work_left = work_left.saturating_sub(self.replace(key, None, value, false));
+        }
+        None
     }
 
     /// The keys of `span` that have a term in one of the ranges, or `None` if that takes more than `visits_max` steps.
@@ -153,23 +173,28 @@ impl FieldIndex {
         span: &KeyRange,
         visits_max: usize,
     ) -> Option<Candidates> {
-        let (mut found, mut visits) = (Candidates::default(), 0);
+        let mut found = Candidates::default();
+        let mut visits = 0;
         for range in ranges {
             let is_single_term = range.start() == range.end();
             let first =
                 (range.start().clone(), if is_single_term { span.from.clone() } else { Key::new(b"") });
-            let mut entries = self.entries.range(first..).take_while(|(term, _)| term <= range.end());
+            let entries = self.entries.range(first..).take_while(|(term, _)| term <= range.end());
             if is_single_term {
                 // The keys of one term are in order, so the first of them are enough for a page.
                 let mut keys = entries.map(|(_, key)| key).take_while(|key| span.contains(key));
                 found.keys.extend(keys.by_ref().take((visits_max / ranges.len()).max(1)).cloned());
                 found.end = found.end.into_iter().chain(keys.next().cloned()).min();
             } else {
-                entries.try_for_each(|(_, key)| {
-                    found.keys.extend(span.contains(key).then(|| key.clone()));
+                for (_, key) in entries {
+                    if span.contains(key) {
+                        found.keys.push(key.clone());
+                    }
                     visits += 1;
-                    (visits <= visits_max).then_some(())
-                })?;
+                    if visits > visits_max {
+                        return None;
+                    }
+                }
             }
         }
         Some(found)
@@ -253,20 +278,15 @@ impl Indexes {
     /// Takes the keys that the records report as written. Those for which no steps are left wait.
     pub(super) fn follow(&mut self, records: &mut Records, steps: &mut usize) {
         for change in records.take_replaced() {
-            for index in
-                self.all.iter_mut().filter(|index| index.covers(change.collection.as_ref(), &change.key))
-            {
+            let covering =
+                self.all.iter_mut().filter(|index| index.covers(change.collection.as_ref(), &change.key));
+            for index in covering {
                 if *steps > 0 && index.waiting.is_empty() {
-                    index.update(
-                        records,
-                        &change.key,
-                        change.previous.as_ref(),
-                        index.unread.is_none(),
-                        steps,
-                    );
+                    let was_listed = index.unread.is_none();
+                    index.update(records, &change.key, change.previous.as_ref(), was_listed, steps);
                 } else {
-                    let waiting = (change.key.clone(), change.previous.clone());
-                    index.bytes += waiting_bytes(&waiting);
+                    let waiting = WaitingKey { key: change.key.clone(), previous: change.previous.clone() };
+                    index.bytes += waiting.size_bytes();
                     index.waiting.push_back(waiting);
                 }
             }
@@ -276,14 +296,14 @@ impl Indexes {
     /// Drops the indexes of what a command has replaced or dropped without reporting its keys.
     fn drop_replaced(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
-        // An index is outdated if a restore discards the partition's keys, if its collection was dropped while the index has
-        // entries, or if an administrative step replaces that collection's keys.
         let is_replaced = |index: &mut FieldIndex| {
-            matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys())
-                || index.definition.collection.as_ref().is_some_and(|name| {
-                    index.bytes > 0 && records.collections().revision_if_missing(name).is_some()
-                        || action.is_some_and(|action| replaces(action, name))
-                })
+            if matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys()) {
+                return true;
+            }
+            let Some(name) = &index.definition.collection else { return false };
+            let is_collection_dropped =
+                index.bytes > 0 && records.collections().revision_if_missing(name).is_some();
+            is_collection_dropped || action.is_some_and(|action| replaces(action, name))
         };
         self.all.extract_if(.., is_replaced).for_each(|dropped| dropped.discard(&mut self.garbage));
     }
@@ -300,8 +320,8 @@ impl Indexes {
             while *steps > 0
                 && let Some(waiting) = index.waiting.pop_front()
             {
-                index.bytes -= waiting_bytes(&waiting);
-                index.update(records, &waiting.0, waiting.1.as_ref(), false, steps);
+                index.bytes -= waiting.size_bytes();
+                index.update(records, &waiting.key, waiting.previous.as_ref(), false, steps);
             }
             if index.waiting.is_empty() {
                 index.waiting = VecDeque::new();
@@ -315,6 +335,7 @@ impl Indexes {
     }
 }
 
+/// Whether an action is an administrative step that replaces the keys of this collection.
 fn replaces(action: &Action, name: &Key) -> bool {
     action.admin_step().is_some_and(|(collection, step)| collection == name && step.replaces_keys())
 }

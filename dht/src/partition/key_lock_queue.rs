@@ -16,6 +16,7 @@
 
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
+use core::cmp::Ordering;
 use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
 use paxos::EntryPayload;
@@ -26,8 +27,13 @@ use store::collection::KeyRange;
 use store::transaction::access::LockMode;
 use store::{Action, Command, CommandResult, Key, SessionSeq, TxId};
 
-/// Orders requests from the oldest to the youngest: the start of the transaction, and its id to break ties.
-type Seniority = (u64, Option<TxId>);
+/// Orders requests from the oldest to the youngest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Seniority {
+    started_us: u64,
+    /// The transaction's id, which breaks ties.
+    tx: Option<TxId>,
+}
 
 #[derive(Debug)]
 struct LockRequest {
@@ -73,11 +79,29 @@ impl LockQueue {
 
     /// Notes that the gateway still wants an operation. Returns its position if it is waiting.
     pub(super) fn renew(&mut self, now: Time, caller: AttemptCaller) -> Option<usize> {
-        let is_same =
-            |r: &LockRequest| r.caller.node.id == caller.node.id && r.caller.operation == caller.operation;
-        let position = self.waiting.iter().position(is_same)?;
+        let position = self.waiting.iter().position(|request| request.caller.is_same_operation(caller))?;
         self.waiting[position].renewed_at = now;
         Some(position)
+    }
+
+    /// Takes out the waiting request that this attempt repeats, if there is one. The later of the two attempts becomes its caller.
+    fn take_repeated(&mut self, ctx: &mut Context, caller: AttemptCaller) -> Option<LockRequest> {
+        if caller.attempt <= 1 {
+            return None;
+        }
+        let position = self.renew(ctx.now, caller)?;
+        let mut request = self.waiting.remove(position);
+        // The gateway can report a certain outcome only if each attempt is answered, so the earlier one is rejected.
+        let busy = AttemptResult::Rejected(Rejection::Busy);
+        match caller.attempt.cmp(&request.caller.attempt) {
+            Ordering::Greater => {
+                request.caller.respond(ctx, busy);
+                request.caller = caller;
+            }
+            Ordering::Equal => request.caller = caller,
+            Ordering::Less => caller.respond(ctx, busy),
+        }
+        Some(request)
     }
 
     pub(super) fn raise_clock(&mut self, clock_us: u64) {
@@ -86,13 +110,13 @@ impl LockQueue {
 
     /// Whether a request that is older than this waits to write the key.
     pub(super) fn has_older_write(&self, key: &Key, started_us: u64) -> bool {
-        let older = self.waiting.iter().take_while(|request| request.seniority.0 < started_us);
+        let older = self.waiting.iter().take_while(|request| request.seniority.started_us < started_us);
         older.flat_map(|request| request.action.locks()).any(|lock| lock == (key, LockMode::Exclusive))
     }
 
     /// What the requests that are older than this wait to write in collections.
     pub(super) fn older_item_writes(&self, started_us: u64) -> impl Iterator<Item = &KeyRange> {
-        let older = self.waiting.iter().take_while(move |request| request.seniority.0 < started_us);
+        let older = self.waiting.iter().take_while(move |request| request.seniority.started_us < started_us);
         older.flat_map(|request| &request.written_items)
     }
 
@@ -132,16 +156,18 @@ impl Partition {
         // The queue is skipped by a single write while nothing is locked or reserved, and by an action that touches nothing
         // that can be. An action with `accesses`, a step of a commit, always passes through it, because its entry has to get
         // the leader's clock.
-        if is_idle && matches!(action, Action::Change { .. }) || needs_no_turn {
+        if (is_idle && matches!(action, Action::Change { .. })) || needs_no_turn {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
-        let (queue, accesses) = (&mut self.pending.locks, action.accesses());
-        queue.clock_us = queue.clock_us.max(self.records.clock_us()).max(accesses.map_or(0, |a| a.clock_us));
+        let queue = &mut self.pending.locks;
+        let accesses = action.accesses();
+        queue.raise_clock(self.records.clock_us());
+        queue.raise_clock(accesses.map_or(0, |accesses| accesses.clock_us));
         ctx.tx_clock.observe(ctx.now, queue.clock_us);
         // A request outside a transaction has no start, and counts as the youngest (invariant 2).
-        let seniority =
-            (accesses.map_or(queue.clock_us.saturating_add(1), |a| a.started_us), action.lock_holder());
-        let mut request = LockRequest {
+        let started_us = accesses.map_or(queue.clock_us.saturating_add(1), |accesses| accesses.started_us);
+        let seniority = Seniority { started_us, tx: action.lock_holder() };
+        let new_request = LockRequest {
             caller,
             seq,
             action,
@@ -151,18 +177,7 @@ impl Partition {
             renewed_at: ctx.now,
         };
         // A repeated attempt keeps the place of the request that is already waiting.
-        if caller.attempt > 1
-            && let Some(position) = queue.renew(ctx.now, caller)
-        {
-            // The gateway can report a certain outcome only if each attempt is answered.
-            request = queue.waiting.remove(position);
-            let mut callers = [request.caller, caller];
-            callers.sort_by_key(|caller| caller.attempt);
-            if callers[0].attempt < callers[1].attempt {
-                callers[0].respond(ctx, AttemptResult::Rejected(Rejection::Busy));
-            }
-            request.caller = callers[1];
-        }
+        let request = queue.take_repeated(ctx, caller).unwrap_or(new_request);
         if self.answer_if_overwritten(ctx, &request) {
             return AttemptEffect::Nothing;
         }
@@ -170,7 +185,8 @@ impl Partition {
         let position = queue.waiting.partition_point(|other| other.seniority <= request.seniority);
         let is_claimed = |key: &Key, mode: LockMode| {
             let older = queue.waiting[..position].iter().flat_map(|other| other.action.locks());
-            queue.proposed_locks().chain(older).any(|claim| claim.1.excludes(mode) && claim.0 == key)
+            let mut claims = queue.proposed_locks().chain(older);
+            claims.any(|(claimed_key, claimed_mode)| claimed_mode.excludes(mode) && claimed_key == key)
         };
         if !self.must_wait(ctx, &request, is_claimed) {
             return self.grant(ctx, request);
@@ -191,7 +207,7 @@ impl Partition {
         self.records
             .sessions()
             .get(seq.session)
-            .is_some_and(|s| seq.seq > s.acked_up_to && !s.has_result(seq.seq))
+            .is_some_and(|session| seq.seq > session.acked_up_to && !session.has_result(seq.seq))
     }
 
     /// Whether the entry that opens this operation's session is still undecided.
@@ -237,7 +253,7 @@ impl Partition {
     ) -> bool {
         let is_reserved = |key, mode| {
             mode == LockMode::Exclusive
-                && self.pending.reservations.has_older(key, request.seniority.0)
+                && self.pending.reservations.has_older(key, request.seniority.started_us)
                 && !request.is_overdue(ctx)
         };
         let mut needed = self.records.needed_locks(&request.action);
@@ -246,7 +262,8 @@ impl Partition {
                 || is_claimed(key, mode)
                 || is_reserved(key, mode)
         });
-        let is_item_reserved = |names| self.pending.reservations.has_older_in(names, request.seniority.0);
+        let is_item_reserved =
+            |names| self.pending.reservations.has_older_in(names, request.seniority.started_us);
         // A commit with outdated reads is denied, so it spoils no turn. Its retry should join the queue at once.
         let awaits_item = || {
             !request.is_overdue(ctx)
@@ -330,11 +347,13 @@ impl Partition {
     /// The transactions that keep a request waiting. The flag says whether that request is older than the transaction, which
     /// may then be aborted (invariant 1).
     pub(crate) fn blockers_of_writes(&self) -> BTreeMap<TxId, bool> {
-        let (mut blockers, mut visited) = (BTreeMap::new(), BTreeSet::new());
+        let mut blockers = BTreeMap::new();
+        // The oldest request comes first, and decides the flag. Each lock therefore has to be looked up only once.
+        let mut visited = BTreeSet::new();
         for request in &self.pending.locks.waiting {
             let needed = self.records.needed_locks(&request.action).filter(|lock| visited.insert(*lock));
             for tx in needed.flat_map(|(key, mode)| self.records.blockers(key, mode)) {
-                let is_younger = |started_us| request.seniority < (started_us, Some(tx));
+                let is_younger = |started_us| request.seniority < Seniority { started_us, tx: Some(tx) };
                 blockers.entry(tx).or_insert_with(|| self.records.started_us(&tx).is_some_and(is_younger));
             }
         }
@@ -349,7 +368,8 @@ impl Partition {
         wait_max: Duration,
         silence_max: Duration,
     ) {
-        let (now, count) = (ctx.now, self.pending.locks.len());
+        let now = ctx.now;
+        let count_before = self.pending.locks.len();
         self.pending.locks.waiting.retain(|request| {
             let rejection = if now.since(request.since) > wait_max {
                 Rejection::Locked
@@ -361,7 +381,7 @@ impl Partition {
             request.caller.respond(ctx, AttemptResult::Rejected(rejection));
             false
         });
-        if self.pending.locks.len() < count {
+        if self.pending.locks.len() < count_before {
             self.grant_locks(ctx);
         }
     }

@@ -43,7 +43,9 @@ impl Partition {
             }
             KeyQuery::ReversePage { prefix, after, budget, .. } => {
                 let mut span = KeyRange::prefix(prefix.as_bytes());
-                after.iter().for_each(|after| span.end_before(after));
+                if let Some(after) = after {
+                    span.end_before(after);
+                }
                 let keys = self.records.keys_before(span.end().as_ref());
                 self.key_page(ctx, keys.take_while(|(key, _)| **key >= span.from), *budget)
             }
@@ -52,8 +54,8 @@ impl Partition {
 
     /// The number of keys in a range that certainly exist, and the keys that a transaction is creating or deleting.
     pub(crate) fn count_keys(&self, span: &KeyRange) -> (usize, Vec<Key>) {
-        let (mut count, mut uncertain) =
-            (self.records.count_records(&span.from, span.end().as_ref()), Vec::new());
+        let mut count = self.records.count_records(&span.from, span.end().as_ref());
+        let mut uncertain = Vec::new();
         for (key, lock) in self.records.locks().filter(|(key, _)| span.contains(key)) {
             let exists = self.records.lookup(key).record.is_some();
             // Only a put of a missing key and the deletion of an existing one can change the count.

@@ -10,21 +10,24 @@ use messages::collections::CollectionSummary;
 pub(crate) const COLLECTIONS_MAX: usize = 50_000;
 
 /// Whether this node has led a partition so recently that its successor may have replied to a listing before it was elected.
-pub(crate) fn has_just_led(ctx: &Context, p: &Partition) -> bool {
-    p.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
+pub(crate) fn has_just_led(ctx: &Context, replica: &Partition) -> bool {
+    replica.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
 }
 
 /// The collections of a replica that are in use. It yields one more than `COLLECTIONS_MAX`, so that the caller can tell that
 /// its reply is incomplete.
 pub(crate) fn summaries<'a>(
     ctx: &Context,
-    p: &'a Partition,
+    replica: &'a Partition,
 ) -> impl Iterator<Item = CollectionSummary> + use<'a> {
-    let leader = p.log.is_leader().then_some(ctx.me);
-    p.records
+    let leader = replica.log.is_leader().then_some(ctx.me);
+    replica
+        .records
         .collections()
         .of_clients()
-        .filter(|(_, c)| !c.is_empty() || c.lease_count() > 0 || c.quota().is_set())
+        .filter(|(_, collection)| {
+            !collection.is_empty() || collection.lease_count() > 0 || collection.quota().is_set()
+        })
         .take(COLLECTIONS_MAX + 1)
         .map(move |(name, collection)| summary(name, collection, leader))
 }

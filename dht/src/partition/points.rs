@@ -57,9 +57,16 @@ impl TurnRead {
     }
 }
 
-/// Pairs of a running time and a version: until that time, the commit ids after that version are kept. Both ascend.
+/// Until this running time, the commit ids that were recorded after this version are kept.
+#[derive(Debug)]
+struct KeptPoint {
+    until: Time,
+    version: Index,
+}
+
+/// The postponements, in ascending order of both time and version.
 #[derive(Debug, Default)]
-pub(super) struct KeptPoints(VecDeque<(Time, Index)>);
+pub(super) struct KeptPoints(VecDeque<KeptPoint>);
 
 impl Partition {
     /// Answers a read of a point that has passed its leadership check.
@@ -69,14 +76,18 @@ impl Partition {
         caller: AttemptCaller,
         extra_retention: Duration,
     ) {
-        let (point, retention) = (self.records.read_point(self.log.chosen()), ctx.config.commit_id_retention);
+        let point = self.records.read_point(self.log.chosen());
+        let retention = ctx.config.commit_id_retention;
         if !extra_retention.is_zero() {
             let kept = &mut self.pending.kept_points.0;
-            while kept.pop_front_if(|(until, _)| *until <= ctx.running_time).is_some() {}
+            while kept.pop_front_if(|oldest| oldest.until <= ctx.running_time).is_some() {}
             let until = ctx.running_time + retention + extra_retention.min(retention * EXTRA_RETENTIONS_MAX);
             // An earlier point that is kept for long enough covers this one too.
-            if kept.back().is_none_or(|(last, _)| *last < until) {
-                kept.push_back((until + retention / GRANULARITY_DIVISOR, point.version));
+            if kept.back().is_none_or(|latest| latest.until < until) {
+                kept.push_back(KeptPoint {
+                    until: until + retention / GRANULARITY_DIVISOR,
+                    version: point.version,
+                });
             }
         }
         caller.respond(ctx, AttemptResult::Point(point));
@@ -85,6 +96,6 @@ impl Partition {
     /// The version after which no id should be forgotten now, because a large commit may be on its way.
     pub(crate) fn kept_point(&self, ctx: &Context) -> Option<Index> {
         let mut kept = self.pending.kept_points.0.iter();
-        kept.find(|(until, _)| *until > ctx.running_time).map(|(_, version)| *version)
+        kept.find(|point| point.until > ctx.running_time).map(|point| point.version)
     }
 }

@@ -57,7 +57,7 @@ impl Proposals {
     pub(super) fn join(&mut self, key: ProposalKey, caller: AttemptCaller) -> bool {
         let Some(Proposal { callers, .. }) = self.get_mut(key) else { return false };
         // A later attempt of the same operation replaces the earlier one.
-        match callers.iter_mut().find(|c| c.node.id == caller.node.id && c.operation == caller.operation) {
+        match callers.iter_mut().find(|other| other.is_same_operation(caller)) {
             Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
             Some(_) => {}
             None => callers.push(caller),

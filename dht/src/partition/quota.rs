@@ -36,7 +36,8 @@ impl Partition {
         let quota_bytes = usize::try_from(collection.quota_bytes()?).unwrap_or(usize::MAX);
         let free_bytes = quota_bytes.saturating_sub(collection.data_bytes());
         // The retry of the write that crossed the quota must get its result.
-        let is_retry = || self.records.sessions().get(seq.session).is_some_and(|s| s.has_result(seq.seq));
+        let is_retry =
+            || self.records.sessions().get(seq.session).is_some_and(|session| session.has_result(seq.seq));
         // `proposed_bytes` covers the undecided writes to all collections. If even they leave space, the quota is not reached.
         if self.proposed_bytes < free_bytes
             || edit.is_allowed_when_full()
@@ -95,14 +96,18 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
 fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
     let Some(txn) = edit.txn() else { return false };
     // A key is pinned if the transaction succeeds only while the key has its current revision, and so its current size.
-    let pins =
-        txn.compares.iter().filter(|c| c.relation == Relation::Equal && c.span.until == RangeEnd::SingleKey);
+    let pins = txn
+        .compares
+        .iter()
+        .filter(|compare| compare.relation == Relation::Equal && compare.span.until == RangeEnd::SingleKey);
     let pinned = pins.filter_map(|compare| {
         let item = current_item(collection, &compare.span.from)?;
         let current = CompareOperand::ModRevision(item.mod_revision.try_into().ok()?);
         (compare.target == current).then_some((item.key, item.value?.as_bytes().len()))
     });
-    let (mut old_bytes, mut added, mut freed) = (BTreeMap::from_iter(pinned), 0, 0);
+    let mut old_bytes = BTreeMap::from_iter(pinned);
+    let mut added = 0;
+    let mut freed = 0;
     for op in &txn.success {
         match op {
             Op::Put(Put { key, value: Some(value), .. }) if old_bytes.contains_key(key) => {

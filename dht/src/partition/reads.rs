@@ -1,6 +1,7 @@
 //! Linearizable reads at the leader.
 //!
-//! That confirmation is a *leadership check*, like Raft's ReadIndex. `ReadTarget` says what to answer after it. The modules
+//! A leader may have been deposed without knowing it, so a read waits until a quorum confirms that this node still leads. That
+//! round trip is a *leadership check*, like Raft's ReadIndex. `ReadTarget` says what to answer after it. The modules
 //! `points`, `reservations` and `backup` explain points, turns and pins.
 //!
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
@@ -42,7 +43,7 @@ pub(super) enum LeadershipProof {
     CheckSent(u64),
     /// No check is needed. Either the caller follows this node and the two are a quorum, or the read has already passed a
     /// check.
-    AttemptCaller,
+    NoCheckNeeded,
 }
 
 #[derive(Clone, Debug)]
@@ -102,7 +103,7 @@ impl Partition {
 
     /// Queues a read that needs no further leadership check until the entries up to `after` are applied.
     pub(super) fn defer_read(&mut self, caller: AttemptCaller, target: ReadTarget, after: Index) {
-        self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::AttemptCaller, after, target });
+        self.pending.reads.push(PendingRead { caller, proof: LeadershipProof::NoCheckNeeded, after, target });
     }
 
     /// Queues a read for the next leadership check.
@@ -131,24 +132,30 @@ impl Partition {
 
     /// Assigns a leadership check to the reads that have none yet.
     pub(crate) fn assign_check(&mut self, check_id: u64) {
-        let due = self.pending.reads.iter_mut().filter(|r| r.proof == LeadershipProof::CheckDue);
-        due.for_each(|r| r.proof = LeadershipProof::CheckSent(check_id));
+        for read in &mut self.pending.reads {
+            if read.proof == LeadershipProof::CheckDue {
+                read.proof = LeadershipProof::CheckSent(check_id);
+            }
+        }
     }
 
     /// Whether any read has no leadership check assigned yet.
     #[inline]
     pub(crate) fn has_new_reads(&self) -> bool {
-        self.pending.reads.iter().any(|r| r.proof == LeadershipProof::CheckDue)
+        self.pending.reads.iter().any(|read| read.proof == LeadershipProof::CheckDue)
     }
 
     /// Whether any read still waits for this leadership check or an earlier one.
     pub(crate) fn awaits_check(&self, check_id: u64) -> bool {
-        self.pending.reads.iter().any(|r| matches!(r.proof, LeadershipProof::CheckSent(id) if id <= check_id))
+        self.pending
+            .reads
+            .iter()
+            .any(|read| matches!(read.proof, LeadershipProof::CheckSent(id) if id <= check_id))
     }
 
     /// Whether any read waits for a leadership check.
     pub(crate) fn has_unconfirmed_reads(&self) -> bool {
-        self.pending.reads.iter().any(|r| r.proof != LeadershipProof::AttemptCaller)
+        self.pending.reads.iter().any(|read| read.proof != LeadershipProof::NoCheckNeeded)
     }
 
     /// Answers the reads that are confirmed.
@@ -157,23 +164,24 @@ impl Partition {
             return;
         }
         let (log, process) = (&self.log, &ctx.process);
+        // The highest check that was found to be confirmed.
         let mut confirmed: Option<u64> = None;
-        let is_done = |r: &mut PendingRead| {
-            if r.after > log.chosen() {
+        let is_done = |read: &mut PendingRead| {
+            if read.after > log.chosen() {
                 return false;
             }
-            let check_id = match r.proof {
+            let check_id = match read.proof {
                 LeadershipProof::CheckDue => return false,
                 // The awaited entries may have ended the membership, and the caller may not be in the next
                 // one.
-                LeadershipProof::AttemptCaller => return log.is_leader(),
+                LeadershipProof::NoCheckNeeded => return log.is_leader(),
                 LeadershipProof::CheckSent(check_id) => check_id,
             };
             // Reads are mostly in the order of their checks, and a later check also confirms earlier reads.
-            if confirmed.is_none_or(|c| check_id > c) && log.is_confirmed(process, check_id) {
+            if confirmed.is_none_or(|highest| check_id > highest) && log.is_confirmed(process, check_id) {
                 confirmed = Some(check_id);
             }
-            confirmed.is_some_and(|c| check_id <= c)
+            confirmed.is_some_and(|highest| check_id <= highest)
         };
         let done: SmallVec<[PendingRead; 1]> = self.pending.reads.extract_if(.., is_done).collect();
         for read in done {

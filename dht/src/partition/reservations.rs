@@ -5,6 +5,10 @@
 //! transaction's *turn*, during which younger writes of the key wait. The turn ends with the commit, or expires. A transaction
 //! is identified by `started_us`, its start on a logical clock, and a lower value is older.
 //!
+//! For example, the transactions 10, 20 and 30 have all reserved the key `stock`. The read of 10 is answered at once, and the
+//! other two wait. If 10 then commits a write of `stock`, the read of 20 returns the new value, and 30 goes on waiting. If 10
+//! ends without writing it, both reads are answered together (invariant 4).
+//!
 //! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its result.
 //!
 //! Invariants:
@@ -40,7 +44,7 @@ const RESERVATION_BYTES: usize = 256;
 const TURNS_AFTER_READER: usize = 4;
 /// A turn that has expired is followed by this many. More would overload clients that are merely slow, and let more turns expire.
 const TURNS_AFTER_EXPIRY: usize = 32;
-/// A read behind this many others will wait for long, so its gateway should not repeat it.
+/// A read behind more than this many others will wait for long, so its gateway should not repeat it.
 const LONG_QUEUE_MIN: usize = 32;
 
 #[derive(Debug)]
@@ -56,7 +60,7 @@ struct Reservation {
 #[derive(Debug)]
 struct Queue {
     /// By the start of the transaction.
-    all: BTreeMap<u64, Reservation>,
+    by_age: BTreeMap<u64, Reservation>,
     /// How many of the oldest may have their turns together.
     turns_max: usize,
     /// The oldest and the youngest transaction whose turns have expired.
@@ -70,8 +74,9 @@ struct Queue {
 pub(super) struct Reservations {
     queues: BTreeMap<Key, Queue>,
     prefixes: ReservedPrefixes,
+    /// The number of reservations in all queues.
     len: usize,
-    /// By the start of the transaction.
+    /// The reads that wait for their turns, by the start of the transaction.
     waiting: BTreeMap<u64, Vec<(AttemptCaller, TurnRead)>>,
     /// The number of keys in `waiting`.
     awaited_keys: usize,
@@ -84,28 +89,32 @@ fn size_bytes(key: &Key) -> usize {
 
 impl Queue {
     fn new() -> Queue {
-        Queue { all: BTreeMap::new(), turns_max: 1, expired_us: None, is_slow: false }
+        Queue { by_age: BTreeMap::new(), turns_max: 1, expired_us: None, is_slow: false }
     }
 
     /// Removes the reservation of a transaction that has ended, if it has one.
     fn end(&mut self, started_us: u64, end: TurnEnd) {
         let has_expired =
             self.expired_us.is_some_and(|(oldest, youngest)| (oldest..=youngest).contains(&started_us));
-        // The first value says whether the transaction had its turn, and is `None` if it has no reservation any more. A write
-        // returns the key to single turns, and a turn that only read lets more begin (invariant 4).
-        match (self.all.remove(&started_us).map(|own| own.has_turn), end) {
-            (Some(true), TurnEnd::Writer) => self.turns_max = 1,
-            (Some(true), TurnEnd::Reader) => {
-                self.turns_max = self.turns_max.saturating_add(TURNS_AFTER_READER - 1)
+        let Some(reservation) = self.by_age.remove(&started_us) else {
+            if has_expired && matches!(end, TurnEnd::Writer) {
+                self.turns_max = 1;
+                self.is_slow = true;
             }
-            (None, TurnEnd::Writer) if has_expired => (self.turns_max, self.is_slow) = (1, true),
-            (Some(false) | None, _) => {}
+            return;
+        };
+        if reservation.has_turn {
+            // A write returns the key to single turns, and a turn that only read lets more begin (invariant 4).
+            self.turns_max = match end {
+                TurnEnd::Writer => 1,
+                TurnEnd::Reader => self.turns_max.saturating_add(TURNS_AFTER_READER - 1),
+            };
         }
     }
 
     /// Removes the reservations whose time is over, and adds their transactions to `expired`.
     fn expire(&mut self, ctx: &Context, expired: &mut BTreeSet<u64>) {
-        for (started_us, ended) in self.all.extract_if(.., |_, reservation| reservation.until <= ctx.now) {
+        for (started_us, ended) in self.by_age.extract_if(.., |_, reservation| reservation.until <= ctx.now) {
             expired.insert(started_us);
             if !ended.has_turn {
                 continue;
@@ -115,13 +124,19 @@ impl Queue {
             // If the clients are known to be slow, only the expiry of a turn of the full length suggests that they have
             // vanished.
             if !self.is_slow || ended.duration >= ctx.config.lock_age_max {
-                (self.turns_max, self.is_slow) = (self.turns_max.max(TURNS_AFTER_EXPIRY), false);
+                self.turns_max = self.turns_max.max(TURNS_AFTER_EXPIRY);
+                self.is_slow = false;
             }
         }
     }
 
+    /// Whether at least `count` reservations are older than this. `count` must be positive.
+    fn has_at_least_older(&self, count: usize, started_us: u64) -> bool {
+        self.by_age.range(..started_us).nth(count - 1).is_some()
+    }
+
     fn has_older(&self, started_us: u64) -> bool {
-        self.all.first_key_value().is_some_and(|(oldest_us, _)| *oldest_us < started_us)
+        self.by_age.first_key_value().is_some_and(|(oldest_us, _)| *oldest_us < started_us)
     }
 }
 
@@ -153,22 +168,22 @@ impl Reservations {
 
     /// Whether this transaction has reserved the key, and has not had its turn yet.
     fn is_waiting(&self, key: &Key, started_us: u64) -> bool {
-        self.queues.get(key).and_then(|queue| queue.all.get(&started_us)).is_some_and(|own| !own.has_turn)
+        self.queues.get(key).and_then(|queue| queue.by_age.get(&started_us)).is_some_and(|own| !own.has_turn)
     }
 
     /// Whether older transactions take all turns at the key, or at any key of the prefix.
     fn is_behind(&self, key: &Key, started_us: u64) -> bool {
         let span = prefix_of(key).map_or_else(|| KeyRange::one(key.clone()), KeyRange::prefix);
-        self.overlapping(&span).any(|queue| queue.all.range(..started_us).nth(queue.turns_max - 1).is_some())
+        self.overlapping(&span).any(|queue| queue.has_at_least_older(queue.turns_max, started_us))
     }
 
     fn is_far_behind(&self, key: &Key, started_us: u64) -> bool {
-        self.queues.get(key).is_some_and(|queue| queue.all.range(..started_us).nth(LONG_QUEUE_MIN).is_some())
+        self.queues.get(key).is_some_and(|queue| queue.has_at_least_older(LONG_QUEUE_MIN + 1, started_us))
     }
 
     /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
     pub(super) fn add(&mut self, ctx: &Context, caller: AttemptCaller, key: &Key, turn: &Turn) -> bool {
-        if self.queues.get(key).is_some_and(|queue| queue.all.contains_key(&turn.started_us)) {
+        if self.queues.get(key).is_some_and(|queue| queue.by_age.contains_key(&turn.started_us)) {
             return true;
         } else if self.len >= RESERVATIONS_MAX {
             return false;
@@ -177,10 +192,9 @@ impl Reservations {
         // A gateway of release 0.8 would report a long wait as a missing quorum.
         let wait_max = if waits_long(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
         let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
+        let reservation = Reservation { duration, until: ctx.now + wait_max, has_turn: false };
         let queue = self.queues.entry(key.clone()).or_insert_with(Queue::new);
-        queue
-            .all
-            .insert(turn.started_us, Reservation { duration, until: ctx.now + wait_max, has_turn: false });
+        queue.by_age.insert(turn.started_us, reservation);
         self.prefixes.insert(key);
         self.len += 1;
         self.bytes += size_bytes(key);
@@ -189,17 +203,18 @@ impl Reservations {
 
     fn begin_turn(&mut self, ctx: &Context, key: &Key, started_us: u64) {
         let Some(queue) = self.queues.get_mut(key) else { return };
-        if let Some(own) = queue.all.get_mut(&started_us).filter(|own| !own.has_turn) {
+        if let Some(own) = queue.by_age.get_mut(&started_us).filter(|own| !own.has_turn) {
             if queue.is_slow {
                 own.duration = ctx.config.lock_age_max;
             }
-            (own.has_turn, own.until) = (true, ctx.now + own.duration);
+            own.has_turn = true;
+            own.until = ctx.now + own.duration;
         }
     }
 
     /// The transactions without a turn that no older reservation keeps from one of their keys.
     fn next_in_line(&self) -> impl Iterator<Item = u64> {
-        let heads = self.queues.values().flat_map(|queue| queue.all.iter().take(queue.turns_max));
+        let heads = self.queues.values().flat_map(|queue| queue.by_age.iter().take(queue.turns_max));
         heads.filter(|(_, reservation)| !reservation.has_turn).map(|(started_us, _)| *started_us)
     }
 
@@ -212,26 +227,24 @@ impl Reservations {
     /// Drops the waiting read that an earlier attempt of the caller's operation has left.
     fn drop_earlier_attempt(&mut self, caller: AttemptCaller, started_us: u64) {
         let Some(reads) = self.waiting.get_mut(&started_us) else { return };
-        let is_same =
-            |other: &AttemptCaller| other.node.id == caller.node.id && other.operation == caller.operation;
-        if let Some(position) = reads.iter().position(|(other, _)| is_same(other)) {
-            self.awaited_keys -= reads.swap_remove(position).1.names().len();
+        if let Some(position) = reads.iter().position(|(other, _)| other.is_same_operation(caller)) {
+            let (_, read) = reads.swap_remove(position);
+            self.awaited_keys -= read.names().len();
         }
     }
 
     /// Changes each queue with `remove`, which may only take reservations away.
     fn remove_from_queues(&mut self, mut remove: impl FnMut(&mut Queue)) {
-        let (len, bytes, prefixes) = (&mut self.len, &mut self.bytes, &mut self.prefixes);
         self.queues.retain(|key, queue| {
-            let before = queue.all.len();
+            let before = queue.by_age.len();
             remove(queue);
-            let removed = before - queue.all.len();
-            *len -= removed;
-            *bytes -= removed * size_bytes(key);
-            if queue.all.is_empty() {
-                prefixes.remove(key);
+            let removed = before - queue.by_age.len();
+            self.len -= removed;
+            self.bytes -= removed * size_bytes(key);
+            if queue.by_age.is_empty() {
+                self.prefixes.remove(key);
             }
-            !queue.all.is_empty()
+            !queue.by_age.is_empty()
         });
     }
 }
@@ -269,7 +282,8 @@ impl Partition {
 
     /// Answers a read that has just passed its leadership check, now or when its transaction has its turn.
     pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
-        let (started_us, is_repeated) = (read.started_us(), caller.attempt > 1);
+        let started_us = read.started_us();
+        let is_repeated = caller.attempt > 1;
         if is_repeated {
             self.pending.reservations.drop_earlier_attempt(caller, started_us);
         }
@@ -283,14 +297,18 @@ impl Partition {
     }
 
     fn wait_for_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
-        let (awaits_turn, reservations) = (self.awaits_turn(&read), &mut self.pending.reservations);
-        let (started_us, keys) = (read.started_us(), read.names().len());
+        let awaits_turn = self.awaits_turn(&read);
+        let reservations = &mut self.pending.reservations;
+        let started_us = read.started_us();
+        let keys = read.names().len();
         // If too many keys are awaited already, the read is answered out of turn, which risks only a conflict.
         if awaits_turn && reservations.awaited_keys + keys <= RESERVATIONS_MAX {
             reservations.awaited_keys += keys;
             return reservations.waiting.entry(started_us).or_default().push((caller, read));
         }
-        read.names().iter().for_each(|name| reservations.begin_turn(ctx, name, started_us));
+        for name in read.names() {
+            reservations.begin_turn(ctx, name, started_us);
+        }
         match read {
             TurnRead::Key(read) => self.read_after_writes(ctx, caller, read),
             // The client reads the keys afterwards, and that read waits for the writes which are undecided now.
@@ -309,8 +327,12 @@ impl Partition {
             return true;
         }
         let is_reserved = |span: &KeyRange| {
-            names.get(names.partition_point(|name| *name < span.from)).is_some_and(|name| span.contains(name))
-                || reservations.prefixes.covering(&span.from).any(|name| names.binary_search(&name).is_ok())
+            // The names are sorted.
+            let first_from_start = names.get(names.partition_point(|name| *name < span.from));
+            if first_from_start.is_some_and(|name| span.contains(name)) {
+                return true;
+            }
+            reservations.prefixes.covering(&span.from).any(|prefix| names.binary_search(&prefix).is_ok())
         };
         match read {
             TurnRead::Key(read) => locks.has_older_write(&read.key, started_us),

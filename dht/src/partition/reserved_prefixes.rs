@@ -35,6 +35,9 @@ impl ReservedPrefixes {
     }
 
     /// The names of the reserved prefixes with which `name` begins, from the longest to the shortest.
+    ///
+    /// For example, `a/` and `a/b/` are reserved, and the name is `a/c`. Its predecessor in the set is `a/b/`, which is no prefix
+    /// of it. The search continues with their common part `a/`, which is in the set.
     pub(super) fn covering<'a>(&'a self, name: &'a Key) -> impl Iterator<Item = Key> + 'a {
         let mut rest = name.as_bytes();
         core::iter::from_fn(move || {

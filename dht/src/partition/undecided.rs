@@ -17,16 +17,23 @@ use store::{Action, Command, SessionSeq};
 /// Smaller entries cannot make a later command expensive.
 const TRACKED_BYTES_MIN: usize = 256;
 
+/// A number of bytes that belongs to the undecided entry at `index`.
+#[derive(Debug)]
+struct EntryBytes {
+    index: Index,
+    bytes: usize,
+}
+
 /// The work that a leader's undecided entries will cause.
 #[derive(Debug, Default)]
 pub(super) struct UndecidedWork {
     /// The estimated work of each entry that has any.
-    entries: VecDeque<(Index, usize)>,
-    total_bytes: usize,
+    entries: VecDeque<EntryBytes>,
+    work_bytes: usize,
     /// The entries that are larger than all later ones, with their sizes. The first is thus the largest undecided entry.
-    largest: VecDeque<(Index, usize)>,
+    largest: VecDeque<EntryBytes>,
     /// The entries whose events will be larger than they are, with the difference.
-    recording: VecDeque<(Index, usize)>,
+    recording: VecDeque<EntryBytes>,
     /// The sum of the differences in `recording`. It counts as history, so that a burst of small changes of large values waits
     /// until old events are discarded.
     pub(super) recorded_bytes: usize,
@@ -35,29 +42,29 @@ pub(super) struct UndecidedWork {
 impl UndecidedWork {
     pub(super) fn on_proposed(&mut self, index: Index, size_bytes: usize, work_bytes: usize) {
         if work_bytes > 0 {
-            self.entries.push_back((index, work_bytes));
-            self.total_bytes += work_bytes;
+            self.entries.push_back(EntryBytes { index, bytes: work_bytes });
+            self.work_bytes += work_bytes;
         }
         if size_bytes >= TRACKED_BYTES_MIN {
-            while self.largest.pop_back_if(|(_, bytes)| *bytes <= size_bytes).is_some() {}
-            self.largest.push_back((index, size_bytes));
+            while self.largest.pop_back_if(|entry| entry.bytes <= size_bytes).is_some() {}
+            self.largest.push_back(EntryBytes { index, bytes: size_bytes });
         }
     }
 
     pub(super) fn expect_events(&mut self, index: Index, bytes: usize) {
         if bytes > 0 {
-            self.recording.push_back((index, bytes));
+            self.recording.push_back(EntryBytes { index, bytes });
             self.recorded_bytes += bytes;
         }
     }
 
     #[inline]
     pub(super) fn on_decided(&mut self, index: Index) {
-        while let Some((_, bytes)) = self.entries.pop_front_if(|(entry_index, _)| *entry_index <= index) {
-            self.total_bytes -= bytes;
+        while let Some(EntryBytes { bytes, .. }) = self.entries.pop_front_if(|entry| entry.index <= index) {
+            self.work_bytes -= bytes;
         }
-        while self.largest.pop_front_if(|(entry_index, _)| *entry_index <= index).is_some() {}
-        while let Some((_, bytes)) = self.recording.pop_front_if(|(entry_index, _)| *entry_index <= index) {
+        while self.largest.pop_front_if(|entry| entry.index <= index).is_some() {}
+        while let Some(EntryBytes { bytes, .. }) = self.recording.pop_front_if(|entry| entry.index <= index) {
             self.recorded_bytes -= bytes;
         }
     }
@@ -66,7 +73,7 @@ impl UndecidedWork {
 impl Partition {
     /// The bytes that applying an action after the undecided entries will process, approximately.
     pub(crate) fn expected_work_bytes(&self, action: &Action) -> usize {
-        self.records.action_work_bytes(action, self.undecided.largest.front().map_or(0, |(_, bytes)| *bytes))
+        self.records.action_work_bytes(action, self.undecided.largest.front().map_or(0, |entry| entry.bytes))
     }
 
     /// Whether a write of this size and work has to wait until more is decided.
@@ -79,8 +86,9 @@ impl Partition {
             self.log.undecided().map(|(_, entry)| entry.size_bytes()).sum()
         };
         // Small writes may exceed the limit by a quarter, and the limit on work delays only writes that have any (invariant 2).
-        undecided_bytes >= if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 }
-            || work_bytes > 0 && self.undecided.total_bytes >= limit
+        let size_limit = if ctx.config.is_large(size_bytes) { limit } else { limit + limit / 4 };
+        undecided_bytes >= size_limit
+            || (work_bytes > 0 && self.undecided.work_bytes >= limit)
             || self.write_credit_bytes.is_some_and(|credit| size_bytes > credit)
     }
 

@@ -64,9 +64,9 @@ impl Partition {
         after: Index,
         include_previous: bool,
     ) {
-        let until = ctx.now + ctx.config.watch_poll_timeout;
+        let deadline = ctx.now + ctx.config.watch_poll_timeout;
         let sent = self.log.highest_sent();
-        let watch = ParkedWatch { caller, collection, after, include_previous, sent, deadline: until };
+        let watch = ParkedWatch { caller, collection, after, include_previous, sent, deadline };
         self.pending.watches.push(watch);
     }
 
@@ -83,14 +83,13 @@ impl Partition {
         let data = changes(&ctx.config, &collection, self.origins(ctx), after, include_previous);
         let is_empty = matches!(&data, Ok(QueryData::Changes { revisions, .. }) if revisions.is_empty());
         // An empty result can also mean that the next revision is large.
-        let Some(revision) = is_empty.then(|| collection.large_revision_after(after)).flatten() else {
+        let large_revision = if is_empty { collection.large_revision_after(after) } else { None };
+        let Some(revision) = large_revision else {
             return respond(ctx, caller, &collection, data);
         };
         let watches = &mut self.pending.large_watches;
-        let is_same =
-            |other: AttemptCaller| (other.node.id, other.operation) == (caller.node.id, caller.operation);
         // A retry takes over the work of its earlier attempt.
-        if let Some(earlier) = watches.iter_mut().find(|watch| is_same(watch.caller)) {
+        if let Some(earlier) = watches.iter_mut().find(|watch| watch.caller.is_same_operation(caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
             let is_current = collection.is_deleting() || collection.revision() == revision.read.revision;
@@ -120,10 +119,11 @@ impl Partition {
     pub(super) fn continue_large_watch(&mut self, ctx: &mut Context, steps: &mut usize) {
         let Some(mut watch) = self.pending.large_watches.pop_front() else { return };
         let collection = self.records.collections().get(&watch.collection);
-        let read = collection.read_events(&mut watch.revision, watch.include_previous, steps);
-        let (up_to, bytes, bytes_max) =
-            (watch.revision.read.revision, watch.revision.size_bytes, revision_bytes_max(&ctx.config));
-        match read {
+        let is_complete = collection.read_events(&mut watch.revision, watch.include_previous, steps);
+        let up_to = watch.revision.read.revision;
+        let bytes = watch.revision.size_bytes;
+        let bytes_max = revision_bytes_max(&ctx.config);
+        match is_complete {
             Err(error) => respond(ctx, watch.caller, &collection, Err(error)),
             // The revision is too large with its previous values, so it is read again without them.
             Ok(_) if watch.include_previous && bytes > WITH_PREVIOUS_BYTES_MAX.min(bytes_max) => {
@@ -149,14 +149,14 @@ impl Partition {
             return;
         }
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
-        let has_changes = |f: &mut ParkedWatch| {
-            f.sent <= chosen
-                && !self.records.is_closed(&f.collection)
-                && collections.get(&f.collection).revision() > f.after
+        let has_changes = |watch: &mut ParkedWatch| {
+            watch.sent <= chosen
+                && !self.records.is_closed(&watch.collection)
+                && collections.get(&watch.collection).revision() > watch.after
         };
         let ready: Vec<ParkedWatch> = self.pending.watches.extract_if(.., has_changes).collect();
-        for f in ready {
-            self.answer_watch(ctx, f.caller, f.collection, f.after, f.include_previous);
+        for watch in ready {
+            self.answer_watch(ctx, watch.caller, watch.collection, watch.after, watch.include_previous);
         }
     }
 
@@ -170,15 +170,16 @@ impl Partition {
 
     /// When the next parked watch times out.
     pub(super) fn next_watch_timeout(&self) -> Option<Time> {
-        self.pending.watches.iter().map(|f| f.deadline).min()
+        self.pending.watches.iter().map(|watch| watch.deadline).min()
     }
 
     /// Answers the parked watches that have timed out. A reply without changes needs a leadership check like any other read.
     pub(super) fn time_out_watches(&mut self, now: Time) {
-        let late: Vec<ParkedWatch> = self.pending.watches.extract_if(.., |f| f.deadline <= now).collect();
-        for f in late {
-            let query = Query::Changes { after: f.after, include_previous: f.include_previous };
-            self.queue_read(f.caller, ReadTarget::Query(f.collection, Box::new(query)));
+        let late: Vec<ParkedWatch> =
+            self.pending.watches.extract_if(.., |watch| watch.deadline <= now).collect();
+        for watch in late {
+            let query = Query::Changes { after: watch.after, include_previous: watch.include_previous };
+            self.queue_read(watch.caller, ReadTarget::Query(watch.collection, Box::new(query)));
         }
     }
 }
@@ -226,18 +227,18 @@ fn changes(
     let revision_bytes_max = revision_bytes_max(config);
     let mut revisions = collection.changes(after, include_previous, batch_bytes_max(config))?;
     // Only the last revision can be large, since it ends the batch.
-    if let Some(last) =
-        revisions.last_mut().filter(|r| r.size_bytes() > WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max))
+    if let Some(last) = revisions
+        .last_mut()
+        .filter(|revision| revision.size_bytes() > WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max))
     {
         last.events.iter_mut().for_each(|event| event.previous = None);
     }
-    if let Some(oversized) = revisions.pop_if(|r| r.size_bytes() > revision_bytes_max)
+    if let Some(oversized) = revisions.pop_if(|revision| revision.size_bytes() > revision_bytes_max)
         && revisions.is_empty()
     {
         // It cannot be delivered. Watchers respond to a compaction by listing again.
         return Err(StoreError::Compacted(oversized.revision + 1));
     }
-    let is_all = revisions.last().is_none_or(|r| r.revision == collection.revision());
-    let up_to = if is_all { collection.revision() } else { revisions.last().map_or(after, |r| r.revision) };
+    let up_to = revisions.last().map_or(collection.revision(), |last| last.revision);
     Ok(QueryData::Changes { revisions, up_to: up_to.max(after) })
 }
