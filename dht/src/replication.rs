@@ -133,10 +133,10 @@ impl Replicas {
 
     /// Changes a replica, if there is one. Counts its memory again, and queues its proposals and reads for the next flush.
     pub(crate) fn change(&mut self, id: PartitionId, change: impl FnOnce(&mut Partition)) {
-        let Some(p) = self.all.get_mut(id) else { return };
-        change(p);
-        self.usage.recount(p);
-        self.flush_queue.enqueue(p);
+        let Some(replica) = self.all.get_mut(id) else { return };
+        change(replica);
+        self.usage.recount(replica);
+        self.flush_queue.enqueue(replica);
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Partition> + Clone {
@@ -164,7 +164,7 @@ impl Replicas {
 
     /// Leases of all replicas.
     pub(crate) fn leases(&self) -> usize {
-        self.iter().map(|p| p.records.collections().lease_count()).sum()
+        self.iter().map(|replica| replica.records.collections().lease_count()).sum()
     }
 
     /// Whether any replica holds client data, decided or not.
@@ -180,10 +180,11 @@ impl Replicas {
                 continue;
             }
             let is_alone = nodes.len() == 1;
-            let mut p = Partition::new(id, Replica::bootstrap(nodes), Records::founding(ctx.first_version));
-            p.provenance = Provenance::Independent;
-            persistence::write_new_replica(ctx, &mut p);
-            self.all.insert(id, p);
+            let mut replica =
+                Partition::new(id, Replica::bootstrap(nodes), Records::founding(ctx.first_version));
+            replica.provenance = Provenance::Independent;
+            persistence::write_new_replica(ctx, &mut replica);
+            self.all.insert(id, replica);
             if is_alone {
                 self.campaign(ctx, id);
             } else {
@@ -199,14 +200,14 @@ impl Replicas {
         {
             journal.write_clear();
         }
-        for mut p in core::mem::take(&mut self.all).into_values() {
-            p.fail_pending(ctx);
+        for mut replica in core::mem::take(&mut self.all).into_values() {
+            replica.fail_pending(ctx);
         }
         *self = Replicas::default();
     }
 
     /// Installs a complete snapshot from `source`. An existing replica keeps its promises and accepted entries. On a durable
-    /// node, `stream` has the snapshot's chunks.
+    /// node, `stream` has the snapshot's chunks. Returns false if the snapshot is refused.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Context,
@@ -222,17 +223,17 @@ impl Replicas {
         if self.damaged.get(&id).is_some_and(|log| snapshot.index < log.chosen()) {
             return self.repair_from_older(ctx, id, &snapshot, records, source);
         } else if self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min)
-            || self.all.get(id).is_some_and(|p| p.is_stopped)
+            || self.all.get(id).is_some_and(|replica| replica.is_stopped)
         {
             return false;
         }
         let out = prepare_outbox(&mut self.out, ctx);
         let is_installed = match self.all.get_mut(id) {
-            Some(p) => {
-                let is_newer = p.log.install_snapshot(snapshot, out);
+            Some(replica) => {
+                let is_newer = replica.log.install_snapshot(snapshot, out);
                 if is_newer {
-                    p.discard_records(&mut ctx.garbage);
-                    p.replace_records(records, source);
+                    replica.discard_records(&mut ctx.garbage);
+                    replica.replace_records(records, source);
                 } else {
                     records.discard(&mut ctx.garbage);
                 }
@@ -248,18 +249,20 @@ impl Replicas {
                     None => Replica::from_snapshot(snapshot),
                 };
                 self.leader_hints.remove(&id);
-                let mut p = Partition::new(id, log, records);
-                p.provenance = Provenance::CopyOf(source);
-                self.all.insert(id, p);
+                let mut replica = Partition::new(id, log, records);
+                replica.provenance = Provenance::CopyOf(source);
+                self.all.insert(id, replica);
                 self.schedule_election(ctx, id, ElectionDelay::Random);
                 true
             }
         };
-        if let (true, Some(stream), Some(journal), Some(p)) =
-            (is_installed, stream, &mut ctx.journal, self.all.get_mut(id))
+        if is_installed
+            && let Some(stream) = stream
+            && let Some(journal) = &mut ctx.journal
+            && let Some(replica) = self.all.get_mut(id)
         {
-            journal.write_checkpoint(stream, &mut p.log);
-            p.written_in = journal.head.batch;
+            journal.write_checkpoint(stream, &mut replica.log);
+            replica.written_in = journal.head.batch;
         }
         self.process_outputs(ctx, id);
         true
@@ -276,37 +279,37 @@ impl Replicas {
         version: Index,
     ) -> usize {
         let mut records = Records::starting_at(start_index, version);
-        if let Some(p) = self.remove(ctx, id) {
-            records = p.records;
+        if let Some(replica) = self.remove(ctx, id) {
+            records = replica.records;
             records.report_replaced(false);
             // The lost members may have decided these entries, so they are kept.
-            for (index, entry) in p.log.undecided() {
+            for (index, entry) in replica.log.undecided() {
                 if let paxos::EntryPayload::Apply(command) = &entry.command {
                     records.apply(index, command);
                 }
             }
             // One of those entries may have raised the versions.
-            let last = records.version_at(p.log.undecided().last().map_or(0, |(index, _)| index));
+            let last = records.version_at(replica.log.undecided().last().map_or(0, |(index, _)| index));
             records.continue_at(start_index, version.max(last));
         }
         let keys = records.len();
         let members = Membership { index: start_index, nodes: vec![ctx.me] };
         let snapshot = LogSnapshot { index: start_index, members, led_by: paxos::Ballot::default() };
-        let mut p = Partition::new(id, Replica::from_snapshot(snapshot), records);
-        persistence::write_new_replica(ctx, &mut p);
+        let mut replica = Partition::new(id, Replica::from_snapshot(snapshot), records);
+        persistence::write_new_replica(ctx, &mut replica);
         self.damaged.remove(&id);
-        self.all.insert(id, p);
+        self.all.insert(id, replica);
         self.campaign(ctx, id);
         keys
     }
 
     fn remove(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
-        let mut p = self.all.remove(id)?;
+        let mut replica = self.all.remove(id)?;
         self.leader_hints.remove(&id);
         self.recovering.remove(&id);
-        self.usage.replace(p.counted, ReplicaUsage::default());
-        p.fail_pending(ctx);
-        Some(p)
+        self.usage.replace(replica.counted, ReplicaUsage::default());
+        replica.fail_pending(ctx);
+        Some(replica)
     }
 
     /// Passes the result of a transaction status check to a partition.
@@ -318,15 +321,19 @@ impl Replicas {
         status: store::TxStatus,
         checked_at: Time,
     ) {
-        let Some(p) = self.all.get_mut(id) else { return };
-        p.on_tx_status(ctx, tx, status, checked_at);
-        self.flush_queue.enqueue(p);
+        let Some(replica) = self.all.get_mut(id) else { return };
+        replica.on_tx_status(ctx, tx, status, checked_at);
+        self.flush_queue.enqueue(replica);
     }
 
     /// Closes the client sessions of gateways that are gone, if this node leads the partition.
     pub(crate) fn close_dead_sessions(&mut self, ctx: &Context, id: PartitionId) {
-        let Some(p) = self.all.get(id).filter(|p| p.log.is_leader()) else { return };
-        let gone = p.records.sessions().iter().filter(|(_, t)| ctx.is_session_abandoned(t.gateway, t.nonce));
+        let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_leader()) else { return };
+        let gone = replica
+            .records
+            .sessions()
+            .iter()
+            .filter(|(_, session)| ctx.is_session_abandoned(session.gateway, session.nonce));
         for session in gone.map(|(index, _)| index).collect::<Vec<_>>() {
             self.propose(id, Command::CloseSession { session });
         }
@@ -334,7 +341,8 @@ impl Replicas {
 
     /// Closes the client sessions of gateways that are gone, in all partitions that this node leads.
     pub(crate) fn close_all_dead_sessions(&mut self, ctx: &Context) {
-        let led: Vec<PartitionId> = self.iter().filter(|p| p.log.is_leader()).map(|p| p.id).collect();
+        let led: Vec<PartitionId> =
+            self.iter().filter(|replica| replica.log.is_leader()).map(|replica| replica.id).collect();
         for id in led {
             self.close_dead_sessions(ctx, id);
         }
@@ -343,7 +351,9 @@ impl Replicas {
     /// Handles an attempt that need not wait.
     fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         // A backup reads its frozen view of the records on the node that made it, which need not lead any more.
-        if matches!(&op, PartitionOp::Backup(op) if self.on_pin_operation(ctx, id, caller, op)) {
+        if let PartitionOp::Backup(backup_op) = &op
+            && self.on_pin_operation(ctx, id, caller, backup_op)
+        {
             return;
         }
         if self.awaits_handover(ctx, id, &op) {
@@ -351,53 +361,45 @@ impl Replicas {
         }
         // The entry that releases a committed transaction's locks may wait to be sent with the next one (`finishes`). An
         // operation that would see those locks has the waiting entries proposed first.
-        if matches!(op, PartitionOp::FinishTx(tx, true) if self.defer_finish(ctx, id, caller, tx)) {
+        if let PartitionOp::FinishTx(tx, true) = op
+            && self.defer_finish(ctx, id, caller, tx)
+        {
             return;
-        } else if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
-            self.change(id, |p| p.propose_finishes(ctx));
+        }
+        if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
+            self.change(id, |replica| replica.propose_finishes(ctx));
         }
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
-        let Some(p) = self.all.get_mut(id) else {
-            let hint = self.hinted_leader(ctx, id).or_else(|| ctx.claimant(id));
-            let hint = hint.or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
+        let Some(replica) = self.all.get_mut(id).filter(|replica| replica.log.is_leader()) else {
+            let hint = self.likely_leader(ctx, id);
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(hint)));
         };
-        if !p.log.is_leader() {
-            // Name only a live leader. Redirects between members would loop without backoff while there is
-            // none.
-            let mut leader = p.log.leader().filter(|l| ctx.member(l.id).is_live());
-            // A learner gets no `Accept`, and waits for as long as the membership cannot change.
-            if leader.is_none() && !p.log.is_member(&ctx.process) {
-                leader = self.hinted_leader(ctx, id);
-            }
-            return caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(leader)));
-        }
         if let Some(rejection) = rejection {
             if rejection == Rejection::Full {
                 ctx.memory.record_refusal(ctx.now);
             }
             return caller.respond(ctx, AttemptResult::Rejected(rejection));
         }
-        match p.handle_attempt(ctx, caller, op) {
+        match replica.handle_attempt(ctx, caller, op) {
             AttemptEffect::Proposed => {
                 self.flush_queue.proposed.push(id);
                 // Count the write now, so that admission control sees it before it is applied.
-                self.usage.recount(p);
+                self.usage.recount(replica);
             }
             AttemptEffect::ReadQueued => {
                 self.flush_queue.needs_check = true;
                 if self.flush_queue.reading.last() != Some(&id) {
                     self.flush_queue.reading.push(id);
                 }
-                if p.has_unsent {
+                if replica.has_unsent {
                     // The read may have ended a hold, during which a backup makes writes wait. Those writes are now proposed.
                     self.flush_queue.proposed.push(id);
                 }
             }
             AttemptEffect::Nothing => {
-                self.usage.note_unsettled(p);
-                if p.has_unsent {
+                self.usage.note_unsettled(replica);
+                if replica.has_unsent {
                     // A proposal that has joined an earlier one has released the deferred finishes.
                     self.flush_queue.proposed.push(id);
                 }
@@ -408,18 +410,34 @@ impl Replicas {
 
     /// Records the leader of partitions of which this node is a target member.
     pub(crate) fn on_leader_hint(&mut self, ctx: &Context, from: NodeRef, partitions: Vec<PartitionId>) {
-        let is_member = |id: PartitionId| self.all.get(id).is_some_and(|p| p.log.is_member(&ctx.process));
+        let is_member =
+            |id: PartitionId| self.all.get(id).is_some_and(|replica| replica.log.is_member(&ctx.process));
         let hinted = partitions.into_iter().filter(|id| ctx.partitions.contains(*id) && !is_member(*id));
         self.leader_hints.extend(hinted.map(|id| (id, from)));
     }
 
+    /// The node to which a gateway is redirected when this one does not lead the partition.
+    fn likely_leader(&self, ctx: &Context, id: PartitionId) -> Option<NodeRef> {
+        let Some(replica) = self.all.get(id) else {
+            let known = self.hinted_leader(ctx, id).or_else(|| ctx.claimant(id));
+            return known.or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
+        };
+        // Name only a live leader. Redirects between members would loop without backoff while there is none.
+        let leader = replica.log.leader().filter(|leader| ctx.member(leader.id).is_live());
+        // A learner gets no `Accept`, and waits for as long as the membership cannot change.
+        if leader.is_none() && !replica.log.is_member(&ctx.process) {
+            return self.hinted_leader(ctx, id);
+        }
+        leader
+    }
+
     fn hinted_leader(&self, ctx: &Context, id: PartitionId) -> Option<NodeRef> {
-        self.leader_hints.get(&id).copied().filter(|l| ctx.member(l.id).is_live())
+        self.leader_hints.get(&id).copied().filter(|leader| ctx.member(leader.id).is_live())
     }
 
     /// Proposes a command that has no caller. Returns false unless this node leads the partition.
     pub(crate) fn propose(&mut self, id: PartitionId, command: Command) -> bool {
-        let is_proposed = self.all.get_mut(id).is_some_and(|p| p.propose_internal(command));
+        let is_proposed = self.all.get_mut(id).is_some_and(|replica| replica.propose_internal(command));
         if is_proposed {
             self.flush_queue.proposed.push(id);
         }
@@ -428,8 +446,8 @@ impl Replicas {
 
     /// Queues a partition for the next flush after an entry was proposed directly to its log.
     pub(crate) fn mark_unsent(&mut self, id: PartitionId) {
-        if let Some(p) = self.all.get_mut(id) {
-            p.has_unsent = true;
+        if let Some(replica) = self.all.get_mut(id) {
+            replica.has_unsent = true;
             self.flush_queue.proposed.push(id);
         }
     }
@@ -437,7 +455,7 @@ impl Replicas {
     /// Starts a leadership transfer. Returns whether the request was sent.
     pub(crate) fn transfer_leadership(&mut self, ctx: &mut Context, id: PartitionId, to: NodeId) -> bool {
         let mut is_sent = false;
-        self.drive(ctx, id, |p, _, out| is_sent = p.log.transfer_leadership(to, out));
+        self.drive(ctx, id, |replica, _, out| is_sent = replica.log.transfer_leadership(to, out));
         if is_sent {
             self.begin_handover(ctx, id);
         }
@@ -452,8 +470,8 @@ impl Replicas {
         input: impl FnOnce(&mut Partition, &mut Context, &mut Outbox<Command>),
     ) {
         let out = prepare_outbox(&mut self.out, ctx);
-        if let Some(p) = self.all.get_mut(id).filter(|p| !p.is_stopped) {
-            input(p, ctx, out);
+        if let Some(replica) = self.all.get_mut(id).filter(|replica| !replica.is_stopped) {
+            input(replica, ctx, out);
         }
         self.process_outputs(ctx, id);
     }
@@ -479,8 +497,8 @@ impl Replicas {
         }
         let out = prepare_outbox(&mut self.out, ctx);
         match self.all.get_mut(id) {
-            Some(p) if p.is_stopped => {}
-            Some(p) => p.log.handle(&mut ctx.process, from, message, out),
+            Some(replica) if replica.is_stopped => {}
+            Some(replica) => replica.log.handle(&mut ctx.process, from, message, out),
             None => {
                 // The sender counts this node as a member, and does not know that it has no replica.
                 let removed_at = self.removed_at.get(&id).copied().unwrap_or(0);
@@ -496,13 +514,13 @@ impl Replicas {
     fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId) {
         let events = core::mem::take(&mut self.out.events);
         self.stepped.insert(id);
-        let Some(p) = self.all.get_mut(id) else { return };
-        if p.is_stopped || p.log.violation(&ctx.process).is_some() {
+        let Some(replica) = self.all.get_mut(id) else { return };
+        if replica.is_stopped || replica.log.violation(&ctx.process).is_some() {
             return self.stop(ctx, id);
         }
-        p.send_messages(ctx, &mut self.out);
-        let work_bytes = p.apply_decided(ctx);
-        if p.records.violation().is_some() {
+        replica.send_messages(ctx, &mut self.out);
+        let work_bytes = replica.apply_decided(ctx);
+        if replica.records.violation().is_some() {
             return self.stop(ctx, id);
         }
         if work_bytes > 0 {
@@ -513,26 +531,26 @@ impl Replicas {
             }
         }
         if let Some(journal) = &mut ctx.journal {
-            persistence::track(journal, p);
+            persistence::track(journal, replica);
         }
-        if !self.recovering.is_empty() && (p.log.is_current() || !p.log.is_member(&ctx.process)) {
+        if !self.recovering.is_empty() && (replica.log.is_current() || !replica.log.is_member(&ctx.process)) {
             self.recovering.remove(&id);
         }
         // Votes confirm leadership just as replies to a leadership check do.
-        p.answer_reads(ctx);
-        p.limit_log(&ctx.config, &self.usage);
-        if p.log.is_leader() && !p.log.is_serving() || p.log.has_unneeded_entries() {
+        replica.answer_reads(ctx);
+        replica.limit_log(&ctx.config, &self.usage);
+        if replica.log.is_leader() && !replica.log.is_serving() || replica.log.has_unneeded_entries() {
             // A new leader's first entry may need retransmission, and a long log is dropped in steps.
             self.ticking.insert(id);
             self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
-        ctx.restore_wait.observe(p.records.restore_state(), || p.records.is_in_use());
-        if !ctx.members.has_data() && p.may_have_data() {
+        ctx.restore_wait.observe(replica.records.restore_state(), || replica.records.is_in_use());
+        if !ctx.members.has_data() && replica.may_have_data() {
             ctx.members.set_has_data(true);
         }
-        self.usage.recount(p);
-        self.flush_queue.enqueue(p);
-        if !p.records.has_no_transaction_state() && p.log.is_leader() {
+        self.usage.recount(replica);
+        self.flush_queue.enqueue(replica);
+        if !replica.records.has_no_transaction_state() && replica.log.is_leader() {
             self.notices.push(PartitionNotice::Transactions(id));
         }
         for event in events {
@@ -544,39 +562,39 @@ impl Replicas {
 
     /// Stops a replica that has violated an invariant. A panic would end every member that applies the same command.
     fn stop(&mut self, ctx: &mut Context, id: PartitionId) {
-        let Some(p) = self.all.get_mut(id) else { return };
+        let Some(replica) = self.all.get_mut(id) else { return };
         // The violation stays, so it is reported only the first time.
-        if !p.is_stopped
-            && let Some(invariant) = p.log.violation(&ctx.process).or(p.records.violation())
+        if !replica.is_stopped
+            && let Some(invariant) = replica.log.violation(&ctx.process).or(replica.records.violation())
         {
             ctx.emit(Event::InvariantViolated(id, invariant));
         }
-        p.is_stopped = true;
-        p.log.resign(&mut self.out);
-        p.log.suspect_leader(&mut self.out);
-        p.fail_pending(ctx);
+        replica.is_stopped = true;
+        replica.log.resign(&mut self.out);
+        replica.log.suspect_leader(&mut self.out);
+        replica.fail_pending(ctx);
         // A checkpoint needs every decided entry to be applied.
-        p.replay_decided();
+        replica.replay_decided();
         self.out = Outbox::default();
         self.recovering.remove(&id);
         self.end_election(id);
     }
 
     fn on_event(&mut self, ctx: &mut Context, id: PartitionId, event: ReplicaEvent) {
-        let Some(p) = self.all.get_mut(id) else { return };
+        let Some(replica) = self.all.get_mut(id) else { return };
         match event {
             ReplicaEvent::Elected => {
                 ctx.totals.elections_won += 1;
-                p.led_until = Some(Time(u64::MAX));
-                p.start_expiry(ctx);
+                replica.led_until = Some(Time(u64::MAX));
+                replica.start_expiry(ctx);
                 // A member whose data directory was repaired may have lost the end of the log. The versions skip ahead, so that
                 // none of the lost ones is used again.
-                if let Some(first) = ctx.version_after_repair(&p.log.members().nodes)
-                    && p.records.version_at(p.log.chosen()) < first
+                if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes)
+                    && replica.records.version_at(replica.log.chosen()) < first
                 {
-                    p.propose_internal(Command::RaiseVersions { first });
+                    replica.propose_internal(Command::RaiseVersions { first });
                 }
-                self.usage.recount(p);
+                self.usage.recount(replica);
                 self.end_election(id);
                 self.schedule_tick(ctx, id);
                 if ctx.placement.has_durable() {
@@ -590,9 +608,9 @@ impl Replicas {
                 self.notices.push(PartitionNotice::Changed(id));
             }
             ReplicaEvent::Leaderless(wait) => {
-                if !p.log.is_leader() {
-                    p.fail_pending(ctx);
-                    p.sent_since_tick = false;
+                if !replica.log.is_leader() {
+                    replica.fail_pending(ctx);
+                    replica.sent_since_tick = false;
                     self.ticking.remove(&id);
                 }
                 self.schedule_election(ctx, id, wait);
@@ -612,10 +630,10 @@ impl Replicas {
 
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
     fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
-        if let Some(mut p) = self.remove(ctx, id) {
-            self.retire(ctx, &mut p);
+        if let Some(mut replica) = self.remove(ctx, id) {
+            self.retire(ctx, &mut replica);
             let removed_at = self.removed_at.entry(id).or_default();
-            *removed_at = (*removed_at).max(members.index).max(p.log.chosen());
+            *removed_at = (*removed_at).max(members.index).max(replica.log.chosen());
             if let Some(journal) = &mut ctx.journal {
                 journal.write_removal(id);
             }
@@ -630,53 +648,11 @@ impl Replicas {
         let now = ctx.now;
         self.run_backlog(ctx);
         self.end_overdue_handovers(ctx);
-        if self.next_election.is_some_and(|t| t <= now) {
-            self.next_election = None;
-            let due: Vec<PartitionId> =
-                self.elections.iter().filter(|(_, t)| **t <= now).map(|(id, _)| *id).collect();
-            for id in due {
-                if self.await_quorum(ctx, id) {
-                    continue;
-                }
-                if self.all.get(id).is_some_and(|p| awaits_transit(ctx, p)) {
-                    self.elections.insert(id, now + ctx.config.suspect_after + self.election_wait(ctx, id));
-                    continue;
-                }
-                // If this node has asked another member to campaign in its place, it gives that member time to win.
-                if !self.may_campaign(ctx, id) {
-                    let wait = if self.delegate_election(ctx, id) {
-                        ctx.config.suspect_after
-                    } else {
-                        ctx.config.election_wait_max / 3
-                    };
-                    self.elections.insert(id, now + wait);
-                    continue;
-                }
-                self.campaign(ctx, id);
-                let is_open = self.all.get(id).is_some_and(|p| p.log.leader().is_none());
-                if is_open {
-                    self.schedule_election(ctx, id, ElectionDelay::Random);
-                } else {
-                    self.elections.remove(&id);
-                }
-            }
-            let first = self.elections.values().min().copied();
-            self.next_election = first;
+        if self.next_election.is_some_and(|at| at <= now) {
+            self.run_due_elections(ctx);
         }
-        if self.next_tick.is_some_and(|t| t <= now) {
-            self.next_tick = None;
-            for id in core::mem::take(&mut self.ticking) {
-                self.tick(ctx, id);
-            }
-            self.answer_reads(ctx);
-            // These reads are still unconfirmed, so their leadership check may be lost. The votes for an empty `Accept` confirm
-            // them too.
-            for id in self.flush_queue.reading.clone() {
-                self.drive(ctx, id, |p, ctx, out| p.log.send_empty_accepts(&ctx.process, out));
-            }
-            if !self.ticking.is_empty() || !self.flush_queue.reading.is_empty() {
-                self.next_tick = Some(now + ctx.config.leader_tick_interval);
-            }
+        if self.next_tick.is_some_and(|at| at <= now) {
+            self.tick_all(ctx);
         }
         self.retry_thrifty_check(ctx);
         self.propose_due_finishes(ctx);
@@ -686,28 +662,82 @@ impl Replicas {
         self.settle(ctx);
     }
 
+    fn run_due_elections(&mut self, ctx: &mut Context) {
+        self.next_election = None;
+        let due: Vec<PartitionId> =
+            self.elections.iter().filter(|(_, at)| **at <= ctx.now).map(|(id, _)| *id).collect();
+        for id in due {
+            self.campaign_or_postpone(ctx, id);
+        }
+        self.next_election = self.elections.values().min().copied();
+    }
+
+    fn campaign_or_postpone(&mut self, ctx: &mut Context, id: PartitionId) {
+        let is_postponed = self.await_quorum(ctx, id);
+        if is_postponed {
+            return;
+        }
+        if self.all.get(id).is_some_and(|replica| awaits_transit(ctx, replica)) {
+            self.elections.insert(id, ctx.now + ctx.config.suspect_after + self.election_wait(ctx, id));
+            return;
+        }
+        if !self.may_campaign(ctx, id) {
+            // If this node asks another member to campaign in its place, it gives that member time to win.
+            let is_delegated = self.delegate_election(ctx, id);
+            let wait = if is_delegated { ctx.config.suspect_after } else { ctx.config.election_wait_max / 3 };
+            self.elections.insert(id, ctx.now + wait);
+            return;
+        }
+        self.campaign(ctx, id);
+        let is_leaderless = self.all.get(id).is_some_and(|replica| replica.log.leader().is_none());
+        if is_leaderless {
+            self.schedule_election(ctx, id, ElectionDelay::Random);
+        } else {
+            self.elections.remove(&id);
+        }
+    }
+
+    /// Ticks the partitions that need it, and repeats the leadership checks of unconfirmed reads.
+    fn tick_all(&mut self, ctx: &mut Context) {
+        self.next_tick = None;
+        for id in core::mem::take(&mut self.ticking) {
+            self.tick(ctx, id);
+        }
+        self.answer_reads(ctx);
+        // These reads are still unconfirmed, so their leadership check may be lost. The votes for an empty `Accept` confirm them
+        // too.
+        for id in self.flush_queue.reading.clone() {
+            self.drive(ctx, id, |replica, ctx, out| replica.log.send_empty_accepts(&ctx.process, out));
+        }
+        if !self.ticking.is_empty() || !self.flush_queue.reading.is_empty() {
+            self.next_tick = Some(ctx.now + ctx.config.leader_tick_interval);
+        }
+    }
+
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
         let out = prepare_outbox(&mut self.out, ctx);
-        // While entries are being replicated, a lagging member reports its gap by itself.
-        let needs_tick = |p: &mut Partition| {
-            core::mem::take(&mut p.sent_since_tick) && !p.log.has_waiting_follower()
-                || p.log.tick_with_delays(&ctx.process, |id| answer_ticks(ctx, id), out)
-        };
-        if self.all.get_mut(id).is_some_and(needs_tick) {
-            self.ticking.insert(id);
+        if let Some(replica) = self.all.get_mut(id) {
+            let has_sent = core::mem::take(&mut replica.sent_since_tick);
+            // While entries are being replicated, a lagging member reports its gap by itself, so this tick is skipped.
+            let is_skipped = has_sent && !replica.log.has_waiting_follower();
+            let needs_next_tick = is_skipped
+                || replica.log.tick_with_delays(&ctx.process, |follower| answer_ticks(ctx, follower), out);
+            if needs_next_tick {
+                self.ticking.insert(id);
+            }
         }
         if let Some(journal) = &mut ctx.journal {
             // The log is truncated only once the leader has synced what is decided.
-            journal.is_lazy_due |= self.all.get(id).is_some_and(|p| p.log.has_unwritten_state());
+            journal.is_lazy_due |= self.all.get(id).is_some_and(|replica| replica.log.has_unwritten_state());
         }
         self.process_outputs(ctx, id);
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         // A clock jump is only detected if a timer was due during it.
-        let next_end = self.next_expiry.map(|at| {
-            at.max(self.expiries_paused_until)
-                .min(ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2))
+        let next_expiry = self.next_expiry.map(|at| {
+            let clock_check = ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2);
+            at.max(self.expiries_paused_until).min(clock_check)
         });
         self.next_election
             .into_iter()
@@ -715,7 +745,7 @@ impl Replicas {
             .chain(self.handovers.next_timeout)
             .chain(self.flush_queue.thrifty.map(|check| check.due))
             .chain(self.finishes.next_timeout())
-            .chain(next_end)
+            .chain(next_expiry)
             .chain(self.next_settling(ctx))
             .chain(self.backlog.next_timeout(ctx.now))
             .chain(self.next_pin_end(ctx))
@@ -726,10 +756,12 @@ impl Replicas {
     /// A summary of the pending work, for debugging a failed simulator run.
     #[cfg(feature = "test-hooks")]
     pub(crate) fn describe(&self) -> String {
-        let (e, t, r) = (self.elections.len(), self.ticking.len(), self.flush_queue.reading.len());
         format!(
-            "{} replicas, {e} electing, {t} ticking, {r} reading, {} removed",
+            "{} replicas, {} electing, {} ticking, {} reading, {} removed",
             self.all.len(),
+            self.elections.len(),
+            self.ticking.len(),
+            self.flush_queue.reading.len(),
             self.removed_at.len()
         )
     }
@@ -737,11 +769,12 @@ impl Replicas {
 
 /// Whether every quorum has a member with which this replica is exchanging a large message. A new ballot would have to
 /// wait for that, and then repeat it.
-fn awaits_transit(ctx: &Context, p: &Partition) -> bool {
-    let is_busy =
-        |id| ctx.links.is_sending(id, Lane::Log(p.id)) || ctx.links.is_arriving(id, Lane::Log(p.id));
-    p.log.members().nodes.iter().any(|n| is_busy(n.id))
-        && !p.log.has_quorum(&ctx.process, |id| ctx.member(id).votes(Vote::Possibly) && !is_busy(id))
+fn awaits_transit(ctx: &Context, replica: &Partition) -> bool {
+    let is_busy = |id| {
+        ctx.links.is_sending(id, Lane::Log(replica.id)) || ctx.links.is_arriving(id, Lane::Log(replica.id))
+    };
+    replica.log.members().nodes.iter().any(|n| is_busy(n.id))
+        && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).votes(Vote::Possibly) && !is_busy(id))
 }
 
 /// How many ticks of a leader the answer of a follower may take.

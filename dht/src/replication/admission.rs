@@ -27,39 +27,51 @@ fn entries(body: &PaxosBody<Command>) -> impl Iterator<Item = &Entry<Command>> {
 }
 
 /// The most work that an input with these entries can cause: it may decide them, and those that are undecided.
-fn work_bytes<'a>(p: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>>) -> usize {
-    let work = |e: &Entry<Command>| {
-        if let EntryPayload::Apply(command) = &e.command { p.records.work_bytes(command) } else { 0 }
+fn work_bytes<'a>(replica: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>>) -> usize {
+    let work = |entry: &Entry<Command>| {
+        if let EntryPayload::Apply(command) = &entry.command {
+            replica.records.work_bytes(command)
+        } else {
+            0
+        }
     };
-    p.log.undecided().map(|(_, entry)| entry).chain(new).map(work).sum()
+    replica.log.undecided().map(|(_, entry)| entry).chain(new).map(work).sum()
 }
 
-/// The size and the work of a write, or of a transaction that only reads.
-fn cost_bytes(p: &Partition, op: &PartitionOp) -> (usize, usize) {
-    if let PartitionOp::Execute(_, action) = op {
-        (action.size_bytes(), p.expected_work_bytes(action))
-    } else if let PartitionOp::Query(name, Query::Txn(txn)) = op {
-        (txn.size_bytes(), p.records.collections().get(name).txn_work_bytes(txn, 0))
-    } else {
-        (0, 0)
-    }
-}
-
-fn is_overloaded(
-    ctx: &Context,
-    p: &Partition,
-    op: &PartitionOp,
+/// What a write costs, or a transaction that only reads. Other operations count as free.
+#[derive(Clone, Copy)]
+struct Cost {
     size_bytes: usize,
     work_bytes: usize,
-) -> bool {
+}
+
+impl Cost {
+    fn of(replica: &Partition, op: &PartitionOp) -> Cost {
+        if let PartitionOp::Execute(_, action) = op {
+            Cost { size_bytes: action.size_bytes(), work_bytes: replica.expected_work_bytes(action) }
+        } else if let PartitionOp::Query(name, Query::Txn(txn)) = op {
+            let work_bytes = replica.records.collections().get(name).txn_work_bytes(txn, 0);
+            Cost { size_bytes: txn.size_bytes(), work_bytes }
+        } else {
+            Cost { size_bytes: 0, work_bytes: 0 }
+        }
+    }
+}
+
+fn is_overloaded(ctx: &Context, replica: &Partition, op: &PartitionOp, cost: Cost) -> bool {
+    let Cost { size_bytes, work_bytes } = cost;
     if let PartitionOp::Execute(_, action) = op {
-        p.is_overloaded(ctx, size_bytes, work_bytes)
-            || p.lacks_write_credit(action)
-            || p.awaits_deletions(ctx, action, work_bytes)
+        replica.is_overloaded(ctx, size_bytes, work_bytes)
+            || replica.lacks_write_credit(action)
+            || replica.awaits_deletions(ctx, action, work_bytes)
             || ctx.is_batch_full(size_bytes)
     } else {
-        matches!(op, PartitionOp::Query(name, _) if p.scan_awaits_deletions(ctx, name, work_bytes))
+        matches!(op, PartitionOp::Query(name, _) if replica.scan_awaits_deletions(ctx, name, work_bytes))
     }
+}
+
+fn reject_as_overload(ctx: &mut Context, caller: AttemptCaller) {
+    caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
 }
 
 /// The same read without its reservation. That is safe, because a reservation changes only when a request is handled.
@@ -98,13 +110,13 @@ impl Replicas {
             without_reservation(op)
         };
         self.handle_attempt(ctx, id, caller, op);
-        if let Some(p) = self.all.get_mut(id).filter(|p| p.has_reservations()) {
-            self.usage.recount(p);
+        if let Some(replica) = self.all.get_mut(id).filter(|replica| replica.has_reservations()) {
+            self.usage.recount(replica);
             ctx.lock_waits.push(id);
         }
     }
 
-    /// `arrived` is set if the attempt has waited in the backlog.
+    /// Runs an attempt, puts it into the backlog, or rejects it. `arrived` is set if the attempt has waited in the backlog.
     fn admit_attempt(
         &mut self,
         ctx: &mut Context,
@@ -114,49 +126,65 @@ impl Replicas {
         arrived: Option<Time>,
     ) {
         let may_be_expensive = matches!(op, PartitionOp::Execute(..) | PartitionOp::Query(_, Query::Txn(_)));
-        let Some(p) = self.all.get_mut(id).filter(|p| may_be_expensive && p.log.is_leader()) else {
+        let Some(replica) =
+            self.all.get_mut(id).filter(|replica| may_be_expensive && replica.log.is_leader())
+        else {
             return self.handle_attempt(ctx, id, caller, op);
         };
         // The retry of a write that is still undecided waits for the existing entry, and causes no further work.
-        if matches!(op, PartitionOp::Execute(seq, _) if p.join_proposal(caller, seq)) {
+        if let PartitionOp::Execute(seq, _) = op
+            && replica.join_proposal(caller, seq)
+        {
             return;
         }
-        let overloaded = AttemptResult::Rejected(Rejection::Overloaded);
+        let is_new = arrived.is_none();
+        let arrived = arrived.unwrap_or(ctx.now);
         // A transaction is long if its comparisons take several slices (`super::compares`).
-        let is_long = compares::is_long(ctx, p, &mut op);
-        if is_long && arrived.is_none() && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
-            return caller.respond(ctx, overloaded);
+        let is_long = compares::is_long(ctx, replica, &mut op);
+        if is_long {
+            if is_new && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
+                return reject_as_overload(ctx, caller);
+            }
+            let has_turn = compares::is_next(&self.backlog, id, &op, arrived);
+            let is_compared = has_turn && compares::run_slice(ctx, replica, &mut self.backlog, &mut op);
+            if !is_compared {
+                let cost = Cost { work_bytes: ctx.config.slice_work_bytes, ..Cost::of(replica, &op) };
+                self.backlog.record_unfinished(&ctx.config, ctx.now.since(arrived));
+                return self.queue_attempt(ctx, id, caller, Input::Comparison(caller, op, arrived), cost);
+            }
         }
-        let since = arrived.unwrap_or(ctx.now);
-        // It has to wait again unless it is the next one in its partition and this slice completes its comparisons.
-        let is_comparing = is_long
-            && !(compares::is_next(&self.backlog, id, &op, since)
-                && compares::run_slice(ctx, p, &mut self.backlog, &mut op));
-        let (size_bytes, mut work_bytes) = cost_bytes(p, &op);
-        if is_comparing {
-            work_bytes = ctx.config.slice_work_bytes;
-            self.backlog.record_unfinished(&ctx.config, ctx.now.since(since));
-        } else if is_overloaded(ctx, p, &op, size_bytes, work_bytes)
-            || is_long && compares::is_too_large(ctx, &mut op)
-        {
-            return caller.respond(ctx, overloaded);
+        let cost = Cost::of(replica, &op);
+        if is_overloaded(ctx, replica, &op, cost) || (is_long && compares::is_too_large(ctx, &mut op)) {
+            return reject_as_overload(ctx, caller);
         }
         // An attempt that comes from the backlog has had its wait, so only a new one waits for a pause to end.
-        if is_comparing || arrived.is_none() && self.backlog.is_paused(&ctx.config, work_bytes) {
+        if is_new && self.backlog.is_paused(&ctx.config, cost.work_bytes) {
             let input = if is_long {
-                Input::Comparison(caller, op, since)
+                Input::Comparison(caller, op, arrived)
             } else {
-                Input::Attempt(caller, op, since)
+                Input::Attempt(caller, op, arrived)
             };
-            if self.backlog.push(&ctx.config, id, input, size_bytes, work_bytes).is_some() {
-                caller.respond(ctx, overloaded);
-            }
-        } else {
-            if work_bytes > 0 {
-                // A sole member applies its proposals without any further input.
-                self.backlog.charge(&ctx.config, ctx.now, work_bytes);
-            }
-            self.handle_attempt(ctx, id, caller, op);
+            return self.queue_attempt(ctx, id, caller, input, cost);
+        }
+        if cost.work_bytes > 0 {
+            // A sole member applies its proposals without any further input.
+            self.backlog.charge(&ctx.config, ctx.now, cost.work_bytes);
+        }
+        self.handle_attempt(ctx, id, caller, op);
+    }
+
+    /// Puts an attempt into the backlog, or rejects it if that is full.
+    fn queue_attempt(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: AttemptCaller,
+        input: Input,
+        cost: Cost,
+    ) {
+        let is_queued = self.backlog.push(&ctx.config, id, input, cost.size_bytes, cost.work_bytes);
+        if !is_queued {
+            reject_as_overload(ctx, caller);
         }
     }
 
@@ -201,7 +229,8 @@ impl Replicas {
         message: PaxosMessage<Command>,
     ) {
         if ctx.journal.is_some()
-            && self.all.get(id).is_some_and(|p| !space::admit_entries(ctx, id, &p.log, &message.body))
+            && let Some(replica) = self.all.get(id)
+            && !space::admit_entries(ctx, id, &replica.log, &message.body)
         {
             return;
         }
@@ -211,9 +240,11 @@ impl Replicas {
             // Entries stay in memory until they are written.
             let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
             // A node is sidelined if its disk has stalled, and it then accepts no entries.
-            let is_sidelined =
-                self.all.get(id).map_or_else(|| ctx.is_disk_stalled(), |p| ctx.is_sidelined(&p.log));
-            if is_sidelined || size_bytes > 0 && ctx.is_batch_full(size_bytes) {
+            let is_sidelined = match self.all.get(id) {
+                Some(replica) => ctx.is_sidelined(&replica.log),
+                None => ctx.is_disk_stalled(),
+            };
+            if is_sidelined || (size_bytes > 0 && ctx.is_batch_full(size_bytes)) {
                 return;
             }
             ctx.count_for_batch(size_bytes);
@@ -223,12 +254,13 @@ impl Replicas {
 
     /// Handles the sync of a replica's update.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
-        let is_deferred = self.work_to_defer(ctx, id, core::iter::empty()).is_some_and(|work_bytes| {
-            self.backlog.push(&ctx.config, id, Input::Synced(point), 0, work_bytes).is_none()
-        });
-        if !is_deferred {
-            self.handle_synced(ctx, id, point);
+        if let Some(work_bytes) = self.work_to_defer(ctx, id, core::iter::empty()) {
+            let is_queued = self.backlog.push(&ctx.config, id, Input::Synced(point), 0, work_bytes);
+            if is_queued {
+                return;
+            }
         }
+        self.handle_synced(ctx, id, point);
     }
 
     /// The work of an input to a partition's log, if that input has to wait.
@@ -262,7 +294,7 @@ impl Replicas {
                     self.admit_attempt(ctx, id, caller, op, Some(at));
                 }
                 Input::Attempt(caller, ..) | Input::Comparison(caller, ..) => {
-                    caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
+                    reject_as_overload(ctx, caller);
                 }
             }
         }

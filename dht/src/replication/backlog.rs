@@ -88,7 +88,7 @@ impl Backlog {
     /// Whether no input has to wait, whatever its work.
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.turns.is_empty() && !self.slices.iter().any(|s| s.is_used_up)
+        self.turns.is_empty() && !self.slices.iter().any(|slice| slice.is_used_up)
     }
 
     pub(super) fn has_queue(&self, id: PartitionId) -> bool {
@@ -115,7 +115,8 @@ impl Backlog {
     pub(super) fn charge(&mut self, config: &Config, now: Time, work_bytes: usize) {
         let slice = &mut self.slices[slice_of(config, work_bytes)];
         if !slice.is_used_up && (slice.work_bytes == 0 || now.since(slice.began) >= SLICE_DURATION) {
-            (slice.began, slice.work_bytes) = (now, 0);
+            slice.began = now;
+            slice.work_bytes = 0;
         }
         slice.work_bytes += work_bytes;
         slice.is_used_up = slice.work_bytes >= config.slice_work_bytes;
@@ -123,11 +124,12 @@ impl Backlog {
 
     /// Records that an attempt of this age needs another slice. With full pauses, it could use only half of its deadline.
     pub(super) fn record_unfinished(&mut self, config: &Config, age: Duration) {
-        self.slices[slice_of(config, config.slice_work_bytes)].is_urgent |=
-            age >= config.operation_deadline / URGENT_DEADLINE_DIVISOR;
+        if age >= config.operation_deadline / URGENT_DEADLINE_DIVISOR {
+            self.slices[slice_of(config, config.slice_work_bytes)].is_urgent = true;
+        }
     }
 
-    /// Queues an input, or returns it if too much is waiting.
+    /// Queues an input. Returns false, and drops it, if too much is waiting.
     pub(super) fn push(
         &mut self,
         config: &Config,
@@ -135,9 +137,9 @@ impl Backlog {
         input: Input,
         size_bytes: usize,
         work_bytes: usize,
-    ) -> Option<Input> {
+    ) -> bool {
         if self.bytes >= config.undecided_bytes_max {
-            return Some(input);
+            return false;
         }
         let size_bytes = size_bytes + size_of::<Waiting>();
         let queue = self.queues.entry(id).or_default();
@@ -146,14 +148,16 @@ impl Backlog {
         }
         queue.push_back(Waiting { input, size_bytes, work_bytes });
         self.bytes += size_bytes;
-        None
+        true
     }
 
     /// The next input that may run.
     pub(super) fn pop(&mut self, config: &Config) -> Option<(PartitionId, Input)> {
-        let may_run =
-            |id: &PartitionId| self.queues[id].front().is_some_and(|w| !self.is_paused(config, w.work_bytes));
-        let id = self.turns.remove(self.turns.iter().position(may_run)?)?;
+        let may_run = |id: &PartitionId| {
+            self.queues[id].front().is_some_and(|first| !self.is_paused(config, first.work_bytes))
+        };
+        let position = self.turns.iter().position(may_run)?;
+        let id = self.turns.remove(position)?;
         let queue = self.queues.get_mut(&id)?;
         let waiting = queue.pop_front()?;
         if queue.is_empty() {
@@ -167,7 +171,7 @@ impl Backlog {
 
     /// Starts and ends the pauses.
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        for slice in self.slices.iter_mut().filter(|s| s.is_used_up) {
+        for slice in self.slices.iter_mut().filter(|slice| slice.is_used_up) {
             let pause_max = if slice.is_urgent { PAUSE_MIN } else { PAUSE_MAX };
             let pause = now.since(slice.began).clamp(PAUSE_MIN, pause_max);
             if *slice.resume_at.get_or_insert(now + pause) <= now {
@@ -177,7 +181,7 @@ impl Backlog {
     }
 
     pub(super) fn next_timeout(&self, now: Time) -> Option<Time> {
-        self.slices.iter().filter(|s| s.is_used_up).map(|s| s.resume_at.unwrap_or(now)).min()
+        self.slices.iter().filter(|slice| slice.is_used_up).map(|slice| slice.resume_at.unwrap_or(now)).min()
     }
 }
 

@@ -50,19 +50,23 @@ fn has_begun(op: &PartitionOp) -> bool {
 
 /// Whether the comparisons of an attempt take more than one slice, and its entry has room for their notes.
 #[inline]
-pub(super) fn is_long(ctx: &Context, p: &Partition, op: &mut PartitionOp) -> bool {
+pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) -> bool {
     let Some((name, txn)) = txn_of(op) else {
         return false;
     };
     // A restore loads keys with their old revisions, which a note would count as checked. The partition refuses the attempt.
-    if p.records.is_closed(name) {
+    if replica.records.is_closed(name) {
+        return false;
+    }
+    if txn.has_notes() {
+        return true;
+    }
+    if replica.records.collections().get(name).compare_work_bytes(txn) <= ctx.config.slice_work_bytes {
         return false;
     }
     // A note has the start of its range, until its comparison has run. It then has a key only if that violates the comparison.
-    let notes_bytes = || txn.size_bytes() + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
-    txn.has_notes()
-        || p.records.collections().get(name).compare_work_bytes(txn) > ctx.config.slice_work_bytes
-            && name.as_bytes().len() + txn.size_bytes() + notes_bytes() <= ctx.config.payload_bytes_max()
+    let notes_bytes = txn.size_bytes() + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
+    name.as_bytes().len() + txn.size_bytes() + notes_bytes <= ctx.config.payload_bytes_max()
 }
 
 /// Whether the notes have made an attempt too large for a message. That takes hundreds of violations by the longest keys.
@@ -81,13 +85,13 @@ pub(super) fn may_wait(
     op: &mut PartitionOp,
 ) -> bool {
     let size_bytes = txn_of(op).map_or(0, |(_, txn)| txn.size_bytes());
-    let is_repeated =
-        |other: AttemptCaller| other.node.id == caller.node.id && other.operation == caller.operation;
     let count = backlog.comparisons(id).count();
-    count == 0
-        || count < WAITING_MAX
-            && backlog.bytes() + size_bytes <= ctx.config.undecided_bytes_max / 2
-            && !backlog.comparisons(id).any(|(other, ..)| is_repeated(other))
+    if count == 0 {
+        return true;
+    }
+    count < WAITING_MAX
+        && backlog.bytes() + size_bytes <= ctx.config.undecided_bytes_max / 2
+        && !backlog.comparisons(id).any(|(other, ..)| other.is_same_operation(caller))
 }
 
 /// Whether an attempt that arrived at this time precedes all that wait in its partition.
@@ -101,14 +105,19 @@ pub(super) fn timeout(ctx: &Context, op: &PartitionOp) -> Duration {
 }
 
 /// Continues the comparisons, unless the node pauses such work. Returns whether they are complete.
-pub(super) fn run_slice(ctx: &Context, p: &Partition, backlog: &mut Backlog, op: &mut PartitionOp) -> bool {
+pub(super) fn run_slice(
+    ctx: &Context,
+    replica: &Partition,
+    backlog: &mut Backlog,
+    op: &mut PartitionOp,
+) -> bool {
     let slice_bytes = ctx.config.slice_work_bytes;
     let Some((name, txn)) = txn_of(op) else { return false };
     if backlog.is_paused(&ctx.config, slice_bytes) {
         return false;
     }
     let mut left_bytes = slice_bytes;
-    let is_done = p.records.collections().get(name).check_compares(txn, &mut left_bytes);
+    let is_done = replica.records.collections().get(name).check_compares(txn, &mut left_bytes);
     backlog.charge(&ctx.config, ctx.now, slice_bytes - left_bytes);
     is_done
 }

@@ -54,23 +54,21 @@ impl VoteDelay {
 impl Replicas {
     /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
-        let Some(p) = self.all.get(id).filter(|p| !p.is_stopped) else { return self.end_election(id) };
+        let Some(replica) = self.all.get(id).filter(|replica| !replica.is_stopped) else {
+            return self.end_election(id);
+        };
         // A node that may crash again lets the others go first, unless all of them may have restarted with it.
         let goes_last = ctx.has_just_restarted() && !self.recovering.contains(&id);
-        let at = if !p.log.is_member(&ctx.process) {
+        let goes_first = || is_first(ctx, replica) && !goes_last && !is_new_member(ctx, replica);
+        let at = if !replica.log.is_member(&ctx.process) {
             // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.snapshot_timeout
-        } else if wait == ElectionDelay::None
-            || wait == ElectionDelay::RandomUnlessFirst
-                && is_first(ctx, p)
-                && !goes_last
-                && !is_new_member(ctx, p)
-        {
+        } else if wait == ElectionDelay::None || (wait == ElectionDelay::RandomUnlessFirst && goes_first()) {
             ctx.now
         } else {
             let max = self.election_wait(ctx, id);
             // The usual delay ends before 4/3 of `max`, so a member that waits at least 3/2 of it lets the better ones go first.
-            let least = if goes_last || is_unlikely_leader(ctx, p) { max * 3 / 2 } else { max / 3 };
+            let least = if goes_last || is_unlikely_leader(ctx, replica) { max * 3 / 2 } else { max / 3 };
             ctx.now + least + ctx.random_wait(max)
         };
         self.set_election(id, at);
@@ -78,7 +76,7 @@ impl Replicas {
 
     pub(super) fn set_election(&mut self, id: PartitionId, at: Time) {
         self.elections.insert(id, at);
-        self.next_election = Some(self.next_election.map_or(at, |n| n.min(at)));
+        self.next_election = Some(self.next_election.map_or(at, |earlier| earlier.min(at)));
     }
 
     /// Gives the election that is under way time for a message of this size. A new ballot would send it again.
@@ -94,7 +92,9 @@ impl Replicas {
     /// Postpones this node's next ballots while a large message, which may be a promise, arrives from a member.
     pub(crate) fn on_peer_activity(&mut self, ctx: &Context, node: NodeId) {
         let awaits = |id: &&PartitionId| {
-            self.all.get(**id).is_some_and(|p| p.log.is_candidate() && p.log.members().contains(node))
+            self.all
+                .get(**id)
+                .is_some_and(|replica| replica.log.is_candidate() && replica.log.members().contains(node))
         };
         // A large message of another partition must not delay a first retry.
         let retried = self.election_attempts.iter().filter(|(id, attempts)| **attempts > 1 && awaits(id));
@@ -108,9 +108,11 @@ impl Replicas {
     /// Puts off an election that cannot be won, or that could not until now, and returns whether it did. The replica
     /// only asks the other members, and a leader among them answers. Its ballots would otherwise depose that leader.
     pub(super) fn await_quorum(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
-        let Some(p) = self.all.get(id).filter(|p| p.log.is_member(&ctx.process)) else { return false };
+        let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
+            return false;
+        };
         // The first round after the quorum has returned is put off too, so that a leader among those members can answer.
-        if !ctx.has_quorum(&p.log, Vote::Possibly) {
+        if !ctx.has_quorum(&replica.log, Vote::Possibly) {
             self.awaiting_quorum.insert(id);
             *self.election_attempts.entry(id).or_default() += 1;
         } else if self.awaiting_quorum.remove(&id) {
@@ -118,9 +120,9 @@ impl Replicas {
         } else {
             return false;
         }
-        self.drive(ctx, id, |p, ctx, out| {
-            p.log.resign(out);
-            request_catch_up(ctx, p, out);
+        self.drive(ctx, id, |replica, ctx, out| {
+            replica.log.resign(out);
+            request_catch_up(ctx, replica, out);
         });
         self.schedule_election(ctx, id, ElectionDelay::Random);
         true
@@ -130,13 +132,15 @@ impl Replicas {
     /// the one that was cut off.
     pub(crate) fn on_node_back(&mut self, ctx: &Context) {
         for id in self.awaiting_quorum.clone() {
-            let Some(p) = self.all.get(id).filter(|p| ctx.has_quorum(&p.log, Vote::Possibly)) else {
+            let Some(replica) =
+                self.all.get(id).filter(|replica| ctx.has_quorum(&replica.log, Vote::Possibly))
+            else {
                 continue;
             };
-            let are_all_back = ctx.members_of(&p.log).all(|m| m.votes(Vote::Possibly));
+            let are_all_back = ctx.members_of(&replica.log).all(|member| member.votes(Vote::Possibly));
             if self.election_attempts.remove(&id).is_some() {
                 let wait = if are_all_back { ctx.config.ping_interval / 2 } else { ctx.config.suspect_after };
-                let round_trip = slowest_needed_vote(ctx, p).round_trip;
+                let round_trip = slowest_needed_vote(ctx, replica).round_trip;
                 self.set_election(id, ctx.now + wait + round_trip);
             }
         }
@@ -144,15 +148,15 @@ impl Replicas {
 
     /// Triggers an election if the leader's replica of this partition has stopped.
     pub(crate) fn on_replica_stopped(&mut self, ctx: &mut Context, id: PartitionId, node: NodeId) {
-        if self.all.get(id).and_then(|p| p.log.leader()).is_some_and(|l| l.id == node) {
-            self.drive(ctx, id, |p, _, out| p.log.suspect_leader(out));
+        if self.all.get(id).and_then(|replica| replica.log.leader()).is_some_and(|leader| leader.id == node) {
+            self.drive(ctx, id, |replica, _, out| replica.log.suspect_leader(out));
         }
     }
 
     /// The upper bound of the random election delay. It grows with the slowest vote that the election needs and with failed
     /// attempts, so that one candidate can win before the next starts, however slow nodes, disks and network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
-        let vote = self.all.get(id).map(|p| slowest_needed_vote(ctx, p)).unwrap_or_default();
+        let vote = self.all.get(id).map(|replica| slowest_needed_vote(ctx, replica)).unwrap_or_default();
         let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
         // The backoff is for delays that have not been measured.
         let backoff = Backoff::doubling(ctx.config.election_wait_max, BACKOFF_DOUBLINGS_MAX).delay(tries);
@@ -164,14 +168,17 @@ impl Replicas {
     /// a quorum. After a restart it also waits for a leader among those members to contact it, because an election
     /// would reset its leases.
     pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
-        let Some(p) = self.all.get(id).filter(|p| p.log.is_member(&ctx.process)) else { return true };
+        let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
+            return true;
+        };
         // A node that is cut off suspects one member a moment before the next.
-        if !ctx.has_quorum(&p.log, Vote::Presumably) {
+        if !ctx.has_quorum(&replica.log, Vote::Presumably) {
             return false;
         } else if ctx.journal.is_none() {
             return true;
         }
-        let wait = if self.recovering.contains(&id) { wait_after_restart(ctx, p) } else { Duration::ZERO };
+        let wait =
+            if self.recovering.contains(&id) { wait_after_restart(ctx, replica) } else { Duration::ZERO };
         // Nodes exchange a greeting when one of them starts. A member that is proved dead cannot be waited for, so it counts too.
         let is_greeted = |n: &&NodeRef| {
             let verified_at = ctx.peers.verified_at(n.id);
@@ -179,19 +186,22 @@ impl Replicas {
                 || ctx.process.is_dead(n.id)
                 || verified_at.is_some_and(|at| ctx.now.since(at) >= wait)
         };
-        let members = p.log.members();
-        !ctx.is_sidelined(&p.log)
-            && !is_starved(ctx, id, &p.log)
+        let members = replica.log.members();
+        !ctx.is_sidelined(&replica.log)
+            && !is_starved(ctx, id, &replica.log)
             && members.nodes.iter().filter(is_greeted).count() >= members.quorum()
     }
 
     /// Asks the best other member to campaign if this node's disk prevents it, and returns whether it did. The others
     /// may still follow this node, and would start no election for as long as it responds.
     pub(super) fn delegate_election(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
-        let Some(p) = self.all.get(id).filter(|p| ctx.is_sidelined(&p.log)) else { return false };
-        let voters = p.log.members().nodes.iter().copied().filter(|n| ctx.member(n.id).votes(Vote::Now));
+        let Some(replica) = self.all.get(id).filter(|replica| ctx.is_sidelined(&replica.log)) else {
+            return false;
+        };
+        let voters =
+            replica.log.members().nodes.iter().copied().filter(|n| ctx.member(n.id).votes(Vote::Now));
         let Some(successor) = voters.min_by_key(|n| ctx.member(n.id).leader_key()) else { return false };
-        self.drive(ctx, id, |p, _, out| p.log.request_election(successor, out));
+        self.drive(ctx, id, |replica, _, out| replica.log.request_election(successor, out));
         true
     }
 
@@ -201,15 +211,15 @@ impl Replicas {
             return self.set_election(id, ctx.now + ctx.config.election_wait_max);
         }
         *self.election_attempts.entry(id).or_default() += 1;
-        self.drive(ctx, id, |p, ctx, out| {
-            let is_member = p.log.is_member(&ctx.process);
-            if !is_member || p.log.is_candidate() {
+        self.drive(ctx, id, |replica, ctx, out| {
+            let is_member = replica.log.is_member(&ctx.process);
+            if !is_member || replica.log.is_candidate() {
                 // The other members may have moved on to a later membership and dropped this one.
-                request_catch_up(ctx, p, out);
+                request_catch_up(ctx, replica, out);
             }
             if is_member {
                 ctx.rounds.record(RoundKind::Elect);
-                p.log.campaign(&mut ctx.process, out);
+                replica.log.campaign(&mut ctx.process, out);
             }
         });
     }
@@ -217,14 +227,14 @@ impl Replicas {
     /// Asks about the local replicas whose target placement excludes this node, since it may have been
     /// removed without being notified. Returns whether there are any.
     pub(crate) fn check_strays(&mut self, ctx: &mut Context) -> bool {
-        let is_stray = |p: &&Partition| {
-            let targets = ctx.target_members(p.id);
+        let is_stray = |replica: &&Partition| {
+            let targets = ctx.target_members(replica.id);
             !targets.is_empty() && !targets.iter().any(|n| n.id == ctx.me.id)
         };
-        let strays: Vec<PartitionId> = self.iter().filter(is_stray).map(|p| p.id).collect();
+        let strays: Vec<PartitionId> = self.iter().filter(is_stray).map(|replica| replica.id).collect();
         for id in &strays {
             // A leader asks too: the other members may have reconfigured without it, and be gone.
-            self.drive(ctx, *id, |p, ctx, out| request_catch_up(ctx, p, out));
+            self.drive(ctx, *id, |replica, ctx, out| request_catch_up(ctx, replica, out));
         }
         !strays.is_empty()
     }
@@ -232,28 +242,32 @@ impl Replicas {
     /// Triggers elections in the partitions whose leader is now suspected or gone, and resigns from those that have
     /// lost their quorum with that node.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
-        let led: Vec<PartitionId> =
-            self.iter().filter(|p| p.log.leader().is_some_and(|l| l.id == node)).map(|p| p.id).collect();
+        let led: Vec<PartitionId> = self
+            .iter()
+            .filter(|replica| replica.log.leader().is_some_and(|leader| leader.id == node))
+            .map(|replica| replica.id)
+            .collect();
         for id in led {
-            self.drive(ctx, id, |p, _, out| p.log.suspect_leader(out));
+            self.drive(ctx, id, |replica, _, out| replica.log.suspect_leader(out));
         }
-        let is_cut_off = |p: &&Partition| p.log.is_leader() && !ctx.has_quorum(&p.log, Vote::Possibly);
-        for id in self.iter().filter(is_cut_off).map(|p| p.id).collect::<Vec<_>>() {
+        let is_cut_off =
+            |replica: &&Partition| replica.log.is_leader() && !ctx.has_quorum(&replica.log, Vote::Possibly);
+        for id in self.iter().filter(is_cut_off).map(|replica| replica.id).collect::<Vec<_>>() {
             ctx.totals.resignations += 1;
-            self.drive(ctx, id, |p, _, out| p.log.resign(out));
+            self.drive(ctx, id, |replica, _, out| replica.log.resign(out));
         }
     }
 
     /// Rechecks the partitions of a member that was proved dead, because fewer votes may now suffice.
     pub(crate) fn on_proved_dead(&mut self, ctx: &mut Context, node: NodeId) {
-        let has_member = |p: &&Partition| p.log.members().contains(node);
-        let ids: Vec<PartitionId> = self.iter().filter(has_member).map(|p| p.id).collect();
+        let has_member = |replica: &&Partition| replica.log.members().contains(node);
+        let ids: Vec<PartitionId> = self.iter().filter(has_member).map(|replica| replica.id).collect();
         for id in ids {
-            let Some(p) = self.all.get_mut(id) else { continue };
-            if p.log.is_leader() {
+            let Some(replica) = self.all.get_mut(id) else { continue };
+            if replica.log.is_leader() {
                 self.ticking.insert(id);
                 self.next_tick = Some(ctx.now);
-            } else if p.log.leader().is_none() {
+            } else if replica.log.leader().is_none() {
                 self.campaign(ctx, id);
             }
         }
@@ -261,26 +275,26 @@ impl Replicas {
 }
 
 /// The slowest member of the fastest quorum, or the candidate to which this replica has promised if that is slower.
-fn slowest_needed_vote(ctx: &Context, p: &Partition) -> VoteDelay {
+fn slowest_needed_vote(ctx: &Context, replica: &Partition) -> VoteDelay {
     let may_vote = |id: &NodeId| *id != ctx.me.id && ctx.member(*id).votes(Vote::Possibly);
-    let mut voters: Vec<NodeId> = p.log.members().nodes.iter().map(|n| n.id).filter(may_vote).collect();
+    let mut voters: Vec<NodeId> = replica.log.members().nodes.iter().map(|n| n.id).filter(may_vote).collect();
     voters.sort_by_key(|id| (!ctx.member(*id).votes(Vote::Now), VoteDelay::of(ctx, *id).total()));
-    voters.truncate(p.log.members().quorum() - 1);
-    voters.extend(Some(p.log.promised().node).filter(may_vote));
+    voters.truncate(replica.log.members().quorum() - 1);
+    voters.extend(Some(replica.log.promised().node).filter(may_vote));
     voters.into_iter().map(|id| VoteDelay::of(ctx, id)).max_by_key(VoteDelay::total).unwrap_or_default()
 }
 
 /// How long a restarted replica waits for a leader to contact it. A member that has kept running knows a leader or elects
 /// one, and that leader may be slow or behind a broken link.
-fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
+fn wait_after_restart(ctx: &Context, replica: &Partition) -> Duration {
     let has_kept_running = |n: &NodeRef| {
         ctx.member(n.id).votes(Vote::Now) && ctx.peers.report(n.id).is_some_and(|r| r.has_kept_running)
     };
-    let vote = slowest_needed_vote(ctx, p);
+    let vote = slowest_needed_vote(ctx, replica);
     let election = (ctx.config.election_wait_max + ctx.sync_latency() + vote.total()) * 3;
-    if p.log.members().nodes.iter().any(has_kept_running) {
+    if replica.log.members().nodes.iter().any(has_kept_running) {
         election + ctx.config.restart_delay
-    } else if is_first(ctx, p) {
+    } else if is_first(ctx, replica) {
         ctx.config.election_wait_max + vote.round_trip
     } else {
         election
@@ -288,27 +302,29 @@ fn wait_after_restart(ctx: &Context, p: &Partition) -> Duration {
 }
 
 /// Whether this node is the first of the members that would lead best, counting from the preferred leader.
-fn is_first(ctx: &Context, p: &Partition) -> bool {
-    ctx.best_leader(p.id, &p.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
+fn is_first(ctx: &Context, replica: &Partition) -> bool {
+    ctx.best_leader(replica.id, &replica.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
 }
 
 /// Whether this node is still receiving its replicas, and has just become a member: the membership is not the partition's first,
 /// and this replica has promised no ballot. It has not heard from the leader yet, and would depose it.
-fn is_new_member(ctx: &Context, p: &Partition) -> bool {
-    ctx.member(ctx.me.id).is_catching_up && p.log.members().index > 0 && p.log.promised() == Ballot::default()
+fn is_new_member(ctx: &Context, replica: &Partition) -> bool {
+    ctx.member(ctx.me.id).is_catching_up
+        && replica.log.members().index > 0
+        && replica.log.promised() == Ballot::default()
 }
 
 /// Whether another member would lead better than this node.
-fn is_unlikely_leader(ctx: &Context, p: &Partition) -> bool {
-    ctx.members_of(&p.log).any(|m| m.leader_key() < ctx.member(ctx.me.id).leader_key())
+fn is_unlikely_leader(ctx: &Context, replica: &Partition) -> bool {
+    ctx.members_of(&replica.log).any(|member| member.leader_key() < ctx.member(ctx.me.id).leader_key())
 }
 
 /// Asks the known members and the target members for newer decided entries, or for a removal notice.
-fn request_catch_up(ctx: &Context, p: &Partition, out: &mut Outbox<Command>) {
-    let known = p.log.members().nodes.iter().copied();
+fn request_catch_up(ctx: &Context, replica: &Partition, out: &mut Outbox<Command>) {
+    let known = replica.log.members().nodes.iter().copied();
     let targets: BTreeSet<NodeRef> =
-        known.chain(ctx.target_members(p.id)).filter(|n| n.id != ctx.me.id).collect();
+        known.chain(ctx.target_members(replica.id)).filter(|n| n.id != ctx.me.id).collect();
     for node in targets {
-        p.log.request_catch_up(node, out);
+        replica.log.request_catch_up(node, out);
     }
 }

@@ -13,11 +13,11 @@ const PAUSE: Duration = Duration::from_millis(10);
 impl Replicas {
     /// Updates the timer with a partition's next expiry, if it has one.
     pub(super) fn schedule_expiry(&mut self, ctx: &Context, id: PartitionId) {
-        let at = self.all.get(id).and_then(|p| p.next_expiry(ctx));
+        let at = self.all.get(id).and_then(|replica| replica.next_expiry(ctx));
         match at {
             Some(at) => {
                 self.expiries.insert(id, at);
-                self.next_expiry = Some(self.next_expiry.map_or(at, |n| n.min(at)));
+                self.next_expiry = Some(self.next_expiry.map_or(at, |earlier| earlier.min(at)));
             }
             None if self.expiries.is_empty() => {}
             None => {
@@ -29,16 +29,16 @@ impl Replicas {
     /// Logs the remaining times of a partition's TTLs before a planned end of this node's term. Returns whether the next
     /// leader will have them, or they cannot be logged.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
-        let Some(p) = self.all.get_mut(id) else { return true };
-        let is_ready = p.checkpoint_for_handover(ctx);
-        self.usage.recount(p);
-        self.flush_queue.enqueue(p);
+        let Some(replica) = self.all.get_mut(id) else { return true };
+        let is_ready = replica.checkpoint_for_handover(ctx);
+        self.usage.recount(replica);
+        self.flush_queue.enqueue(replica);
         is_ready
     }
 
     /// Processes the partitions in which an expiry is due.
     pub(super) fn expire_due(&mut self, ctx: &mut Context) {
-        if self.next_expiry.is_none_or(|t| t.max(self.expiries_paused_until) > ctx.now) {
+        if self.next_expiry.is_none_or(|at| at.max(self.expiries_paused_until) > ctx.now) {
             return;
         }
         let mut due: Vec<(Time, PartitionId)> =
@@ -50,16 +50,16 @@ impl Replicas {
                 self.expiries_paused_until = ctx.now + PAUSE;
                 break;
             }
-            let Some(p) = self.all.get_mut(id) else {
+            let Some(replica) = self.all.get_mut(id) else {
                 self.expiries.remove(&id);
                 continue;
             };
             // A hold makes writes wait for a backup. Its deadline shares this timer.
-            p.release_holds(ctx);
-            checks += p.due_checks(ctx);
-            p.expire_due(ctx);
-            self.usage.recount(p);
-            self.flush_queue.enqueue(p);
+            replica.release_holds(ctx);
+            checks += replica.due_checks(ctx);
+            replica.expire_due(ctx);
+            self.usage.recount(replica);
+            self.flush_queue.enqueue(replica);
             self.schedule_expiry(ctx, id);
         }
         self.next_expiry = self.expiries.values().min().copied();

@@ -46,11 +46,11 @@ impl Replicas {
         tx: TxId,
     ) -> bool {
         let due = ctx.now + delay_max(ctx);
-        let is_deferred = self.finishes.prompt_until <= ctx.now
-            && self
-                .all
-                .get_mut(id)
-                .is_some_and(|p| p.log.is_serving() && p.defer_finish(ctx, caller, tx, due));
+        if ctx.now < self.finishes.prompt_until {
+            return false;
+        }
+        let Some(replica) = self.all.get_mut(id) else { return false };
+        let is_deferred = replica.log.is_serving() && replica.defer_finish(ctx, caller, tx, due);
         if is_deferred {
             self.finishes.due.push_back((due, id));
         }
@@ -82,7 +82,7 @@ impl Replicas {
     fn propose_finishes_until(&mut self, ctx: &mut Context, until: Time) {
         while let Some((_, id)) = self.finishes.due.pop_front_if(|(at, _)| *at <= until) {
             if self.all.get(id).and_then(Partition::finishes_due).is_some_and(|due| due <= until) {
-                self.change(id, |p| p.propose_finishes(ctx));
+                self.change(id, |replica| replica.propose_finishes(ctx));
             }
         }
     }

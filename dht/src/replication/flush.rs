@@ -27,6 +27,15 @@ const THRIFTY_GRACE: Duration = Duration::from_millis(5);
 
 pub(super) type Peers = SmallVec<[NodeRef; 8]>;
 
+/// Which reads a leadership check is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CheckKind {
+    /// Those that have no check yet. The check may be thrifty.
+    First,
+    /// All pending ones, after a thrifty check has taken too long. The check goes to all members.
+    Retry,
+}
+
 /// The timer of the oldest thrifty check that may be unanswered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ThriftyCheck {
@@ -49,13 +58,13 @@ pub(super) struct FlushQueue {
 
 impl FlushQueue {
     /// Queues a partition if it has unsent proposals or new reads.
-    pub(super) fn enqueue(&mut self, p: &Partition) {
-        if p.has_unsent {
-            self.proposed.push(p.id);
+    pub(super) fn enqueue(&mut self, replica: &Partition) {
+        if replica.has_unsent {
+            self.proposed.push(replica.id);
         }
-        if p.has_new_reads() {
+        if replica.has_new_reads() {
             self.needs_check = true;
-            self.reading.push(p.id);
+            self.reading.push(replica.id);
         }
     }
 }
@@ -78,14 +87,14 @@ impl Replicas {
     /// Answers the confirmed reads, and dequeues the partitions that have no unconfirmed ones left.
     pub(super) fn answer_reads(&mut self, ctx: &mut Context) {
         self.flush_queue.reading.retain(|id| {
-            let Some(p) = self.all.get_mut(*id) else { return false };
-            p.answer_reads(ctx);
-            self.usage.note_unsettled(p);
-            if p.has_unsent {
+            let Some(replica) = self.all.get_mut(*id) else { return false };
+            replica.answer_reads(ctx);
+            self.usage.note_unsettled(replica);
+            if replica.has_unsent {
                 // A confirmed expiry or renewal is proposed.
                 self.flush_queue.proposed.push(*id);
             }
-            p.has_unconfirmed_reads()
+            replica.has_unconfirmed_reads()
         });
         self.flush_queue.reading.dedup();
     }
@@ -93,21 +102,23 @@ impl Replicas {
     /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(id) = ctx.links.pop_resumable() {
-            self.drive(ctx, id, |p, ctx, out| p.log.replicate(&ctx.process, out));
+            self.drive(ctx, id, |replica, ctx, out| replica.log.replicate(&ctx.process, out));
         }
         // The partitions are popped in ascending order. Every member then visits its replicas in the order in which it has
         // allocated them.
         self.flush_queue.proposed.sort_unstable_by(|a, b| b.cmp(a));
         while let Some(id) = self.flush_queue.proposed.pop() {
-            let Some(p) = self.all.get_mut(id) else { continue };
-            if !core::mem::take(&mut p.has_unsent) {
+            let Some(replica) = self.all.get_mut(id) else { continue };
+            if !replica.has_unsent {
                 continue;
             }
-            let is_ticking = core::mem::replace(&mut p.sent_since_tick, true);
+            replica.has_unsent = false;
+            let is_ticking = replica.sent_since_tick;
+            replica.sent_since_tick = true;
             ctx.rounds.record(RoundKind::Accept);
             let out = prepare_outbox(&mut self.out, ctx);
-            ctx.trace = p.trace.take();
-            p.log.replicate(&ctx.process, out);
+            ctx.trace = replica.trace.take();
+            replica.log.replicate(&ctx.process, out);
             self.process_outputs(ctx, id);
             ctx.trace = None;
             if !is_ticking {
@@ -115,7 +126,7 @@ impl Replicas {
             }
         }
         if core::mem::take(&mut self.flush_queue.needs_check) {
-            self.send_leadership_check(ctx, false);
+            self.send_leadership_check(ctx, CheckKind::First);
             if !self.flush_queue.proposed.is_empty() {
                 // This node's own vote has confirmed an expiry.
                 self.flush(ctx);
@@ -127,8 +138,8 @@ impl Replicas {
     pub(super) fn retry_thrifty_check(&mut self, ctx: &mut Context) {
         let Some(check) = self.flush_queue.thrifty.take_if(|check| check.due <= ctx.now) else { return };
         let mut reading = self.flush_queue.reading.iter().filter_map(|id| self.all.get(*id));
-        if reading.any(|p| p.awaits_check(check.id)) {
-            self.send_leadership_check(ctx, true);
+        if reading.any(|replica| replica.awaits_check(check.id)) {
+            self.send_leadership_check(ctx, CheckKind::Retry);
         } else if !self.flush_queue.reading.is_empty() && ctx.process.check_id() > check.id {
             // That check was answered, but reads wait for a later one. The timer now watches the latest check.
             let (id, due) = (ctx.process.check_id(), ctx.now + check.timeout);
@@ -136,30 +147,30 @@ impl Replicas {
         }
     }
 
-    /// Sends a check for the new reads or, as a retry, for all pending ones.
-    fn send_leadership_check(&mut self, ctx: &mut Context, is_retry: bool) {
+    fn send_leadership_check(&mut self, ctx: &mut Context, kind: CheckKind) {
         let check_id = ctx.process.start_leadership_check();
         self.flush_queue.reading.sort_unstable();
         self.flush_queue.reading.dedup();
-        let (mut peers, mut checked) = (Peers::new(), SmallVec::<[PartitionId; 16]>::new());
+        let mut peers = Peers::new();
+        let mut checked: SmallVec<[PartitionId; 16]> = SmallVec::new();
         // The partitions that need fresh votes instead of a check.
-        let mut stale: Vec<PartitionId> = Vec::new();
+        let mut outdated: Vec<PartitionId> = Vec::new();
         for id in &self.flush_queue.reading {
-            let Some(p) = self.all.get_mut(*id) else { continue };
-            let needs_check = is_retry || p.has_new_reads();
-            p.assign_check(check_id);
-            if p.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, p) {
-                stale.push(*id);
+            let Some(replica) = self.all.get_mut(*id) else { continue };
+            let needs_check = kind == CheckKind::Retry || replica.has_new_reads();
+            replica.assign_check(check_id);
+            if replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica) {
+                outdated.push(*id);
             } else if needs_check {
                 checked.push(*id);
-                add_peers(&mut peers, followers(ctx, p));
+                add_peers(&mut peers, followers(ctx, replica));
             }
         }
         // The reads involve more peers than one partition has followers, so the check is thrifty.
-        if !is_retry && peers.len() >= ctx.copies() {
+        if kind == CheckKind::First && peers.len() >= ctx.copies() {
             peers.clear();
-            for p in checked.iter().filter_map(|id| self.all.get(*id)) {
-                add_peers(&mut peers, nearest_quorum(ctx, p));
+            for replica in checked.iter().filter_map(|id| self.all.get(*id)) {
+                add_peers(&mut peers, nearest_quorum(ctx, replica));
             }
             let slowest = peers.iter().map(|peer| ctx.round_trip(peer.id)).max().unwrap_or_default();
             let timeout = 2 * slowest + THRIFTY_GRACE;
@@ -175,8 +186,8 @@ impl Replicas {
         for peer in peers {
             ctx.send(peer, Message::LeadershipCheck { check_id });
         }
-        for id in stale {
-            self.drive(ctx, id, |p, ctx, out| p.log.send_empty_accepts(&ctx.process, out));
+        for id in outdated {
+            self.drive(ctx, id, |replica, ctx, out| replica.log.send_empty_accepts(&ctx.process, out));
         }
         // Reads for which this node's own vote is a quorum can be answered now.
         self.answer_reads(ctx);
@@ -196,30 +207,30 @@ pub(super) fn add_peers(peers: &mut Peers, nodes: impl IntoIterator<Item = NodeR
     }
 }
 
-pub(super) fn followers(ctx: &Context, p: &Partition) -> impl Iterator<Item = NodeRef> {
-    p.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
+pub(super) fn followers(ctx: &Context, replica: &Partition) -> impl Iterator<Item = NodeRef> {
+    replica.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
 }
 
 /// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated.
-pub(super) fn lacks_near_vote(ctx: &Context, p: &Partition) -> bool {
-    if ctx.round_trip_max() < NEGLIGIBLE || !p.log.is_leader() {
+pub(super) fn lacks_near_vote(ctx: &Context, replica: &Partition) -> bool {
+    if ctx.round_trip_max() < NEGLIGIBLE || !replica.log.is_leader() {
         return false;
     }
     let is_outdated =
-        |n: &NodeRef| !p.log.can_confirm(&ctx.process, n.id) && ctx.member(n.id).votes(Vote::Promptly);
-    let near = followers(ctx, p).filter(is_outdated).filter_map(|n| ctx.members.round_trip(n.id)).min();
+        |n: &NodeRef| !replica.log.can_confirm(&ctx.process, n.id) && ctx.member(n.id).votes(Vote::Promptly);
+    let near = followers(ctx, replica).filter(is_outdated).filter_map(|n| ctx.members.round_trip(n.id)).min();
     near.is_some_and(|near| {
-        nearest_quorum(ctx, p).iter().any(|n| ctx.round_trip(n.id) > near * 2 + NEGLIGIBLE)
+        nearest_quorum(ctx, replica).iter().any(|n| ctx.round_trip(n.id) > near * 2 + NEGLIGIBLE)
     })
 }
 
 /// The followers that complete a quorum soonest. All partitions rank them alike, so that their choices overlap.
-fn nearest_quorum(ctx: &Context, p: &Partition) -> Peers {
-    let mut nodes: Peers = followers(ctx, p).collect();
+fn nearest_quorum(ctx: &Context, replica: &Partition) -> Peers {
+    let mut nodes: Peers = followers(ctx, replica).collect();
     nodes.sort_unstable_by_key(|n| {
-        let is_useful = ctx.member(n.id).is_responsive() && p.log.can_confirm(&ctx.process, n.id);
+        let is_useful = ctx.member(n.id).is_responsive() && replica.log.can_confirm(&ctx.process, n.id);
         (!is_useful, ctx.members.round_trip(n.id).unwrap_or(Duration::MAX), n.id)
     });
-    nodes.truncate(p.log.members().quorum() - 1);
+    nodes.truncate(replica.log.members().quorum() - 1);
     nodes
 }

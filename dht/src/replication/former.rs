@@ -60,24 +60,24 @@ impl FormerReplicas {
 
 impl Replicas {
     /// Frees the state of a replica that its partition has removed, apart from what is still being read.
-    pub(super) fn retire(&mut self, ctx: &mut Context, p: &mut Partition) {
-        if listing::has_just_led(ctx, p) {
-            let collections: Vec<CollectionSummary> = listing::summaries(ctx, p).collect();
+    pub(super) fn retire(&mut self, ctx: &mut Context, replica: &mut Partition) {
+        if listing::has_just_led(ctx, replica) {
+            let collections: Vec<CollectionSummary> = listing::summaries(ctx, replica).collect();
             if !collections.is_empty() {
                 self.former.collections.push_back((ctx.now + ctx.timeout(Timing::AdminReply), collections));
             }
         }
-        if p.records.has_backup_pins() {
-            let ReplicaUsage { bytes, overhead_bytes, pinned_bytes, .. } = p.usage();
+        if replica.records.has_backup_pins() {
+            let ReplicaUsage { bytes, overhead_bytes, pinned_bytes, .. } = replica.usage();
             let counted = ReplicaUsage {
                 pinned_bytes: bytes + overhead_bytes + pinned_bytes,
                 ..ReplicaUsage::default()
             };
             self.usage.replace(ReplicaUsage::default(), counted);
-            let records = core::mem::take(&mut p.records);
-            self.former.pinned.push(PinnedRecords { partition: p.id, records, counted });
+            let records = core::mem::take(&mut replica.records);
+            self.former.pinned.push(PinnedRecords { partition: replica.id, records, counted });
         }
-        p.discard_records(&mut ctx.garbage);
+        replica.discard_records(&mut ctx.garbage);
     }
 
     /// Frees the former records that only this backup was reading.

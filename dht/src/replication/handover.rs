@@ -38,17 +38,17 @@ pub(super) struct Handovers {
 }
 
 /// Whether a member can neither propose nor name another leader.
-fn is_between_leaders(ctx: &Context, p: &Partition) -> bool {
-    p.log.is_member(&ctx.process) && (p.log.leader().is_none() || p.log.is_sealed())
+fn is_between_leaders(ctx: &Context, replica: &Partition) -> bool {
+    replica.log.is_member(&ctx.process) && (replica.log.leader().is_none() || replica.log.is_sealed())
 }
 
 impl Replicas {
     /// Notes that this node has proposed a membership, or gives or takes the leadership.
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
-        let members = self.all.get(id).into_iter().flat_map(|p| &p.log.members().nodes);
+        let members = self.all.get(id).into_iter().flat_map(|replica| &replica.log.members().nodes);
         let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
         // Between near nodes, a gateway finds the next leader quickly by itself, so only a change of membership holds attempts.
-        if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|p| p.log.is_sealed()) {
+        if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|replica| replica.log.is_sealed()) {
             let round_trip = round_trip.max(NEGLIGIBLE);
             let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
             // Attempts that are held already keep their deadline.
@@ -67,10 +67,10 @@ impl Replicas {
         candidate: NodeRef,
         ballot: Ballot,
     ) {
-        let is_deposed = |p: &Partition| {
-            ballot > p.log.promised()
-                && p.log.members().contains(candidate.id)
-                && p.log.leader().is_some_and(|leader| ctx.member(leader.id).is_live())
+        let is_deposed = |replica: &Partition| {
+            ballot > replica.log.promised()
+                && replica.log.members().contains(candidate.id)
+                && replica.log.leader().is_some_and(|leader| ctx.member(leader.id).is_live())
         };
         if ctx.round_trip(candidate.id) >= NEGLIGIBLE && self.all.get(id).is_some_and(is_deposed) {
             self.notices.push(PartitionNotice::Successor(id, candidate));
@@ -89,7 +89,7 @@ impl Replicas {
         self.handovers.all.contains_key(&id)
             && self.handovers.held_count < HELD_MAX
             && is_small_write()
-            && self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
+            && self.all.get(id).is_some_and(|replica| is_between_leaders(ctx, replica))
     }
 
     pub(super) fn hold_for_handover(&mut self, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
@@ -103,7 +103,7 @@ impl Replicas {
     #[inline]
     pub(super) fn check_handover(&mut self, ctx: &mut Context, id: PartitionId) {
         if self.handovers.all.get(&id).is_some_and(|handover| !handover.held.is_empty())
-            && !self.all.get(id).is_some_and(|p| is_between_leaders(ctx, p))
+            && !self.all.get(id).is_some_and(|replica| is_between_leaders(ctx, replica))
         {
             self.end_handover(ctx, id);
         }

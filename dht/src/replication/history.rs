@@ -20,20 +20,20 @@ impl Replicas {
 
     /// What each rule keeps at this node.
     pub(crate) fn rule_usages(&self, ctx: &Context) -> Vec<RuleUsage> {
-        RuleUsage::totals(self.iter().flat_map(|p| p.rule_usages(ctx)))
+        RuleUsage::totals(self.iter().flat_map(|replica| replica.rule_usages(ctx)))
     }
 
     /// Updates the ages of events, and logs up to `steps_max` of the steps that are due. Returns how many it has logged.
     pub(crate) fn log_history_steps(&mut self, ctx: &mut Context, steps_max: usize) -> usize {
         let mut steps = 0;
         for id in ctx.partitions.all() {
-            let Some(p) = self.all.get_mut(id) else { continue };
-            p.update_event_ages(ctx);
+            let Some(replica) = self.all.get_mut(id) else { continue };
+            replica.update_event_ages(ctx);
             if steps < steps_max
-                && let Some(step) = p.due_history_step(ctx)
+                && let Some(step) = replica.due_history_step(ctx)
             {
                 steps += 1;
-                self.change(id, |p| p.propose_history_step(ctx, step));
+                self.change(id, |replica| replica.propose_history_step(ctx, step));
             }
         }
         steps

@@ -56,16 +56,16 @@ impl ReplicaUsage {
 
     /// Counts a partition again if a read has left it work for later slices.
     #[inline]
-    pub(super) fn note_unsettled(&mut self, p: &mut Partition) {
-        if p.has_large_watches() {
-            self.recount(p);
+    pub(super) fn note_unsettled(&mut self, replica: &mut Partition) {
+        if replica.has_large_watches() {
+            self.recount(replica);
         }
     }
 
     /// Updates a node's total with the current usage of one partition.
-    pub(super) fn recount(&mut self, p: &mut Partition) {
-        let now = p.usage();
-        self.replace(core::mem::replace(&mut p.counted, now), now);
+    pub(super) fn recount(&mut self, replica: &mut Partition) {
+        let now = replica.usage();
+        self.replace(core::mem::replace(&mut replica.counted, now), now);
     }
 }
 
@@ -131,19 +131,21 @@ impl Replicas {
         id: PartitionId,
         change: impl FnOnce(&mut Indexes, &Records),
     ) -> bool {
-        let Some(p) = self.all.get_mut(id) else { return false };
-        change(&mut p.indexes, &p.records);
-        p.records.report_replaced(!p.indexes.is_empty());
-        self.usage.recount(p);
-        !p.indexes.are_complete()
+        let Some(replica) = self.all.get_mut(id) else { return false };
+        change(&mut replica.indexes, &replica.records);
+        replica.records.report_replaced(!replica.indexes.is_empty());
+        self.usage.recount(replica);
+        !replica.indexes.are_complete()
     }
 
     /// Trims the change logs that take more than `bytes_max` each.
     pub(crate) fn trim_change_logs(&mut self, ctx: &Context, bytes_max: usize) {
         for id in ctx.partitions.all() {
-            if let Some(p) = self.all.get_mut(id).filter(|p| p.counted.change_log_bytes > bytes_max) {
-                p.records.change_log.trim(bytes_max);
-                self.usage.recount(p);
+            if let Some(replica) =
+                self.all.get_mut(id).filter(|replica| replica.counted.change_log_bytes > bytes_max)
+            {
+                replica.records.change_log.trim(bytes_max);
+                self.usage.recount(replica);
             }
         }
     }
@@ -166,7 +168,8 @@ impl Replicas {
     /// The headroom: the memory for data, minus live data and what is about to become that.
     pub(crate) fn headroom_bytes(&self, ctx: &Context) -> usize {
         // A backup fits into a ring of the size that it came from, whichever release wrote it.
-        let live_bytes = self.live_bytes() - if self.usage.restoring > 0 { self.overhead_bytes() } else { 0 };
+        let exempt_bytes = if self.usage.restoring > 0 { self.overhead_bytes() } else { 0 };
+        let live_bytes = self.live_bytes() - exempt_bytes;
         ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())
     }
 
@@ -204,55 +207,54 @@ impl Replicas {
         seq: &SessionSeq,
         action: &Action,
     ) -> Option<Rejection> {
-        let p = self.all.get(id).filter(|p| p.log.is_leader())?;
-        let size = action.size_bytes() + action.amplification_bytes() + p.records.updated_bytes(action);
-        let headroom = self.headroom_bytes(ctx);
-        if ctx.is_sidelined(&p.log) {
+        let replica = self.all.get(id).filter(|replica| replica.log.is_leader())?;
+        let size_bytes =
+            action.size_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
+        let headroom_bytes = self.headroom_bytes(ctx);
+        if ctx.is_sidelined(&replica.log) {
             return Some(Rejection::Busy);
-        } else if let Some(rejection) = p.check_quota(seq, action) {
+        } else if let Some(rejection) = replica.check_quota(seq, action) {
             return Some(rejection);
         }
-        let is_full = |m: &ring::members::Member| m.info.is_full && !m.is_absent();
-        let fit = self.smaller_members.admit(ctx, &self.all, p, size);
-        let is_member_full = fit == Fit::Full
-            || lacks_disk_space(ctx, p)
-            || p.log.members().nodes.iter().any(|n| ctx.members.get(n.id).is_some_and(is_full));
-        // The reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition over
-        // or has learnt that the other disks are full too.
-        let leads_better = |m: MemberCondition| m.rank() < LeaderRank::DiskFull;
-        let saves_reserve = ctx.disk.is_full() && ctx.members_of(&p.log).any(leads_better);
-        let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
+        let fit = self.smaller_members.admit(ctx, &self.all, replica, size_bytes);
         // Freeing history would not help a refused write: some member is full, or the live data leaves no room for it here.
-        let is_refused = is_member_full || size + self.health_room_bytes >= headroom;
+        let is_refused = fit == Fit::Full
+            || lacks_disk_space(ctx, replica)
+            || has_full_member(ctx, replica)
+            || size_bytes + self.health_room_bytes >= headroom_bytes;
+        // The disk's reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition over
+        // or has learnt that the other disks are full too.
+        let leads_better = |member: MemberCondition| member.rank() < LeaderRank::DiskFull;
+        let saves_disk_reserve = ctx.disk.is_full() && ctx.members_of(&replica.log).any(leads_better);
         // A delayed write is retried: a smaller member may be full by an estimate, or this process exceeds its memory limit. A
         // release is a write that frees as much as it adds, like the release of a lock.
-        let is_delayed = fit == Fit::Doubtful && !p.is_release(action)
-            || ctx.memory.is_growth_paused && is_growth(p, action);
+        let is_delayed = (fit == Fit::Doubtful && !replica.is_release(action))
+            || (ctx.memory.is_growth_paused && is_growth(replica, action));
         // A write waits for the room that its event takes, but only for as much as trims can free: it is never refused for that.
-        let needed_bytes = size + p.records.recorded_bytes(action).min(headroom.saturating_sub(size) / 2);
-        let fits = !is_refused && !saves_reserve && !is_delayed && needed_bytes + used_bytes < headroom;
-        // A refused write has three exemptions below: it unpins tombstones, is a release, or fits the health
-        // room. None of them covers plain keys that are written with it, and the last two need space on the disk.
+        let event_bytes =
+            replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(size_bytes) / 2);
+        let needed_bytes = size_bytes + event_bytes;
+        let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
+        let fits =
+            !is_refused && !saves_disk_reserve && !is_delayed && needed_bytes + used_bytes < headroom_bytes;
         if fits || action.is_allowed_when_full() {
-            self.all.get_mut(id)?.renew_health_room(action, size);
-            None
-        } else if is_refused && action.adds_plain_data_to_edit() {
-            Some(Rejection::Full)
-        } else if unpins_tombstones(p, action) {
-            None
-        } else if is_refused && ctx.disk.is_exhausted() {
-            Some(Rejection::Full)
-        } else if is_refused {
-            if p.is_release(action) { None } else { self.all.get_mut(id)?.check_health_room(action, size) }
-        } else if saves_reserve {
-            Some(Rejection::Busy)
-        } else if is_delayed {
-            Some(Rejection::Overloaded)
-        } else {
+            self.all.get_mut(id)?.renew_health_room(action, size_bytes);
+            return None;
+        }
+        if is_refused {
+            return rejection_when_full(ctx, self.all.get_mut(id)?, action, size_bytes);
+        }
+        if unpins_tombstones(replica, action) {
+            return None;
+        }
+        if saves_disk_reserve {
+            return Some(Rejection::Busy);
+        }
+        if !is_delayed {
             // The write fits once history or log has been freed. Recording its size lowers their budget, which makes that happen.
             self.deferred_bytes = self.deferred_bytes.max(needed_bytes);
-            Some(Rejection::Overloaded)
         }
+        Some(Rejection::Overloaded)
     }
 
     /// Drops decided log entries, the largest logs first, until about `bytes_max` are left. A member that
@@ -261,19 +263,22 @@ impl Replicas {
         if self.usage.log_bytes <= bytes_max {
             return true;
         }
-        let mut logs: Vec<(usize, PartitionId)> =
-            self.iter().map(|p| (p.counted.log_bytes, p.id)).filter(|(bytes, _)| *bytes > 0).collect();
+        let mut logs: Vec<(usize, PartitionId)> = self
+            .iter()
+            .map(|replica| (replica.counted.log_bytes, replica.id))
+            .filter(|(bytes, _)| *bytes > 0)
+            .collect();
         logs.sort_unstable_by_key(|log| Reverse(*log));
         let mut dropped = 0;
         for (_, id) in logs {
             if self.usage.log_bytes <= bytes_max {
                 break;
             }
-            let Some(p) = self.all.get_mut(id) else { break };
-            let entries = p.log.retained_entries();
-            p.log.truncate_log(0);
-            self.usage.recount(p);
-            dropped += entries - p.log.retained_entries();
+            let Some(replica) = self.all.get_mut(id) else { break };
+            let entries = replica.log.retained_entries();
+            replica.log.truncate_log(0);
+            self.usage.recount(replica);
+            dropped += entries - replica.log.retained_entries();
             if dropped >= TRIMMED_ENTRIES_MAX {
                 return false;
             }
@@ -283,10 +288,12 @@ impl Replicas {
 
     /// Frees what is left of a collection's history after it was compacted up to its latest revision.
     pub(crate) fn release_history(&mut self, id: PartitionId, name: &Key) {
-        let Some(p) = self.all.get_mut(id).filter(|p| !p.delays_compaction(name)) else { return };
-        p.records.release_history(name);
-        self.usage.recount(p);
-        let collection = p.records.collections().get(name);
+        let Some(replica) = self.all.get_mut(id).filter(|replica| !replica.delays_compaction(name)) else {
+            return;
+        };
+        replica.records.release_history(name);
+        self.usage.recount(replica);
+        let collection = replica.records.collections().get(name);
         if collection.is_empty() && collection.lease_count() == 0 {
             // Only the leader can propose this. It drops the collection with its tombstones.
             let compact = Command::Compact { collection: name.clone(), first: collection.revision() + 1 };
@@ -295,29 +302,61 @@ impl Replicas {
     }
 }
 
+/// Why a write for which there is no room is not proposed. It has three exemptions: it unpins tombstones, is a release, or fits
+/// the health room.
+fn rejection_when_full(
+    ctx: &Context,
+    replica: &mut Partition,
+    action: &Action,
+    size_bytes: usize,
+) -> Option<Rejection> {
+    // No exemption covers plain keys that are written together with a collection.
+    if action.adds_plain_data_to_edit() {
+        return Some(Rejection::Full);
+    }
+    if unpins_tombstones(replica, action) {
+        return None;
+    }
+    // The other two exemptions need space on the disk.
+    if ctx.disk.is_exhausted() {
+        return Some(Rejection::Full);
+    }
+    if replica.is_release(action) {
+        return None;
+    }
+    replica.check_health_room(action, size_bytes)
+}
+
+/// Whether a member that is present has reported that its memory is full.
+fn has_full_member(ctx: &Context, replica: &Partition) -> bool {
+    let mut members = replica.log.members().nodes.iter().filter_map(|node| ctx.members.get(node.id));
+    members.any(|member| member.info.is_full && !member.is_absent())
+}
+
 /// Whether a write waits while growth is paused. The registry is exempt, because only a gateway recognises a change of health.
 #[cold]
-fn is_growth(p: &Partition, action: &Action) -> bool {
+fn is_growth(replica: &Partition, action: &Action) -> bool {
     let edits_registry = action.edit().is_some_and(|(name, _)| name.as_bytes() == SERVICE_REGISTRY)
         && !action.adds_plain_data_to_edit();
-    !(edits_registry || p.is_release(action) || p.records.is_overwrite(action))
+    !(edits_registry || replica.is_release(action) || replica.records.is_overwrite(action))
 }
 
 /// Whether some member's disk is full, and the members that have space are no quorum.
-fn lacks_disk_space(ctx: &Context, p: &Partition) -> bool {
+fn lacks_disk_space(ctx: &Context, replica: &Partition) -> bool {
     ctx.placement.has_durable()
-        && ctx.members_of(&p.log).any(|m| m.votes(Vote::Now) && !m.takes_replicas())
-        && !p.log.has_quorum(&ctx.process, |id| ctx.member(id).takes_replicas())
+        && ctx.members_of(&replica.log).any(|member| member.votes(Vote::Now) && !member.takes_replicas())
+        && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).takes_replicas())
 }
 
 /// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
 /// compacted. Without this exception, deleting many small keys at once would leave a full node full.
-fn unpins_tombstones(p: &Partition, action: &Action) -> bool {
+fn unpins_tombstones(replica: &Partition, action: &Action) -> bool {
     let Some((collection, edit)) = action.edit() else { return false };
     edit.txn().is_some()
         && !action.adds_plain_data_to_edit()
-        && p.log.last() == p.log.chosen()
-        && p.records
+        && replica.log.last() == replica.log.chosen()
+        && replica
+            .records
             .collections()
             .get(collection)
             .has_pinned_tombstones(action.size_bytes() * OVERHEAD_FACTOR)

@@ -23,47 +23,47 @@ use std::collections::BTreeSet;
 use store::Records;
 
 /// Notes that a replica may have changed.
-pub(super) fn track(journal: &mut Journal, p: &mut Partition) {
-    if p.is_dirty {
+pub(super) fn track(journal: &mut Journal, replica: &mut Partition) {
+    if replica.is_dirty {
         return;
     }
-    if p.log.has_unwritten_vote() {
-        p.is_dirty = true;
-        journal.dirty.push(p.id);
-    } else if !p.is_lazy && p.log.has_unwritten_state() {
-        p.is_lazy = true;
-        journal.lazy.push(p.id);
+    if replica.log.has_unwritten_vote() {
+        replica.is_dirty = true;
+        journal.dirty.push(replica.id);
+    } else if !replica.is_lazy && replica.log.has_unwritten_state() {
+        replica.is_lazy = true;
+        journal.lazy.push(replica.id);
     }
 }
 
 /// Writes a replica whose data is not that of a snapshot transfer, if this node is durable.
-pub(super) fn write_new_replica(ctx: &mut Context, p: &mut Partition) {
+pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
     if ctx.journal.is_none() {
         return;
     }
     let unique = ctx.next_id();
     if let Some(journal) = &mut ctx.journal {
-        let stream = journal.open_stream(p.id, StreamKind::Local, unique);
-        journal.write_replica(stream, &mut p.log, &mut p.records);
+        let stream = journal.open_stream(replica.id, StreamKind::Local, unique);
+        journal.write_replica(stream, &mut replica.log, &mut replica.records);
         journal.barrier();
-        p.written_in = journal.head.batch;
+        replica.written_in = journal.head.batch;
     }
 }
 
 impl Replicas {
     /// Adds a replica that was read from the WAL.
-    pub(crate) fn restore(&mut self, ctx: &mut Context, mut p: Partition, is_damaged: bool) {
-        let id = p.id;
+    pub(crate) fn restore(&mut self, ctx: &mut Context, mut replica: Partition, is_damaged: bool) {
+        let id = replica.id;
         if is_damaged {
             ctx.emit(messages::Event::ReplicaDamaged(id));
-            self.damaged.insert(id, p.log);
+            self.damaged.insert(id, replica.log);
             return;
         }
-        if p.log.is_member(&ctx.process) {
+        if replica.log.is_member(&ctx.process) {
             self.recovering.insert(id);
         }
-        self.usage.recount(&mut p);
-        self.all.insert(id, p);
+        self.usage.recount(&mut replica);
+        self.all.insert(id, replica);
         self.schedule_election(ctx, id, ElectionDelay::None);
     }
 
@@ -81,18 +81,19 @@ impl Replicas {
             return false;
         }
         let Some(log) = self.damaged.remove(&id) else { return false };
-        let mut p = Partition::new(id, log, records);
-        p.provenance = Provenance::CopyOf(source);
-        p.replay_decided();
-        write_new_replica(ctx, &mut p);
-        self.restore(ctx, p, false);
+        let mut replica = Partition::new(id, log, records);
+        replica.provenance = Provenance::CopyOf(source);
+        replica.replay_decided();
+        write_new_replica(ctx, &mut replica);
+        self.restore(ctx, replica, false);
         true
     }
 
     /// Frees the records of a member that lags and has no room for them beside a snapshot. It keeps its votes, like a
     /// damaged replica. Returns false if those still have to be written, or if the records are in use.
     pub(crate) fn drop_records(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
-        if self.get(id).is_none_or(|p| p.log.has_unwritten_state() || p.log.is_leader() || p.is_stopped) {
+        let Some(replica) = self.get(id) else { return false };
+        if replica.log.has_unwritten_state() || replica.log.is_leader() || replica.is_stopped {
             return false;
         }
         self.keep_only_votes(ctx, id);
@@ -111,24 +112,27 @@ impl Replicas {
     }
 
     fn keep_only_votes(&mut self, ctx: &mut Context, id: PartitionId) {
-        let Some(mut p) = self.remove(ctx, id) else { return };
+        let Some(mut replica) = self.remove(ctx, id) else { return };
         // It learns of its leader again with the snapshot, which ends the election that is then scheduled.
-        p.log.resign(&mut Outbox::default());
-        p.log.suspect_leader(&mut Outbox::default());
+        replica.log.resign(&mut Outbox::default());
+        replica.log.suspect_leader(&mut Outbox::default());
         self.end_election(id);
-        p.discard_records(&mut ctx.garbage);
-        self.damaged.insert(id, p.log);
+        replica.discard_records(&mut ctx.garbage);
+        self.damaged.insert(id, replica.log);
     }
 
     /// The memory-only nodes that are members of a local replica.
     pub(crate) fn memory_only_members(&self) -> BTreeSet<NodeId> {
-        let logs = self.iter().map(|p| &p.log).chain(self.damaged.values());
+        let logs = self.iter().map(|replica| &replica.log).chain(self.damaged.values());
         logs.flat_map(|log| &log.members().nodes).map(|n| n.id).filter(|id| !id.is_durable()).collect()
     }
 
     /// The replicas that count as witnesses of their own in a comparison.
     pub(crate) fn independent(&self) -> PartitionSet {
-        self.iter().filter(|p| p.provenance == Provenance::Independent).map(|p| p.id).collect()
+        self.iter()
+            .filter(|replica| replica.provenance == Provenance::Independent)
+            .map(|replica| replica.id)
+            .collect()
     }
 
     /// The index at which each former replica was removed.
@@ -149,18 +153,18 @@ impl Replicas {
     pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
         if core::mem::take(&mut journal.is_lazy_due) {
             for id in journal.lazy.drain(..) {
-                let Some(p) = self.all.get_mut(id) else { continue };
-                p.is_lazy = false;
+                let Some(replica) = self.all.get_mut(id) else { continue };
+                replica.is_lazy = false;
                 journal.dirty.push(id);
             }
         }
         journal.records.reserve(journal.dirty.len());
         journal.next.points.reserve(journal.dirty.len());
         while let Some(partition) = journal.dirty.pop() {
-            let Some(p) = self.all.get_mut(partition) else { continue };
-            p.is_dirty = false;
-            if let Some((update, point)) = p.log.take_update() {
-                p.written_in = journal.head.batch;
+            let Some(replica) = self.all.get_mut(partition) else { continue };
+            replica.is_dirty = false;
+            if let Some((update, point)) = replica.log.take_update() {
+                replica.written_in = journal.head.batch;
                 journal.records.push(WalRecord::Log { partition, update });
                 journal.next.points.push((partition, point));
             }
@@ -168,20 +172,21 @@ impl Replicas {
     }
 
     pub(super) fn handle_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
-        let Some(p) = self.all.get_mut(id) else { return };
-        if p.log.is_leader() || p.log.has_announced_entries() {
-            self.drive(ctx, id, |p, ctx, out| p.log.on_synced(&ctx.process, point, out));
+        let Some(replica) = self.all.get_mut(id) else { return };
+        if replica.log.is_leader() || replica.log.has_announced_entries() {
+            self.drive(ctx, id, |replica, ctx, out| replica.log.on_synced(&ctx.process, point, out));
         } else {
             // Any other follower has no output.
-            p.log.on_synced(&ctx.process, point, &mut self.out);
+            replica.log.on_synced(&ctx.process, point, &mut self.out);
         }
     }
 
     /// Tells a member that has restarted which partitions this node leads.
     pub(crate) fn on_member_restarted(&mut self, ctx: &mut Context, node: NodeId) {
-        let is_shared = |p: &&Partition| p.log.is_leader() && p.log.members().contains(node);
-        for id in self.iter().filter(is_shared).map(|p| p.id).collect::<Vec<_>>() {
-            self.drive(ctx, id, |p, ctx, out| p.log.on_member_restarted(&ctx.process, node, out));
+        let is_shared =
+            |replica: &&Partition| replica.log.is_leader() && replica.log.members().contains(node);
+        for id in self.iter().filter(is_shared).map(|replica| replica.id).collect::<Vec<_>>() {
+            self.drive(ctx, id, |replica, ctx, out| replica.log.on_member_restarted(&ctx.process, node, out));
             self.schedule_tick(ctx, id);
         }
         self.close_all_dead_sessions(ctx);

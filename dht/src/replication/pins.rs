@@ -55,15 +55,18 @@ impl Replicas {
             },
             BackupOp::Page { pin, after, committed } => {
                 let bytes_max = ctx.config.snapshot_chunk_bytes_max;
-                let mut all = self.get(id).map(|p| &p.records).into_iter().chain(self.former.pinned(id));
-                let page =
-                    all.find_map(|records| records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
-                page.map_or(BackupOpResult::Lost, |page| {
-                    match self.times_left(ctx, caller, page.entries.iter()) {
+                let current = self.get(id).map(|replica| &replica.records);
+                let page = current
+                    .into_iter()
+                    .chain(self.former.pinned(id))
+                    .find_map(|records| records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
+                match page {
+                    Some(page) => match self.times_left(ctx, caller, page.entries.iter()) {
                         Some(left_ms) => BackupOpResult::ExpiringPage(page, left_ms),
                         None => BackupOpResult::Page(page),
-                    }
-                })
+                    },
+                    None => BackupOpResult::Lost,
+                }
             }
             BackupOp::KeepAlive(backup) => {
                 self.pin_deadlines.entry(*backup).and_modify(|at| *at = ctx.now + PIN_TTL);
@@ -93,7 +96,7 @@ impl Replicas {
         let left_ms = entries.filter_map(BackupEntry::expiring).map(|(key, version, ttl_ms)| {
             let id = ctx.partition(key);
             match self.get(id) {
-                Some(p) => p.pinned_ttl_ms(ctx, key, version, ttl_ms),
+                Some(replica) => replica.pinned_ttl_ms(ctx, key, version, ttl_ms),
                 // The replica has logged the ages of its keys before it moved away.
                 None => {
                     let ages_ms = self
@@ -104,28 +107,31 @@ impl Replicas {
                 }
             }
         });
-        Some(Vec::from_iter(left_ms)).filter(|left_ms| !left_ms.is_empty())
+        let left_ms: Vec<u64> = left_ms.collect();
+        if left_ms.is_empty() { None } else { Some(left_ms) }
     }
 
     /// Reads one page of an incremental backup, from the requested partitions in order. `None` if one of them can no longer be
     /// read.
     fn read_changes(&mut self, ctx: &Context, request: &ChangesRequest) -> Option<ChangesPage> {
         let mut page = DeltaPageBuilder::new(ctx.config.snapshot_chunk_bytes_max);
-        let (mut cursor, mut completed) = (request.cursor.clone(), 0);
+        let mut cursor = request.cursor.clone();
+        let mut completed = 0;
         for &DeltaSource { partition, index, since } in &request.sources {
             let mut read = |records: &mut Records| {
                 records.read_delta(partition, (request.pin, index), since, &cursor, &mut page)
             };
-            let next = self.all.get_mut(partition).and_then(|p| {
-                let next = read(&mut p.records);
-                self.usage.recount(p);
+            let next = self.all.get_mut(partition).and_then(|replica| {
+                let next = read(&mut replica.records);
+                self.usage.recount(replica);
                 next
             });
             cursor = next.or_else(|| self.former.pinned_mut(partition).find_map(read))?;
             if cursor != DeltaCursor::End {
                 break;
             }
-            (cursor, completed) = (DeltaCursor::Start, completed + 1);
+            cursor = DeltaCursor::Start;
+            completed += 1;
             if page.is_full() {
                 break;
             }
@@ -145,7 +151,9 @@ impl Replicas {
 
     pub(super) fn expire_pins(&mut self, ctx: &mut Context) {
         let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
-        expired.into_iter().for_each(|(backup, _)| self.release_backup(ctx, backup));
+        for (backup, _) in expired {
+            self.release_backup(ctx, backup);
+        }
         if self.are_pins_too_large(ctx)
             && let Some(backup) = self.largest_backup()
         {
@@ -165,9 +173,8 @@ impl Replicas {
     /// The backup whose pins take the most memory.
     fn largest_backup(&self) -> Option<u64> {
         let mut sizes = BTreeMap::<u64, usize>::new();
-        for (backup, bytes) in
-            self.iter().flat_map(|p| p.records.backup_pins()).chain(self.former.backup_pins())
-        {
+        let current = self.iter().flat_map(|replica| replica.records.backup_pins());
+        for (backup, bytes) in current.chain(self.former.backup_pins()) {
             *sizes.entry(backup).or_default() += bytes;
         }
         sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(backup, _)| backup)
@@ -181,10 +188,10 @@ impl Replicas {
 
     /// Drops the pins of a backup or a cut.
     pub(crate) fn unpin(&mut self, backup: u64) {
-        for id in self.iter().map(|p| p.id).collect::<Vec<_>>() {
-            let Some(p) = self.all.get_mut(id) else { continue };
-            p.records.unpin(backup);
-            self.usage.recount(p);
+        for id in self.iter().map(|replica| replica.id).collect::<Vec<_>>() {
+            let Some(replica) = self.all.get_mut(id) else { continue };
+            replica.records.unpin(backup);
+            self.usage.recount(replica);
         }
     }
 }

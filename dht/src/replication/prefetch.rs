@@ -30,45 +30,47 @@ impl Replicas {
         if messages.len() < MESSAGES_MIN {
             return;
         }
-        let all: SmallVec<[(&Partition, &Message); PREFETCHED_MESSAGES_MAX]> =
+        let targets: SmallVec<[(&Partition, &Message); PREFETCHED_MESSAGES_MAX]> =
             messages.iter().filter_map(|message| Some((self.get(message.partition()?)?, message))).collect();
-        for (p, _) in &all {
+        // The passes: each replica's own fields, its tables and members, its oldest entry, and the session of its next entry.
+        for (replica, _) in &targets {
             black_box((
-                p.log.last(),
-                p.log.is_serving(),
-                p.waiting(),
-                p.counted.bytes,
-                p.is_stopped,
-                p.records.len(),
+                replica.log.last(),
+                replica.log.is_serving(),
+                replica.waiting(),
+                replica.counted.bytes,
+                replica.is_stopped,
+                replica.records.len(),
             ));
         }
-        for (p, message) in &all {
+        for (replica, message) in &targets {
             if matches!(message, Message::Log { .. }) {
-                p.records.prefetch_for_write();
+                replica.records.prefetch_for_write();
             } else if matches!(
                 message,
                 Message::Attempt { op: PartitionOp::Read(_) | PartitionOp::TxReadUpTo(..), .. }
             ) {
-                p.records.prefetch_for_read();
+                replica.records.prefetch_for_read();
             }
-            black_box(p.log.members().nodes.first().map(|member| member.id));
+            black_box(replica.log.members().nodes.first().map(|member| member.id));
         }
-        let logs = all.iter().filter_map(|(p, message)| {
-            if let Message::Log { message, .. } = message { Some((p, &message.body)) } else { None }
+        let logs = targets.iter().filter_map(|(replica, message)| {
+            if let Message::Log { message, .. } = message { Some((replica, &message.body)) } else { None }
         });
-        for (p, _) in logs.clone() {
+        for (replica, _) in logs.clone() {
             // The oldest entry is about to be freed.
             if let Some((_, Action::Change { change: Change::Put { value, .. }, .. })) =
-                execution(p.log.retained().next().map(|(_, entry)| entry))
+                execution(replica.log.retained().next().map(|(_, entry)| entry))
             {
                 black_box(value.as_bytes().first().copied());
             }
         }
-        for (p, body) in logs {
+        for (replica, body) in logs {
             let arriving = if let PaxosBody::Accept { entries, .. } = body { entries.first() } else { None };
-            let next = p.log.undecided().next().map(|(_, entry)| entry).or(arriving.map(|entry| &**entry));
+            let next =
+                replica.log.undecided().next().map(|(_, entry)| entry).or(arriving.map(|entry| &**entry));
             if let Some((seq, _)) = execution(next) {
-                p.records.sessions().prefetch(seq.session);
+                replica.records.sessions().prefetch(seq.session);
             }
         }
     }

@@ -60,21 +60,24 @@ impl LeadershipProofs {
         (caller, promise_count): (NodeId, u64),
         is_wanted: impl Fn(&Partition) -> bool,
     ) -> LeadershipProofs {
-        let (mut awaited, mut peers, mut outdated) = (Vec::new(), Peers::new(), Vec::new());
+        let mut awaited = Vec::new();
+        let mut peers = Peers::new();
+        // The partitions that need new votes, and those for which the check is enough.
+        let mut outdated = Vec::new();
         let mut checked = Vec::new();
-        for p in replicas.iter().filter(|p| p.log.is_leader() && is_wanted(p)) {
+        for replica in replicas.iter().filter(|replica| replica.log.is_leader() && is_wanted(replica)) {
             // The request itself can confirm the leader, if its sender completes a quorum.
-            let needs_check = !p.log.is_confirmed_by(&ctx.process, caller, promise_count);
-            if needs_check && (p.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, p)) {
-                outdated.push(p.id);
+            let needs_check = !replica.log.is_confirmed_by(&ctx.process, caller, promise_count);
+            if needs_check && (replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica)) {
+                outdated.push(replica.id);
             } else if needs_check {
-                add_peers(&mut peers, followers(ctx, p));
-                checked.push(p);
+                add_peers(&mut peers, followers(ctx, replica));
+                checked.push(replica);
             }
             awaited.push(Awaited {
-                id: p.id,
-                ballot: p.log.promised(),
-                after: p.log.highest_sent(),
+                id: replica.id,
+                ballot: replica.log.promised(),
+                after: replica.log.highest_sent(),
                 needs_check,
             });
         }
@@ -89,7 +92,9 @@ impl LeadershipProofs {
         for peer in peers {
             ctx.send(peer, Message::LeadershipCheck { check_id });
         }
-        outdated.into_iter().for_each(|id| replicas.change(id, |p| p.request_votes(ctx)));
+        for id in outdated {
+            replicas.change(id, |replica| replica.request_votes(ctx));
+        }
         let retry_at = ctx.now + ctx.timeout(Timing::LeadershipCheck);
         LeadershipProofs { awaited, check_id, retry_at }
     }
@@ -100,10 +105,11 @@ impl LeadershipProofs {
     }
 
     fn verdict(&self, ctx: &Context, replicas: &Replicas, awaited: &Awaited) -> Verdict {
-        let leads = |p: &&Partition| p.log.is_leader() && p.log.promised() == awaited.ballot;
-        let Some(p) = replicas.get(awaited.id).filter(leads) else { return Verdict::Deposed };
-        let is_confirmed = !awaited.needs_check || p.log.is_confirmed(&ctx.process, self.check_id);
-        if is_confirmed && awaited.after <= p.log.chosen() { Verdict::Proved } else { Verdict::Open }
+        let leads =
+            |replica: &&Partition| replica.log.is_leader() && replica.log.promised() == awaited.ballot;
+        let Some(replica) = replicas.get(awaited.id).filter(leads) else { return Verdict::Deposed };
+        let is_confirmed = !awaited.needs_check || replica.log.is_confirmed(&ctx.process, self.check_id);
+        if is_confirmed && awaited.after <= replica.log.chosen() { Verdict::Proved } else { Verdict::Open }
     }
 
     /// Takes the next partition if it is proved. Those that this node has ceased to lead are dropped.
@@ -132,44 +138,56 @@ impl LeadershipProofs {
         self.retry_at = ctx.now + ctx.timeout(Timing::LeadershipCheck);
         for awaited in self.awaited.iter().filter(|awaited| awaited.needs_check) {
             if self.verdict(ctx, replicas, awaited) == Verdict::Open {
-                replicas.change(awaited.id, |p| p.request_votes(ctx));
+                replicas.change(awaited.id, |replica| replica.request_votes(ctx));
             }
         }
     }
 }
 
-/// The followers among which a quorum answers soonest, and how many of them it needs. They are all followers if too few are
-/// expected to confirm the leader.
-fn candidates(ctx: &Context, p: &Partition) -> (Peers, usize) {
-    let is_useful = |n: &NodeRef| ctx.member(n.id).is_responsive() && p.log.can_confirm(&ctx.process, n.id);
-    let mut useful: Peers = followers(ctx, p).filter(is_useful).collect();
+/// The followers that one partition may ask, and how many of them it needs for a quorum.
+struct Candidates {
+    nodes: Peers,
+    needed: usize,
+}
+
+/// The followers among which a quorum answers soonest. They are all followers if too few are expected to confirm the leader.
+fn candidates(ctx: &Context, replica: &Partition) -> Candidates {
+    let is_useful =
+        |n: &NodeRef| ctx.member(n.id).is_responsive() && replica.log.can_confirm(&ctx.process, n.id);
+    let mut useful: Peers = followers(ctx, replica).filter(is_useful).collect();
     useful.sort_unstable_by_key(|n| ctx.round_trip(n.id));
-    let needed = p.log.members().quorum() - 1;
+    let needed = replica.log.members().quorum() - 1;
     let Some(last) = useful.get(needed.saturating_sub(1)) else {
-        return (followers(ctx, p).collect(), p.log.members().nodes.len());
+        return Candidates {
+            nodes: followers(ctx, replica).collect(),
+            needed: replica.log.members().nodes.len(),
+        };
     };
     // Followers that are about as near are all candidates, so that partitions can share them.
     let round_trip_max = ctx.round_trip(last.id) + NEGLIGIBLE;
     useful.retain(|n| ctx.round_trip(n.id) <= round_trip_max);
-    (useful, needed)
+    Candidates { nodes: useful, needed }
 }
 
 /// Few followers that include a quorum of each partition. Each in turn is the one that most partitions still need.
 fn few_followers(ctx: &Context, partitions: &[&Partition]) -> BTreeSet<NodeId> {
-    let mut open: Vec<(Peers, usize)> = partitions.iter().map(|p| candidates(ctx, p)).collect();
+    let mut lacking: Vec<Candidates> = partitions.iter().map(|replica| candidates(ctx, replica)).collect();
     let mut chosen = BTreeSet::new();
     loop {
-        open.retain(|(_, needed)| *needed > 0);
+        lacking.retain(|partition| partition.needed > 0);
         let mut counts = BTreeMap::<NodeId, usize>::new();
-        for node in open.iter().flat_map(|(nodes, _)| nodes).filter(|n| !chosen.contains(&n.id)) {
+        let nodes = lacking.iter().flat_map(|partition| &partition.nodes);
+        for node in nodes.filter(|node| !chosen.contains(&node.id)) {
             *counts.entry(node.id).or_default() += 1;
         }
         let Some((best, _)) = counts.into_iter().min_by_key(|(_, count)| Reverse(*count)) else {
             return chosen;
         };
         chosen.insert(best);
-        for (nodes, needed) in &mut open {
-            *needed -= usize::from(nodes.iter().any(|n| n.id == best));
+        for partition in &mut lacking {
+            if partition.nodes.iter().any(|node| node.id == best) {
+                partition.needed -= 1;
+            }
         }
     }
 }

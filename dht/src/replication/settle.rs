@@ -33,21 +33,22 @@ impl Replicas {
         self.settling.not_before = ctx.now + SLICE_INTERVAL;
         ctx.garbage.free(&mut ctx.config.settle_steps());
         let mut turns: Vec<PartitionId> =
-            self.iter().filter(|p| p.counted.unsettled > 0).map(|p| p.id).collect();
+            self.iter().filter(|replica| replica.counted.unsettled > 0).map(|replica| replica.id).collect();
         // The replica after the one that had the last turn goes first.
         let served = turns.partition_point(|id| Some(*id) <= self.settling.last);
         turns.rotate_left(served);
-        let (mut turns, mut steps) = (turns.into_iter(), ctx.config.settle_steps());
-        while steps > 0
-            && let Some(id) = turns.next()
-        {
+        let mut steps = ctx.config.settle_steps();
+        for id in turns {
+            if steps == 0 {
+                break;
+            }
             self.settling.last = Some(id);
-            self.change(id, |p| {
-                if !p.is_stopped {
-                    p.settle(ctx, &mut steps)
+            self.change(id, |replica| {
+                if !replica.is_stopped {
+                    replica.settle(ctx, &mut steps)
                 }
             });
-            if self.get(id).is_some_and(|p| p.records.violation().is_some()) {
+            if self.get(id).is_some_and(|replica| replica.records.violation().is_some()) {
                 self.stop(ctx, id);
             }
             self.schedule_expiry(ctx, id);

@@ -27,6 +27,14 @@ pub(super) enum Fit {
     Full,
 }
 
+/// The size of a member's data.
+struct Estimate {
+    /// What this node has seen, or the member has reported.
+    known_bytes: usize,
+    /// That, with the growth that the report may lack.
+    likely_bytes: usize,
+}
+
 /// What this node knows about the room of smaller members.
 #[derive(Debug, Default)]
 pub(super) struct SmallerMembers {
@@ -42,11 +50,11 @@ fn to_usize(bytes: u64) -> usize {
 
 /// Whether a member has less memory than this node. Any other member fills no sooner than this node, which refuses writes by its
 /// own memory.
-fn is_smaller(ctx: &Context, m: &Member) -> bool {
-    let limit_bytes = m.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
+fn is_smaller(ctx: &Context, member: &Member) -> bool {
+    let limit_bytes = member.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
     // A member whose machine is short of memory reports less for data than its limit allows.
-    let data_bytes_max = to_usize(m.info.load.data_bytes_max);
-    m.is_in_ring()
+    let data_bytes_max = to_usize(member.info.load.data_bytes_max);
+    member.is_in_ring()
         && data_bytes_max > 0
         && (to_usize(limit_bytes) < ctx.config.memory_bytes_max || data_bytes_max < ctx.data_bytes_max())
 }
@@ -58,15 +66,16 @@ fn live_bytes(usage: &ReplicaUsage) -> usize {
 
 impl SmallerMembers {
     /// Records the sizes of the replicas. Called about once a second.
-    pub(super) fn sample(&mut self, ctx: &Context, all: &PartitionMap<Partition>) {
+    pub(super) fn sample(&mut self, ctx: &Context, replicas: &PartitionMap<Partition>) {
         self.budgets.clear();
-        if !ctx.members.iter().any(|m| is_smaller(ctx, m)) {
+        if !ctx.members.iter().any(|member| is_smaller(ctx, member)) {
             return self.samples.clear();
         }
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
-        self.samples.push_back(all.values().map(|p| (p.id, live_bytes(&p.counted))).collect());
+        self.samples
+            .push_back(replicas.values().map(|replica| (replica.id, live_bytes(&replica.counted))).collect());
     }
 
     /// Whether `bytes` more fit into the smaller members of a partition. They count as written if they do.
@@ -74,26 +83,34 @@ impl SmallerMembers {
     pub(super) fn admit(
         &mut self,
         ctx: &Context,
-        all: &PartitionMap<Partition>,
-        p: &Partition,
+        replicas: &PartitionMap<Partition>,
+        replica: &Partition,
         bytes: usize,
     ) -> Fit {
         if self.samples.is_empty() {
             return Fit::Fits;
         }
-        let members = p.log.members().nodes.iter().filter_map(|n| ctx.members.get(n.id));
-        let fits = members.filter(|m| is_smaller(ctx, m)).map(|m| self.admit_at(ctx, all, m, bytes));
+        let members = replica.log.members().nodes.iter().filter_map(|n| ctx.members.get(n.id));
+        let fits = members
+            .filter(|member| is_smaller(ctx, member))
+            .map(|member| self.admit_at(ctx, replicas, member, bytes));
         fits.max().unwrap_or(Fit::Fits)
     }
 
-    fn admit_at(&mut self, ctx: &Context, all: &PartitionMap<Partition>, m: &Member, bytes: usize) -> Fit {
-        let id = m.info.node.id;
+    fn admit_at(
+        &mut self,
+        ctx: &Context,
+        replicas: &PartitionMap<Partition>,
+        member: &Member,
+        bytes: usize,
+    ) -> Fit {
+        let id = member.info.node.id;
         if let Some(budget) = self.budgets.get_mut(&id).filter(|budget| **budget >= bytes) {
             *budget -= bytes;
             return Fit::Fits;
         }
-        let (known_bytes, likely_bytes) = self.estimate(all, m);
-        let limit_bytes = to_usize(m.info.load.data_bytes_max);
+        let Estimate { known_bytes, likely_bytes } = self.estimate(replicas, member);
+        let limit_bytes = to_usize(member.info.load.data_bytes_max);
         let room_bytes = limit_bytes.saturating_sub(likely_bytes.saturating_add(bytes));
         // Every node may be a leader that writes to this member, so each takes only its share of half of the room.
         self.budgets.insert(id, room_bytes / (2 * ctx.hash_ring().len().max(1)));
@@ -106,23 +123,29 @@ impl SmallerMembers {
         }
     }
 
-    /// The data that a member is known to have, and the data that it is likely to have.
-    fn estimate(&self, all: &PartitionMap<Partition>, m: &Member) -> (usize, usize) {
-        let (mut shared, mut shared_bytes, mut grown_bytes) = (0, 0, 0);
-        for p in all.values().filter(|p| p.log.members().contains(m.info.node.id)) {
-            let bytes = live_bytes(&p.counted);
-            let before = self.samples.iter().find_map(|sample| sample.get(&p.id));
+    fn estimate(&self, replicas: &PartitionMap<Partition>, member: &Member) -> Estimate {
+        // These count the partitions of which both nodes have a replica.
+        let mut shared = 0;
+        let mut shared_bytes = 0;
+        let mut grown_bytes = 0;
+        for replica in replicas.values().filter(|replica| replica.log.members().contains(member.info.node.id))
+        {
+            let bytes = live_bytes(&replica.counted);
+            let before = self.samples.iter().find_map(|sample| sample.get(&replica.id));
             shared += 1;
             shared_bytes += bytes;
             grown_bytes += before.map_or(0, |before| bytes.saturating_sub(*before));
         }
-        let held = to_usize(m.info.replicas.into());
+        let held = to_usize(member.info.replicas.into());
         // This node has a replica of every partition that the member holds, so it knows the member's size.
         if held <= shared {
-            return (shared_bytes, shared_bytes);
+            return Estimate { known_bytes: shared_bytes, likely_bytes: shared_bytes };
         }
-        let reported_bytes = to_usize(m.info.load.data_bytes);
+        let reported_bytes = to_usize(member.info.load.data_bytes);
         let likely_bytes = reported_bytes.saturating_add(grown_bytes.saturating_mul(held) / shared.max(1));
-        (reported_bytes.max(shared_bytes), likely_bytes.max(shared_bytes))
+        Estimate {
+            known_bytes: reported_bytes.max(shared_bytes),
+            likely_bytes: likely_bytes.max(shared_bytes),
+        }
     }
 }
