@@ -36,6 +36,9 @@ use stream::Streams;
 type Operations = Vec<(PartitionId, GatewayOp)>;
 type Results = Vec<(PartitionId, OperationResult)>;
 
+/// The job id of operations for whose results no phase waits.
+const NO_JOB: u64 = 0;
+
 /// What the results of a phase are for.
 #[derive(Debug)]
 enum Phase {
@@ -141,7 +144,7 @@ impl Backups {
         (job_id, partition): (u64, PartitionId),
         result: OperationResult,
     ) {
-        // Operations with the job id 0 belong to no job. Of their results, only that of the inspection in `maintain` matters.
+        // Of the results for `NO_JOB`, only that of the inspection in `maintain` matters.
         let Some(job) = self.jobs.get_mut(&job_id) else {
             if let Ok(BackupOpResult::Inspected { is_in_use, restore }) = backup_answer(result) {
                 ctx.restore_wait.observe(restore, || is_in_use);
@@ -199,7 +202,7 @@ impl Backups {
         if ctx.awaits_restore() && ctx.members.has_data() {
             let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());
             let inspect = GatewayOp::Backup(None, Box::new(BackupOp::Inspect));
-            gateway.begin(ctx, Waiter::Backup(0, partition), partition, inspect);
+            gateway.begin(ctx, Waiter::Backup(NO_JOB, partition), partition, inspect);
         }
     }
 }
@@ -213,7 +216,7 @@ impl Holders {
     fn notify(&self, ctx: &mut Context, gateway: &mut Gateway, op: &BackupOp) {
         for (node, partition) in &self.0 {
             let operation = GatewayOp::Backup(Some(*node), Box::new(op.clone()));
-            gateway.begin(ctx, Waiter::Backup(0, *partition), *partition, operation);
+            gateway.begin(ctx, Waiter::Backup(NO_JOB, *partition), *partition, operation);
         }
     }
 }

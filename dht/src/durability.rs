@@ -26,13 +26,26 @@ use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Effect, Event, Message, Reply};
 use paxos::EntryPayload;
 
+/// The inputs to a node's stored state that change without a notice to the journal.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct NodeInputs {
+    placement_version: u64,
+    has_data: bool,
+}
+
+impl NodeInputs {
+    fn of(ctx: &Context) -> NodeInputs {
+        NodeInputs { placement_version: ctx.placement.version(), has_data: ctx.members.has_data() }
+    }
+}
+
 /// Issues the batches of a durable node.
 #[derive(Debug, Default)]
 pub(crate) struct WalWriter {
-    /// The node's state as last written, and the batch that has it.
-    node: (NodeRecord, u64),
-    /// The inputs to that state which change without a notice: the placement version and `has_data`.
-    node_inputs: (u64, bool),
+    /// The node's state as last written, the batch that has it, and what it was built from.
+    node: NodeRecord,
+    node_batch: u64,
+    node_inputs: NodeInputs,
     /// The first batch that is not obsolete.
     retain_from: u64,
     /// The start of the oldest snapshot that was being received when the last batch was issued.
@@ -48,7 +61,7 @@ pub(crate) struct WalWriter {
 impl WalWriter {
     /// A writer that continues after the batch `last`, in which the WAL was needed from `retain_from`.
     pub(crate) fn new(node: NodeRecord, last: u64, retain_from: u64) -> WalWriter {
-        WalWriter { node: (node, 0), retain_from, last_change: last, ..WalWriter::default() }
+        WalWriter { node, retain_from, last_change: last, ..WalWriter::default() }
     }
 
     /// Makes the following batches store again what the batches up to `last_batch` hold.
@@ -58,8 +71,8 @@ impl WalWriter {
 
     /// Whether the next batch has to include the node's state.
     pub(crate) fn needs_node_record(&self, ctx: &Context) -> bool {
-        ctx.journal.as_ref().is_some_and(|j| j.has_node_changed)
-            || self.node_inputs != (ctx.placement.version(), ctx.members.has_data())
+        ctx.journal.as_ref().is_some_and(|journal| journal.has_node_changed)
+            || self.node_inputs != NodeInputs::of(ctx)
     }
 
     /// The next batch, if one is due and none is in flight. `node` is the node's state if it has changed, and
@@ -76,12 +89,11 @@ impl WalWriter {
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
         // On an exhausted disk, the node's state is written only for a barrier, or if an essential part of it has changed.
         let saves_space = ctx.disk.is_exhausted() && !journal.next.has_barrier;
-        if saves_space && node.take_if(|node| essentials(node) == essentials(&self.node.0)).is_some() {
-            journal.has_node_changed = false;
-            // Still write the decided indexes. A replica that restarts without them may need a snapshot.
-            journal.is_lazy_due |= !journal.lazy.is_empty();
-            self.node_inputs = (ctx.placement.version(), ctx.members.has_data());
+        if saves_space && node.as_ref().is_some_and(|node| essentials(node) == essentials(&self.node)) {
+            node = None;
+            self.skip_node_record(ctx);
         }
+        let journal = ctx.journal.as_mut()?;
         // If a batch is written anyway, it includes the lazy replicas.
         journal.is_lazy_due |= node.is_some() || !journal.records.is_empty();
         if journal.is_lazy_due || !journal.dirty.is_empty() {
@@ -91,7 +103,7 @@ impl WalWriter {
                 self.last_vote = number;
             }
         }
-        let record_count = journal.records.len();
+        let records_before_checkpoints = journal.records.len();
         // A held node still waits to raise its ring's feature level. The release that wrote its directory may be unable to read
         // today's checkpoints.
         if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
@@ -100,27 +112,40 @@ impl WalWriter {
         }
         let journal = ctx.journal.as_mut()?;
         // Only a batch can release a damaged file or what an aborted transfer has pinned, so an idle node writes an empty one.
-        let is_pin_moved = core::mem::replace(&mut self.incoming, incoming) != incoming;
+        let is_pin_moved = self.incoming != incoming;
+        self.incoming = incoming;
         let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
-        let retain_from = pins.map(|pin| pin.batch).fold(number, u64::min).max(self.retain_from);
-        let is_release_due = is_pin_moved || self.retain_from < retain_from.min(self.intact_from);
+        let first_pinned_batch = pins.map(|pin| pin.batch).fold(number, u64::min);
+        let retain_from = first_pinned_batch.max(self.retain_from);
+        let frees_damaged_file = self.retain_from < retain_from.min(self.intact_from);
+        let is_release_due = is_pin_moved || frees_damaged_file;
         if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() && !is_release_due {
             return None;
         }
         // A checkpoint is of the current state, which the rest of the node has to match.
-        journal.is_lazy_due = journal.records.len() > record_count;
+        journal.is_lazy_due = journal.records.len() > records_before_checkpoints;
         replicas.write_updates(journal);
         self.retain_from = retain_from;
         // Invariant 2: the batch with the node's state is about to become obsolete, so this one repeats that state.
-        if node.is_none() && self.node.1 < self.retain_from {
-            node = Some(self.node.0.clone());
+        if node.is_none() && self.node_batch < self.retain_from {
+            node = Some(self.node.clone());
         }
         if let Some(node) = node {
             journal.records.push(WalRecord::Node(Box::new(node.clone())));
-            self.node = (node, number);
-            self.node_inputs = (ctx.placement.version(), ctx.members.has_data());
+            self.node = node;
+            self.node_batch = number;
+            self.node_inputs = NodeInputs::of(ctx);
         }
         self.issue(ctx)
+    }
+
+    /// Treats a change of the node's state as written, to save space.
+    fn skip_node_record(&mut self, ctx: &mut Context) {
+        let Some(journal) = &mut ctx.journal else { return };
+        journal.has_node_changed = false;
+        // Still write the decided indexes. A replica that restarts without them may need a snapshot.
+        journal.is_lazy_due |= !journal.lazy.is_empty();
+        self.node_inputs = NodeInputs::of(ctx);
     }
 
     /// The last batch of a node that has stopped for good, unless that was issued already. Its replicas are no
@@ -135,17 +160,18 @@ impl WalWriter {
             is_outdated: ctx.boots.is_outdated,
             boots: ctx.boots.marks.clone(),
             retired: ctx.peers.retired.iter().copied().collect(),
-            ..self.node.0.clone()
+            ..self.node.clone()
         };
         journal.records = vec![WalRecord::Node(Box::new(node))];
         journal.next.points.clear();
-        journal.next.held.retain(|e| !is_vote(e));
+        journal.next.held.retain(|effect| !is_vote(effect));
         self.issue(ctx)
     }
 
     fn issue(&self, ctx: &mut Context) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
-        let (number, records) = (journal.head.batch, core::mem::take(&mut journal.records));
+        let number = journal.head.batch;
+        let records = core::mem::take(&mut journal.records);
         journal.head.batch += 1;
         journal.has_node_changed = false;
         journal.in_flight = Some((core::mem::take(&mut journal.next), ctx.now));
@@ -158,6 +184,7 @@ impl WalWriter {
         let Some((completion, issued_at)) = journal.in_flight.take() else { return };
         ctx.disk.on_synced(ctx.now, issued_at);
         let latency = ctx.now.since(issued_at).min(ctx.config.disk_stall_after);
+        // The estimate rises at once, and falls by an eighth of the difference with each sync.
         journal.sync_latency = latency.max((journal.sync_latency * 7 + latency) / 8);
         journal.head.position = end_position;
         journal.released.extend(completion.held);
@@ -174,12 +201,19 @@ impl WalWriter {
 /// A node's state without the progress marks and load figures, which are not worth the last space on a disk.
 fn essentials(node: &NodeRecord) -> NodeRecord {
     let mut node = node.clone();
-    node.boots.last_mut().into_iter().for_each(|mark| mark.batch = 0);
+    if let Some(mark) = node.boots.last_mut() {
+        mark.batch = 0;
+    }
     if let Some(ring) = &mut node.ring {
         ring.peer_marks.clear();
-        for m in &mut ring.members {
-            (m.incarnation, m.replicas, m.keys, m.bytes) = (0, 0, 0, 0);
-            (m.is_full, m.scheduling_delay_ms, m.packet_bytes_max) = (false, 0, 0);
+        for member in &mut ring.members {
+            member.incarnation = 0;
+            member.replicas = 0;
+            member.keys = 0;
+            member.bytes = 0;
+            member.is_full = false;
+            member.scheduling_delay_ms = 0;
+            member.packet_bytes_max = 0;
         }
     }
     node
@@ -203,19 +237,17 @@ fn withhold_effects(ctx: &mut Context) {
     let (is_stalled, is_backlogged) = (ctx.is_disk_stalled(), ctx.is_disk_backlogged());
     let Some(journal) = &mut ctx.journal else { return };
     if ctx.phase == Phase::Left {
-        ctx.effects.retain(|e| !is_vote(e));
+        ctx.effects.retain(|effect| !is_vote(effect));
     }
     let in_flight = journal.in_flight.as_mut().map(|(completion, _)| completion);
-    if let Some(barrier) = [Some(&mut journal.next), in_flight].into_iter().flatten().find(|c| c.has_barrier)
-    {
-        for effect in core::mem::take(&mut ctx.effects) {
-            // A stalled disk must not block reports. Once too many effects wait for it, messages are dropped as if they were
-            // lost.
-            if is_stalled && is_report(&effect) {
-                journal.released.push_back(effect);
-            } else if !is_backlogged || !matches!(effect, Effect::Send { .. }) {
-                barrier.held.push(effect);
-            }
+    let mut latest_first = [Some(&mut journal.next), in_flight].into_iter().flatten();
+    let Some(barrier) = latest_first.find(|completion| completion.has_barrier) else { return };
+    for effect in core::mem::take(&mut ctx.effects) {
+        // A stalled disk must not block reports. Once too many effects wait for it, messages are dropped as if they were lost.
+        if is_stalled && is_report(&effect) {
+            journal.released.push_back(effect);
+        } else if !is_backlogged || !matches!(effect, Effect::Send { .. }) {
+            barrier.held.push(effect);
         }
     }
 }

@@ -24,7 +24,9 @@ use store::chain::PartitionProgress;
 
 /// Decodes a position of this ring.
 pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosition, BackupError> {
-    let is_own = |p: &ChainPosition| Some(p.ring) == ctx.ring && p.marks.len() == ctx.partitions.all().len();
+    let is_own = |decoded: &ChainPosition| {
+        Some(decoded.ring) == ctx.ring && decoded.marks.len() == ctx.partitions.all().len()
+    };
     ChainPosition::decode(&position.0).filter(is_own).ok_or(BackupError::PositionInvalid)
 }
 
@@ -55,8 +57,13 @@ fn next_position(
     }
 }
 
+/// The nodes that have pinned any partition.
 fn holders(cut: &ChainCut) -> Holders {
-    Holders(cut.nodes.iter().filter_map(|(node, pins)| Some((*node, pins.partitions.first()?.0))).collect())
+    let with_first_partition = cut.nodes.iter().filter_map(|(node, pins)| {
+        let (partition, _) = pins.partitions.first()?;
+        Some((*node, *partition))
+    });
+    Holders(with_first_partition.collect())
 }
 
 /// Releases the pins of a cut for which no stream was opened.
@@ -72,13 +79,13 @@ pub(super) fn open(
     cut: &ChainCut,
 ) -> Result<BackupReply, BackupError> {
     let mut pins: BTreeMap<PartitionId, (NodeRef, PartitionProgress)> = BTreeMap::new();
-    for (node, own) in &cut.nodes {
-        pins.extend(own.partitions.iter().map(|(id, progress)| (*id, (*node, *progress))));
+    for (node, report) in &cut.nodes {
+        pins.extend(report.partitions.iter().map(|(id, progress)| (*id, (*node, *progress))));
     }
     let partitions: BTreeMap<_, _> = pins.iter().map(|(id, (_, progress))| (*id, *progress)).collect();
-    let leaders = cut.nodes.iter().filter(|(_, own)| !own.partitions.is_empty());
-    let position =
-        next_position(ctx, since, &partitions, leaders.filter_map(|(_, own)| own.repair).collect())?;
+    let leaders = cut.nodes.iter().filter(|(_, report)| !report.partitions.is_empty());
+    let repairs = leaders.filter_map(|(_, report)| report.repair).collect();
+    let position = next_position(ctx, since, &partitions, repairs)?;
     let sources = if let Some(since) = since {
         let mut sources = ChangeSources::default();
         for ((partition, (node, progress)), since) in pins.into_iter().zip(&since.marks) {
@@ -110,9 +117,9 @@ pub(super) fn open(
 
 /// Reads the progress of every partition, unless a replica on this node already shows a change.
 pub(super) fn probe(ctx: &Context, replicas: &Replicas, since: ChainPosition) -> Next {
-    let has_changed = replicas.iter().any(|p| {
-        let changed = p.records.progress(p.log.chosen()).changed;
-        since.marks.get(p.id.index()).is_some_and(|mark| changed > mark.index)
+    let has_changed = replicas.iter().any(|replica| {
+        let changed = replica.records.progress(replica.log.chosen()).changed;
+        since.marks.get(replica.id.index()).is_some_and(|mark| changed > mark.index)
     });
     if has_changed {
         return Next::Reply(Ok(BackupReply::Probed { has_changed }));

@@ -94,13 +94,19 @@ impl Cut {
                 }
                 Ok(BackupOpResult::Restoring) => error = Some(BackupError::Restoring),
                 other => {
-                    error = error.or(self.leave_out(partition, other.err().unwrap_or(BackupError::Lost)))
+                    let cause = other.err().unwrap_or(BackupError::Lost);
+                    let fatal = self.leave_out(partition, cause);
+                    error = error.or(fatal);
                 }
             }
         }
-        let all_missing = BackupError::Failed(Failure::Unavailable { waited: ctx.config.operation_deadline });
-        if let Some(error) = error.or(self.pins.is_empty().then_some(all_missing)) {
+        if let Some(error) = error {
             return self.fail(ctx, gateway, error);
+        }
+        if self.pins.is_empty() {
+            // Every partition was left out.
+            let failure = Failure::Unavailable { waited: ctx.config.operation_deadline };
+            return self.fail(ctx, gateway, BackupError::Failed(failure));
         }
         let operations = self.on_leaders(ctx, BackupOp::Confirm(self.id));
         Next::Run(Phase::Confirm(self), operations)

@@ -69,7 +69,8 @@ pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<()
 
 /// Splits entries into batches of at most `bytes_max`, or of one entry.
 pub(super) fn split_by_size(entries: Vec<BackupEntry>, bytes_max: usize) -> Vec<Vec<BackupEntry>> {
-    let (mut batches, mut bytes): (Vec<Vec<BackupEntry>>, usize) = (Vec::new(), 0);
+    let mut batches: Vec<Vec<BackupEntry>> = Vec::new();
+    let mut bytes = 0;
     for entry in entries {
         bytes += entry.size_bytes();
         if bytes <= bytes_max
@@ -120,10 +121,10 @@ impl RestorePhase {
                 Err(error) => Err(error),
             },
             // A restore is cancelled only because the ring has data, so that is the error even if the cancellation succeeds.
-            RestorePhase::Cancel => results
-                .into_iter()
-                .try_for_each(|(_, result)| answer(result).map(drop))
-                .and(Err(BackupError::NotEmpty)),
+            RestorePhase::Cancel => {
+                let first_error = results.into_iter().find_map(|(_, result)| answer(result).err());
+                Err(first_error.unwrap_or(BackupError::NotEmpty))
+            }
             RestorePhase::LoadOrFinish => applied(results).map(|_| BackupReply::Done),
             RestorePhase::RaiseRevision => applied(results).map(BackupReply::Revision),
         };
@@ -131,13 +132,16 @@ impl RestorePhase {
     }
 }
 
+/// Decides from the states of all partitions whether to begin a restore, to resume one, or to refuse.
 fn on_inspected(
     ctx: &mut Context,
     backup: u64,
     first_version: Index,
     results: Results,
 ) -> Result<Next, BackupError> {
-    let (mut is_any_in_use, mut loading, mut finished) = (false, Vec::new(), Vec::new());
+    let mut is_any_in_use = false;
+    let mut loading = Vec::new();
+    let mut finished = Vec::new();
     for (partition, result) in results {
         let BackupOpResult::Inspected { is_in_use, restore } = backup_answer(result)? else {
             return Err(BackupError::Lost);
@@ -151,19 +155,19 @@ fn on_inspected(
         }
     }
     // A restore that is finished in one partition and loading in another was interrupted in its last step (invariant 1).
-    match loading.iter().map(|(_, id)| *id).find(|id| finished.contains(id)) {
-        // It has loaded this same backup, so only the remaining partitions have to be opened.
-        Some(restore) if restore.backup == backup => {
+    let half_finished = loading.iter().map(|(_, id)| *id).find(|id| finished.contains(id));
+    if let Some(restore) = half_finished {
+        if restore.backup == backup {
+            // It has loaded this same backup, so only the remaining partitions have to be opened.
             return Ok(Next::Reply(Ok(BackupReply::RestoreBegun { restore, is_loaded: true })));
         }
-        Some(_) if is_any_in_use => return Err(BackupError::NotEmpty),
-        // A client wrote before an interrupted restore had closed every partition. That restore can never go on.
-        None if is_any_in_use => {
-            let cancel =
-                loading.into_iter().map(|(partition, id)| (partition, execute(id, RestoreStep::Cancel)));
-            return Ok(run(RestorePhase::Cancel, cancel.collect()));
+        if is_any_in_use {
+            return Err(BackupError::NotEmpty);
         }
-        Some(_) | None => {}
+    } else if is_any_in_use {
+        // A client wrote before an interrupted restore had closed every partition. That restore can never go on.
+        let cancel = loading.into_iter().map(|(partition, id)| (partition, execute(id, RestoreStep::Cancel)));
+        return Ok(run(RestorePhase::Cancel, cancel.collect()));
     }
     let restore = RestoreId { backup, run: ctx.rng.next_u64() };
     let begin = if first_version > FIRST_VERSION_MAX {
@@ -178,12 +182,14 @@ fn on_inspected(
 
 /// The highest version of steps that have all been applied.
 fn applied(results: Results) -> Result<Index, BackupError> {
-    results.into_iter().try_fold(0, |highest, (_, result)| {
+    let mut highest: Index = 0;
+    for (_, result) in results {
         let AttemptResult::Applied(CommandResult::Done { version, .. }) = answer(result)? else {
             return Err(BackupError::Superseded);
         };
-        Ok(version.max(highest))
-    })
+        highest = highest.max(version);
+    }
+    Ok(highest)
 }
 
 fn run(phase: RestorePhase, operations: Operations) -> Next {

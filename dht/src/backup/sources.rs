@@ -32,6 +32,17 @@ struct EntrySource {
     after: Option<BackupPosition>,
 }
 
+impl EntrySource {
+    fn next_page(&self, pin: PinId) -> GatewayOp {
+        let op = BackupOp::Page {
+            pin: (pin, self.index),
+            after: self.after.clone(),
+            committed: self.committed.clone(),
+        };
+        GatewayOp::Backup(Some(self.node), Box::new(op))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct EntrySources {
     /// The entries of other collections, and plain keys, are left out.
@@ -43,7 +54,7 @@ pub(super) struct EntrySources {
 }
 
 /// Pairs the keys with a TTL among the entries of a page with the times that came with it.
-fn by_key<'a>(
+fn times_left_by_key<'a>(
     entries: impl Iterator<Item = &'a BackupEntry>,
     left_ms: Vec<u64>,
 ) -> impl Iterator<Item = (Key, u64)> {
@@ -66,8 +77,14 @@ impl EntrySources {
         };
         self.entries.extend(page.entries.into_iter().filter(is_wanted));
         match page.next {
-            Some(next) => _ = self.unread.entry(partition).and_modify(|s| s.after = Some(next)),
-            None => _ = self.unread.remove(&partition),
+            Some(next) => {
+                if let Some(source) = self.unread.get_mut(&partition) {
+                    source.after = Some(next);
+                }
+            }
+            None => {
+                self.unread.remove(&partition);
+            }
         }
     }
 }
@@ -79,6 +96,14 @@ struct NodeSources {
     partitions: VecDeque<DeltaSource>,
     /// How far the first of them was read.
     cursor: DeltaCursor,
+}
+
+impl NodeSources {
+    fn next_page(&self, pin: PinId) -> GatewayOp {
+        let sources = self.partitions.iter().take(PARTITIONS_PER_PAGE).copied().collect();
+        let request = ChangesRequest { pin, sources, cursor: self.cursor.clone() };
+        GatewayOp::Backup(Some(self.node), Box::new(BackupOp::Changes(request)))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,14 +126,19 @@ impl ChangeSources {
         }
     }
 
-    /// Returns `None` if `name` is unknown, or if the page claims to complete more partitions than were asked for.
-    fn on_page(&mut self, name: PartitionId, page: ChangesPage) -> Option<()> {
-        let sources = self.unread.get_mut(&name)?;
+    /// Takes a page from the node that `unread` has under this partition. Returns `None` if there is no such node, or if the page
+    /// claims to complete more partitions than were asked for.
+    fn on_page(&mut self, partition: PartitionId, page: ChangesPage) -> Option<()> {
+        let sources = self.unread.get_mut(&partition)?;
         let asked = sources.partitions.len().min(PARTITIONS_PER_PAGE);
-        sources.partitions.drain(..usize::try_from(page.completed).ok().filter(|count| *count <= asked)?);
+        let completed = usize::try_from(page.completed).ok()?;
+        if completed > asked {
+            return None;
+        }
+        sources.partitions.drain(..completed);
         sources.cursor = page.cursor;
         if sources.partitions.is_empty() {
-            self.unread.remove(&name);
+            self.unread.remove(&partition);
         }
         self.changes.extend(page.changes);
         Some(())
@@ -124,49 +154,43 @@ pub(super) enum Sources {
 impl Sources {
     /// The operations that read the next page of at most `count` sources.
     pub(super) fn next_pages(&self, pin: PinId, count: usize) -> Operations {
-        let at = |node, op| GatewayOp::Backup(Some(node), Box::new(op));
         match self {
-            Sources::Entries(all) => {
-                Vec::from_iter(all.unread.iter().take(count).map(|(partition, source)| {
-                    let (after, committed) = (source.after.clone(), source.committed.clone());
-                    (
-                        *partition,
-                        at(source.node, BackupOp::Page { pin: (pin, source.index), after, committed }),
-                    )
-                }))
+            Sources::Entries(reader) => {
+                let next = reader.unread.iter().take(count);
+                next.map(|(partition, source)| (*partition, source.next_page(pin))).collect()
             }
-            Sources::Changes(all) => Vec::from_iter(all.unread.iter().take(count).map(|(name, unread)| {
-                let sources = unread.partitions.iter().take(PARTITIONS_PER_PAGE).copied().collect();
-                let request = ChangesRequest { pin, sources, cursor: unread.cursor.clone() };
-                (*name, at(unread.node, BackupOp::Changes(request)))
-            })),
+            Sources::Changes(reader) => {
+                let next = reader.unread.iter().take(count);
+                next.map(|(partition, sources)| (*partition, sources.next_page(pin))).collect()
+            }
         }
     }
 
     /// The node that an operation in this partition has asked.
     pub(super) fn node(&self, partition: PartitionId) -> Option<NodeRef> {
         match self {
-            Sources::Entries(all) => all.unread.get(&partition).map(|source| source.node),
-            Sources::Changes(all) => all.unread.get(&partition).map(|sources| sources.node),
+            Sources::Entries(reader) => reader.unread.get(&partition).map(|source| source.node),
+            Sources::Changes(reader) => reader.unread.get(&partition).map(|sources| sources.node),
         }
     }
 
     /// Takes the result of an operation. Returns `None` if it is no page.
     pub(super) fn on_page(&mut self, partition: PartitionId, result: BackupOpResult) -> Option<()> {
         match (self, result) {
-            (Sources::Entries(all), BackupOpResult::Page(page)) => all.on_page(partition, page),
-            (Sources::Changes(all), BackupOpResult::Changes(page)) => all.on_page(partition, page)?,
+            (Sources::Entries(reader), BackupOpResult::Page(page)) => reader.on_page(partition, page),
+            (Sources::Changes(reader), BackupOpResult::Changes(page)) => reader.on_page(partition, page)?,
             // Such a page also has the remaining time of each key with a TTL.
-            (Sources::Entries(all), BackupOpResult::ExpiringPage(page, left_ms)) => {
+            (Sources::Entries(reader), BackupOpResult::ExpiringPage(page, left_ms)) => {
                 // The backup of one collection must not carry the names of plain keys.
-                if all.collection.is_none() {
-                    all.left_ms.extend(by_key(page.entries.iter(), left_ms));
+                if reader.collection.is_none() {
+                    reader.left_ms.extend(times_left_by_key(page.entries.iter(), left_ms));
                 }
-                all.on_page(partition, page);
+                reader.on_page(partition, page);
             }
-            (Sources::Changes(all), BackupOpResult::ExpiringChanges(page, left_ms)) => {
-                all.left_ms.extend(by_key(page.changes.iter().filter_map(BackupChange::entry), left_ms));
-                all.on_page(partition, page)?;
+            (Sources::Changes(reader), BackupOpResult::ExpiringChanges(page, left_ms)) => {
+                let entries = page.changes.iter().filter_map(BackupChange::entry);
+                reader.left_ms.extend(times_left_by_key(entries, left_ms));
+                reader.on_page(partition, page)?;
             }
             (_, _) => return None,
         }
@@ -175,8 +199,8 @@ impl Sources {
 
     pub(super) fn is_exhausted(&self) -> bool {
         match self {
-            Sources::Entries(all) => all.unread.is_empty(),
-            Sources::Changes(all) => all.unread.is_empty(),
+            Sources::Entries(reader) => reader.unread.is_empty(),
+            Sources::Changes(reader) => reader.unread.is_empty(),
         }
     }
 
@@ -184,14 +208,14 @@ impl Sources {
     pub(super) fn take_reply(&mut self) -> BackupReply {
         let is_last = self.is_exhausted();
         match self {
-            Sources::Entries(all) => BackupReply::Entries {
-                entries: take(&mut all.entries),
-                left_ms: take(&mut all.left_ms),
+            Sources::Entries(reader) => BackupReply::Entries {
+                entries: take(&mut reader.entries),
+                left_ms: take(&mut reader.left_ms),
                 is_last,
             },
-            Sources::Changes(all) => BackupReply::Changes {
-                changes: take(&mut all.changes),
-                left_ms: take(&mut all.left_ms),
+            Sources::Changes(reader) => BackupReply::Changes {
+                changes: take(&mut reader.changes),
+                left_ms: take(&mut reader.left_ms),
                 is_last,
             },
         }

@@ -68,11 +68,15 @@ impl Streams {
         let lock_holders = pins.values().flat_map(|(_, pin)| &pin.locked_by);
         let undecided: BTreeSet<&TxId> = lock_holders.filter(|tx| missing.contains(tx.partition)).collect();
         let undecided_transactions = ring::to_u64(undecided.len());
-        let decisions =
-            pins.iter().flat_map(|(id, (_, pin))| pin.commits.iter().map(move |name| (*id, *name)));
-        let committed: BTreeSet<TxId> =
-            decisions.map(|(partition, (session, seq))| TxId { partition, session, seq }).collect();
-        let (mut sources, mut version_max, mut entries_estimate) = (EntrySources::of(collection), 0, 0_u64);
+        let committed: BTreeSet<TxId> = pins
+            .iter()
+            .flat_map(|(&partition, (_, pin))| {
+                pin.commits.iter().map(move |&(session, seq)| TxId { partition, session, seq })
+            })
+            .collect();
+        let mut sources = EntrySources::of(collection);
+        let mut version_max = 0;
+        let mut entries_estimate = 0_u64;
         for (partition, (node, mut pin)) in pins {
             version_max = version_max.max(pin.version_max);
             entries_estimate = entries_estimate.saturating_add(pin.entries);
@@ -111,9 +115,10 @@ impl Streams {
 
     pub(super) fn read(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) -> Next {
         let Some(stream) = self.0.get_mut(&backup) else { return Next::Reply(Err(BackupError::Lost)) };
-        if core::mem::replace(&mut stream.is_reading, true) {
+        if stream.is_reading {
             return Next::Reply(Err(BackupError::Failed(Failure::Busy)));
         }
+        stream.is_reading = true;
         stream.read_at = ctx.now;
         if ctx.now.since(stream.kept_alive_at) >= KEEP_ALIVE_INTERVAL {
             stream.kept_alive_at = ctx.now;
@@ -142,11 +147,13 @@ impl Streams {
                 && stream.sources.node(partition).is_some_and(|node| ctx.member(node.id).is_live())
                 && stream.late_requests + 1 < LATE_REQUESTS_MAX
             {
-                (has_late_page, stream.pages) = (true, 1);
+                has_late_page = true;
+                stream.pages = 1;
                 continue;
             }
             let page_bytes = answer.as_ref().map_or(0, BackupOpResult::size_bytes);
-            if answer.ok().and_then(|page| stream.sources.on_page(partition, page)).is_none() {
+            let is_page = answer.is_ok_and(|page| stream.sources.on_page(partition, page).is_some());
+            if !is_page {
                 self.end(ctx, gateway, backup);
                 return Err(BackupError::Lost);
             }

@@ -41,9 +41,9 @@ pub(super) fn rewrite_oldest(
         let Some(stream) = next_stream(ctx, replicas, last_change, intact_from, length_max) else { return };
         let Some(journal) = &mut ctx.journal else { return };
         let mut bytes = CHUNK_OVERHEAD_BYTES;
-        if let Some(p) = replicas.get_mut(stream.partition) {
+        if let Some(replica) = replicas.get_mut(stream.partition) {
             let chunk_bytes = budget.min(ctx.config.snapshot_chunk_bytes_max);
-            let Some(chunk) = p.records.next_chunk(snapshot_id(stream), chunk_bytes) else {
+            let Some(chunk) = replica.records.next_chunk(snapshot_id(stream), chunk_bytes) else {
                 journal.rewrite = None;
                 return;
             };
@@ -51,8 +51,8 @@ pub(super) fn rewrite_oldest(
             let is_last = chunk.is_last();
             journal.write_chunk(stream, chunk);
             if is_last {
-                journal.write_checkpoint(stream, &mut p.log);
-                p.written_in = journal.head.batch;
+                journal.write_checkpoint(stream, &mut replica.log);
+                replica.written_in = journal.head.batch;
             }
         } else if let Some(log) = replicas.damaged.get_mut(&stream.partition) {
             // A damaged replica has its votes but no data, so its checkpoint has no chunks.
@@ -66,8 +66,8 @@ pub(super) fn rewrite_oldest(
 /// event adds itself and its key's value to the checkpoint, and as much again goes to the older ones.
 fn budget_for_events(ctx: &Context, replicas: &mut Replicas) -> usize {
     let Some(stream) = ctx.journal.as_ref().and_then(|journal| journal.rewrite) else { return 0 };
-    let Some(p) = replicas.get_mut(stream.partition) else { return 0 };
-    let bytes = p.records.take_new_event_bytes(snapshot_id(stream));
+    let Some(replica) = replicas.get_mut(stream.partition) else { return 0 };
+    let bytes = replica.records.take_new_event_bytes(snapshot_id(stream));
     // A replica that catches up can apply any number of entries at once.
     bytes.saturating_mul(3).min(ctx.config.wal_batch_bytes_max.saturating_mul(2))
 }
@@ -95,8 +95,8 @@ fn next_stream(
     let unique = ctx.next_id();
     let journal = ctx.journal.as_mut()?;
     let stream = journal.open_stream(partition, StreamKind::Local, unique);
-    if let Some(p) = replicas.get_mut(partition) {
-        p.records.begin_bounded_snapshot(snapshot_id(stream), ctx.config.metadata_bytes_max());
+    if let Some(replica) = replicas.get_mut(partition) {
+        replica.records.begin_bounded_snapshot(snapshot_id(stream), ctx.config.metadata_bytes_max());
     }
     journal.rewrite = Some(stream);
     journal.rewrite
@@ -114,7 +114,10 @@ fn slowest_to_replay(ctx: &Context, journal: &Journal, replicas: &Replicas) -> O
     let excess = |(id, work): (&PartitionId, &usize)| {
         Some((work.checked_sub(replicas.get(*id)?.records.bytes())?, *id))
     };
-    let all = journal.replay_work.iter().filter_map(excess);
-    let total: usize = all.clone().map(|(work, _)| work).sum();
-    (total > ctx.config.replay_work_bytes_max).then(|| all.max()).flatten().map(|(_, id)| id)
+    let excesses = journal.replay_work.iter().filter_map(excess);
+    let total_bytes: usize = excesses.clone().map(|(work_bytes, _)| work_bytes).sum();
+    if total_bytes <= ctx.config.replay_work_bytes_max {
+        return None;
+    }
+    excesses.max().map(|(_, partition)| partition)
 }

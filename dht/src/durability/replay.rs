@@ -171,8 +171,8 @@ impl Replay {
                 WalRecord::Clear => self.replicas.clear(),
             }
         }
-        (self.last, self.retain_from) =
-            (WalPosition { batch: batch.number, position: end_position }, batch.retain_from);
+        self.last = WalPosition { batch: batch.number, position: end_position };
+        self.retain_from = batch.retain_from;
         if position / MEASURE_INTERVAL_BYTES != end_position / MEASURE_INTERVAL_BYTES {
             self.limit_logs();
         }
@@ -182,9 +182,9 @@ impl Replay {
     /// Truncates the retained logs if together they exceed their share of the memory.
     /// The WAL has every entry that an absent member lacks, including those that the running node had no memory for.
     fn limit_logs(&mut self) {
-        let partitions = || self.replicas.values().map(|r| &r.partition);
-        let streams = self.streams.values().map(|s| s.bytes);
-        let data_bytes: usize = partitions().map(|p| p.records.bytes()).chain(streams).sum();
+        let partitions = || self.replicas.values().map(|replica| &replica.partition);
+        let streams = self.streams.values().map(|open| open.bytes);
+        let data_bytes: usize = partitions().map(|partition| partition.records.bytes()).chain(streams).sum();
         let bytes_max = self.config.as_ref().map_or(SURPLUS_LOG_BYTES_MAX, |config| {
             config.log_bytes_max.min(config.memory_bytes_max.saturating_sub(data_bytes) / 2)
         });
@@ -194,9 +194,10 @@ impl Replay {
         // Only applied entries can be truncated.
         self.apply_deferred();
         let share_bytes = bytes_max / self.replicas.len();
-        for p in self.replicas.values_mut().map(|r| &mut r.partition).filter(|p| p.log_bytes() > share_bytes)
-        {
-            p.log.truncate_log(p.log.retained_entries() / 2);
+        for ReplayedReplica { partition, .. } in self.replicas.values_mut() {
+            if partition.log_bytes() > share_bytes {
+                partition.log.truncate_log(partition.log.retained_entries() / 2);
+            }
         }
     }
 
@@ -210,9 +211,9 @@ impl Replay {
             );
         }
         // The WAL may begin after the first chunk of a stream, whose other chunks are then useless.
-        if let Some(s) = self.streams.get_mut(&key).filter(|s| s.stream.id == stream.id) {
-            s.bytes += chunk.size_bytes();
-            s.complete = s.receiver.receive(chunk);
+        if let Some(open) = self.streams.get_mut(&key).filter(|open| open.stream.id == stream.id) {
+            open.bytes += chunk.size_bytes();
+            open.complete = open.receiver.receive(chunk);
         }
     }
 
@@ -220,7 +221,7 @@ impl Replay {
         let replayed = self
             .streams
             .remove(&(stream.partition, StreamKind::of(stream.id)))
-            .filter(|s| s.stream.id == stream.id);
+            .filter(|open| open.stream.id == stream.id);
         let (records, pin, is_damaged) = match replayed {
             // The WAL is needed from the first chunk on.
             Some(ReplayedStream { complete: Some(records), stream, .. }) => (records, stream.start, false),
@@ -236,18 +237,20 @@ impl Replay {
 
     fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
         // Before its first checkpoint, and after a gap, a partition has no log that this could continue.
-        let Some(r) = self.replicas.get_mut(&id).filter(|r| !r.is_truncated) else { return Ok(()) };
+        let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.is_truncated) else {
+            return Ok(());
+        };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
-        let bytes = entries().map(|e| size_of_val(e) + e.size_bytes()).sum::<usize>();
-        let is_collected = !r.is_damaged && entries().all(is_plain_put);
-        r.is_truncated = !r.partition.log.replay(update);
-        if r.is_truncated && !self.has_gaps {
+        let bytes = entries().map(|entry| size_of_val(entry) + entry.size_bytes()).sum::<usize>();
+        let is_collected = !replica.is_damaged && entries().all(is_plain_put);
+        replica.is_truncated = !replica.partition.log.replay(update);
+        if replica.is_truncated && !self.has_gaps {
             return Err(RestoreError::Inconsistent);
         }
         if is_collected {
             self.collected_bytes += bytes;
         } else {
-            r.apply_decided();
+            replica.apply_decided();
         }
         if self.collected_bytes > COLLECTED_BYTES_MAX {
             self.apply_deferred();
@@ -270,17 +273,17 @@ impl Replay {
     /// What the batches so far hold.
     pub fn summary(&mut self) -> ReplaySummary {
         self.apply_deferred();
-        let ids = |is: fn(&ReplayedReplica) -> bool| {
-            self.replicas.iter().filter(|(_, r)| is(r)).map(|(id, _)| *id).collect()
+        let ids = |predicate: fn(&ReplayedReplica) -> bool| {
+            self.replicas.iter().filter(|(_, replica)| predicate(replica)).map(|(id, _)| *id).collect()
         };
         ReplaySummary {
             node: self.node.clone(),
             replicas: self.intact().count(),
-            damaged: ids(|r| r.is_damaged),
-            truncated: ids(|r| r.is_truncated),
-            keys: self.intact().map(|p| p.records.len()).sum(),
-            bytes: self.intact().map(|p| p.records.bytes()).sum(),
-            work_bytes: self.replicas.values().map(|r| r.work_bytes).sum(),
+            damaged: ids(|replica| replica.is_damaged),
+            truncated: ids(|replica| replica.is_truncated),
+            keys: self.intact().map(|partition| partition.records.len()).sum(),
+            bytes: self.intact().map(|partition| partition.records.bytes()).sum(),
+            work_bytes: self.replicas.values().map(|replica| replica.work_bytes).sum(),
         }
     }
 
@@ -293,7 +296,7 @@ impl Replay {
     pub fn may_have_data(&self) -> bool {
         self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
             || self.collected_bytes > 0
-            || self.replicas.values().any(|r| r.is_damaged || r.partition.may_have_data())
+            || self.replicas.values().any(|replica| replica.is_damaged || replica.partition.may_have_data())
     }
 
     /// The intact replicas.
@@ -303,12 +306,15 @@ impl Replay {
     }
 
     fn intact(&self) -> impl Iterator<Item = &Partition> {
-        self.replicas.values().filter(|r| !r.is_damaged).map(|r| &r.partition)
+        self.replicas.values().filter(|replica| !replica.is_damaged).map(|replica| &replica.partition)
     }
 
     /// The logs of the replicas that have their votes but no data.
     pub fn damaged_logs(&self) -> impl Iterator<Item = (PartitionId, &Replica<Command>)> {
-        self.replicas.iter().filter(|(_, r)| r.is_damaged).map(|(id, r)| (*id, &r.partition.log))
+        self.replicas
+            .iter()
+            .filter(|(_, replica)| replica.is_damaged)
+            .map(|(id, replica)| (*id, &replica.partition.log))
     }
 
     /// The batches of a new WAL with this state, which the node's peers accept even if they remember a later one.
@@ -318,20 +324,24 @@ impl Replay {
         let node = self.node.map(|mut node| {
             // Its peers may remember later boots than this copy of the directory does.
             let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
-            (node.boots, node.is_outdated) = (vec![BootMark { boot, token: 0, batch: 0 }], false);
+            node.boots = vec![BootMark { boot, token: 0, batch: 0 }];
+            node.is_outdated = false;
             let id = node.id;
             node.retired.retain(|retired| *retired != id);
             vec![WalRecord::Node(Box::new(node))]
         });
         // Without the node's own state, no replica is written either.
-        let count = if node.is_some() { usize::MAX } else { 0 };
-        let replicas = (1..).zip(self.replicas.into_values().take(count)).map(|(unique, r)| {
-            let (mut journal, mut p) = (Journal::default(), r.partition);
-            let stream = journal.open_stream(p.id, StreamKind::Local, unique);
-            if r.is_damaged {
-                journal.write_checkpoint(Stream { id: 0, ..stream }, &mut p.log);
+        if node.is_none() {
+            self.replicas.clear();
+        }
+        let replicas = (1..).zip(self.replicas.into_values()).map(|(unique, replica)| {
+            let ReplayedReplica { mut partition, is_damaged, .. } = replica;
+            let mut journal = Journal::default();
+            let stream = journal.open_stream(partition.id, StreamKind::Local, unique);
+            if is_damaged {
+                journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log);
             } else {
-                journal.write_replica(stream, &mut p.log, &mut p.records);
+                journal.write_replica(stream, &mut partition.log, &mut partition.records);
             }
             journal.records
         });
