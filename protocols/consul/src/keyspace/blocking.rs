@@ -103,15 +103,18 @@ impl Keyspace<'_> {
         authorize: impl Fn() -> Result<(), Diagnostic>,
     ) -> Result<(Reader<'_>, Option<u64>), Error> {
         let mut reader = Reader::new(self, params.consistency);
-        if params.index == 0 || reader.has_changed(span, params.index).await? {
+        if params.index == 0 {
             return Ok((reader, None));
+        }
+        if reader.has_changed(span, params.index).await? {
+            return Ok((reader.keeping_slot(), None));
         }
         let woken = self.wait(span, reader.revision(), params, authorize).await?;
         let mut reader = self.reader_after(woken, params);
         let is_same = woken == Woken::Otherwise
             && !reader.has_changed(span, params.index).await?
             && params.index <= reader.revision();
-        Ok((reader, is_same.then_some(params.index)))
+        Ok((reader.keeping_slot(), is_same.then_some(params.index)))
     }
 }
 

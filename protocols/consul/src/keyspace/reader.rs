@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. All of them are read at the revision of the first, until the reader restarts.
 //! 2. What is kept of them is bounded by [`RANGE_BYTES_MAX`], and counts towards the node's memory.
+//! 3. A reader has at most one slot, and releases it before it waits for the next.
 
 use super::Keyspace;
 use super::key_changes::{Change, is_visible};
@@ -15,7 +16,7 @@ use errors::{Diagnostic, size_text};
 use messages::Reply;
 use messages::collections::Query;
 use messages::stale::Staleness;
-use runtime::budget::{Class, Work};
+use runtime::budget::{Class, Slot, Work};
 use runtime::offload;
 use service::collections::{CollectionError, RANGE_BYTES_MAX, Stale, needs_slot, page_result, query_request};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,8 @@ const PAGE: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
 const KEY_PAGE: PageBudget = PageBudget { keys_max: 16, ..PAGE };
 /// The memory of a record in a request, beyond its size on the wire.
 const RECORD_OVERHEAD_BYTES: usize = 256;
+/// A result of up to this size, with its JSON text, takes less memory than its query did while it waited.
+const SMALL_RESULT_BYTES_MAX: usize = 4 << 10;
 
 pub(crate) struct Reader<'a> {
     keyspace: &'a Keyspace<'a>,
@@ -41,6 +44,9 @@ pub(crate) struct Reader<'a> {
     kept_bytes: usize,
     reserved_bytes: usize,
     scanned_records: u64,
+    keeps_slot: bool,
+    /// The slot of the last page, if it keeps that.
+    slot: Option<Slot>,
 }
 
 impl<'a> Reader<'a> {
@@ -54,6 +60,8 @@ impl<'a> Reader<'a> {
             kept_bytes: 0,
             reserved_bytes: 0,
             scanned_records: 0,
+            keeps_slot: false,
+            slot: None,
         }
     }
 
@@ -68,12 +76,23 @@ impl<'a> Reader<'a> {
         Reader { revision, ..self }
     }
 
+    /// A reader that keeps the slot of a large result until it is dropped or restarts.
+    ///
+    /// One change ends many blocking queries, whose index may then take a write to the ring. Meanwhile, all of them would read their
+    /// values, and the later ones would be refused for lack of memory.
+    pub(super) fn keeping_slot(self) -> Reader<'a> {
+        Reader { keeps_slot: true, ..self }
+    }
+
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
 
     /// The index of a range that it has read.
-    pub(crate) async fn index_of(&self, span: &KeyRange) -> u64 {
+    pub(crate) async fn index_of(&mut self, span: &KeyRange) -> u64 {
+        if self.kept_bytes <= SMALL_RESULT_BYTES_MAX {
+            drop(self.slot.take());
+        }
         Box::pin(self.keyspace.indexes.index_of(span, self.read_at())).await
     }
 
@@ -302,10 +321,11 @@ impl<'a> Reader<'a> {
             }
             Consistency::Default | Consistency::Consistent => None,
         };
-        let mut _slot = None;
+        drop(self.slot.take());
+        let mut slot = None;
         if needs_slot(&query) {
             let collections = keyspace.collections().clone().with_staleness(staleness);
-            _slot = Some(collections.enter(Work::Page, &keyspace.name).await.map_err(|e| keyspace.error(e))?);
+            slot = Some(collections.enter(Work::Page, &keyspace.name).await.map_err(|e| keyspace.error(e))?);
         }
         let request = query_request(keyspace.name.clone(), query, staleness);
         let reply = keyspace.api.handle().request(request).await.map_err(|e| keyspace.error(e.into()))?;
@@ -315,6 +335,9 @@ impl<'a> Reader<'a> {
         let page = page_result(reply).map_err(|e| keyspace.error(e))?;
         if self.revision == 0 {
             self.revision = page.revision;
+        }
+        if self.keeps_slot {
+            self.slot = slot;
         }
         Ok(page)
     }
