@@ -80,7 +80,7 @@ pub(super) struct CutCoordinator {
     /// No cut begins before this time, so that holds do not starve writes.
     paused_until: Time,
     obstacle: CutObstacle,
-    /// How long it last took to pin every partition.
+    /// How long it last took to pin every partition, but at most that cut's limit on holds.
     pin_time: Duration,
 }
 
@@ -121,9 +121,20 @@ impl CutCoordinator {
         }
     }
 
+    /// The limit on the holds of the next cut.
+    ///
+    /// If a leader fails during the cut, writes wait this long, and the following pause is `PAUSE_FACTOR` times as long. So one
+    /// stall must not raise the limit much: it follows the shortest recent round trips, and about doubles after a cut that outlasts it.
+    fn hold_limit(&self, ctx: &Context) -> Duration {
+        let farthest = ctx.members.in_ring().filter_map(|m| ctx.members.get(m.node.id)?.distance()).max();
+        // A node that has just started has too few samples for any distance.
+        let round_trip = farthest.unwrap_or_else(|| ctx.round_trip_max());
+        (HOLD_MIN + 2 * self.pin_time.max(round_trip)).min(HOLD_MAX)
+    }
+
     fn pin(&mut self, ctx: &mut Context) {
         let cut = ctx.rng.next_u64();
-        let hold = (HOLD_MIN + 2 * self.pin_time.max(ctx.round_trip_max())).min(HOLD_MAX);
+        let hold = self.hold_limit(ctx);
         // Every member that is not known to be down may lead a partition.
         let nodes = ring_members(ctx).into_iter().filter(|node| ctx.member(node.id).votes(Vote::Possibly));
         let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
@@ -168,8 +179,8 @@ impl CutCoordinator {
         for late in core::mem::take(&mut attempt.awaited).into_values() {
             send(ctx, late, CutMessage::Abort(attempt.cut));
         }
-        self.pin_time = ctx.now.since(attempt.began);
-        attempt.hold = attempt.hold.min(self.pin_time);
+        attempt.hold = attempt.hold.min(ctx.now.since(attempt.began));
+        self.pin_time = attempt.hold;
         // The nodes take part in a link's cut even if they have no room for further snapshots.
         let admits_readers = attempt.link.is_none() || self.obstacle != CutObstacle::TooMany;
         let readers = admits_readers.then_some(&self.readers).into_iter().flatten();

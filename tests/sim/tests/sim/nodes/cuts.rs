@@ -198,6 +198,29 @@ fn a_cut_whose_holds_have_expired_does_not_miss_a_write() {
 }
 
 #[test]
+fn a_stall_and_then_a_crash_delay_snapshots_for_only_seconds() {
+    let time_to_open = |(host, other): (u16, u16)| {
+        let mut h = Hosts::ring(1, 3);
+        h.advance_ms(5000);
+        let stalled = h.at(host);
+        h.cluster.pause(stalled);
+        let slow = h.submit(other, OPEN);
+        h.advance_ms(450);
+        h.cluster.resume(stalled).expect("no invariant is violated");
+        opened(h.reply(slow));
+        h.advance_ms(150);
+        h.crash(host);
+        let began = h.cluster.now();
+        let is_open = |reply| matches!(reply, Reply::ClientSnapshot(ClientSnapshotReply::Opened(_)));
+        assert!((0..12).any(|_| is_open(h.call(other, OPEN))));
+        h.cluster.now().since(began)
+    };
+    let longest = [(1, 2), (2, 3), (3, 1)].map(time_to_open).into_iter().max().expect("three runs");
+    assert!(longest > Duration::from_secs(2), "no cut has waited for the crashed node: {longest:?}");
+    assert!(longest < Duration::from_secs(8), "{longest:?}");
+}
+
+#[test]
 fn concurrent_requests_share_a_cut_that_ends_with_its_last_snapshot() {
     let mut h = Hosts::ring(1, 3);
     h.advance_ms(5000);
