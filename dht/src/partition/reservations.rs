@@ -7,7 +7,7 @@
 //!
 //! For example, the transactions 10, 20 and 30 have all reserved the key `stock`. The read of 10 is answered at once, and the
 //! other two wait. If 10 then commits a write of `stock`, the read of 20 returns the new value, and 30 goes on waiting. If 10
-//! ends without writing it, both reads are answered together (invariant 4).
+//! only reads in this partition, both reads are answered together when it ends (invariant 4).
 //!
 //! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its result.
 //!
