@@ -42,7 +42,7 @@ struct Chunk {
     revisions: usize,
 }
 
-/// Where a change is, or would be inserted. After the last change, `chunk` is the number of chunks.
+/// Where a change is, or would be inserted. If `locate` passes the last change, `chunk` is the number of chunks.
 #[derive(Clone, Copy)]
 struct Place {
     chunk: usize,
