@@ -2,10 +2,16 @@
 
 use crate::attempts::Effect;
 use crate::raw::unary;
+use crate::route::Target;
+use crate::unary::Write;
 use crate::{Client, Error};
 use proto::v1;
 use proto::v1::backups_client::BackupsClient;
 use proto::v1::users_client::UsersClient;
+
+const APPLY: &str = "/kvnode.v1.Users/Apply";
+/// The key whose partition records the ticket of a change. A client cannot name the collection that holds the users.
+const TICKET_KEY: &str = "users";
 
 impl Client {
     unary! {
@@ -16,10 +22,14 @@ impl Client {
         /// A page of roles.
         list_roles, UsersClient::list_roles, v1::ListRolesRequest => v1::ListRolesResponse, Read
     }
-    unary! {
-        /// Changes users and roles atomically. [`Error::Conflict`] if one has changed since it was read.
-        apply_users, UsersClient::apply, v1::ApplyUsersRequest => v1::ApplyUsersResponse, Write
+
+    /// Changes users and roles atomically, and at most once. [`Error::Conflict`] if one that it puts has changed since it was read.
+    pub async fn apply_users(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Error> {
+        // A removal has no condition, so a repeated one could remove a new user of the same name.
+        let write = self.key_write(TICKET_KEY, APPLY, &request);
+        Ok(self.write(Write { target: Target::Endpoint, ..write }).await?.0)
     }
+
     unary! {
         /// Returns once every earlier change of users is in force at the node that answers.
         sync_users, UsersClient::sync, v1::SyncUsersRequest => v1::SyncUsersResponse, Read

@@ -77,9 +77,9 @@ type Call struct {
 	unknownFields protoimpl.UnknownFields
 
 	// The gRPC path, such as "/kvnode.v1.Kv/Get", of a unary method of Kv,
-	// Transactions, Collections, Documents or Snapshots. Collections.Lock is
-	// excluded, because a call on a stream cannot be cancelled. Any other method
-	// gets the result UNIMPLEMENTED.
+	// Transactions, Collections, Documents or Snapshots, or of Users.Apply.
+	// Collections.Lock is excluded, because a call on a stream cannot be cancelled.
+	// Any other method gets the result UNIMPLEMENTED.
 	Method string `protobuf:"bytes,1,opt,name=method,proto3" json:"method,omitempty"`
 	// As the header "grpc-timeout"; 0 for none.
 	TimeoutMilliseconds uint32 `protobuf:"varint,2,opt,name=timeout_milliseconds,json=timeoutMilliseconds,proto3" json:"timeout_milliseconds,omitempty"`

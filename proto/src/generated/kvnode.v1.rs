@@ -2343,9 +2343,9 @@ pub struct CallsRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Call {
     /// The gRPC path, such as "/kvnode.v1.Kv/Get", of a unary method of Kv,
-    /// Transactions, Collections, Documents or Snapshots. Collections.Lock is
-    /// excluded, because a call on a stream cannot be cancelled. Any other method
-    /// gets the result UNIMPLEMENTED.
+    /// Transactions, Collections, Documents or Snapshots, or of Users.Apply.
+    /// Collections.Lock is excluded, because a call on a stream cannot be cancelled.
+    /// Any other method gets the result UNIMPLEMENTED.
     #[prost(string, tag = "1")]
     pub method: ::prost::alloc::string::String,
     /// As the header "grpc-timeout"; 0 for none.

@@ -255,6 +255,9 @@ impl Protocol for GrpcEndpoint {
 fn may_share_stream(path: &str) -> bool {
     let names = path.strip_prefix("/kvnode.v1.").and_then(|names| names.split_once('/'));
     names.is_some_and(|(service, method)| {
+        if service == "Users" {
+            return method == "Apply";
+        }
         matches!(service, "Kv" | "Transactions" | "Collections" | "Documents" | "Snapshots")
             && !matches!(method, "Combine" | "Lock" | "Watch" | "WatchKeys" | "WatchChanges")
     })

@@ -3,10 +3,14 @@
 use crate::common::faulty::{DEAD_KEY, FaultyNode, LOCKED_KEY, LOST_KEY, SILENT_KEY};
 use crate::common::folder::Folder;
 use crate::common::launch::{self, eventually};
+use crate::common::rooted::ROOT_TOKEN;
 use crate::routing::count;
+use auth::ring_users::Role;
+use auth::users_file::UserEntry;
 use client::{Client, Condition, Data, Error, Outcome, Patch, Value};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
+use proto::v1;
 use serde_json::Value as Json;
 use std::time::Duration;
 
@@ -134,4 +138,20 @@ async fn values_of_any_size_pass_beside_each_other() {
         assert!(kv.get(&key).await.unwrap().unwrap().value == value, "{bytes}");
     };
     join_all([0, 1, 1020, 20_000, 32_740, 65_500, 65_536, 131_072, 500_000].map(round_trip)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_changes_users_on_a_stream_and_with_a_ticket() {
+    let folder = Folder::new("users-once");
+    let [node] = &folder.rooted_ring(&[]);
+    let role = Role { permissions: UserEntry { read: vec!["a".to_owned()], ..UserEntry::default() } };
+    for combines_calls in [true, false] {
+        let builder = Client::builder([node.endpoint()]).token(ROOT_TOKEN).combine_calls(combines_calls);
+        let root = builder.connect().await.unwrap();
+        let put = v1::ApplyUsersRequest { put_roles: vec![role.to_wire("r", 0)], ..Default::default() };
+        root.apply_users(put).await.unwrap();
+        let removal = v1::ApplyUsersRequest { remove_roles: vec!["r".to_owned()], ..Default::default() };
+        root.apply_users(removal.clone()).await.unwrap();
+        assert_eq!(root.apply_users(removal).await.unwrap_err().outcome(), Outcome::NotDone);
+    }
 }

@@ -158,6 +158,12 @@ async fn serve(request: http::Request<RecvStream>, mut respond: SendResponse<Byt
                 None => send(&mut respond, &WRITTEN),
             }
         }
+        "/kvnode.v1.Users/Apply" => {
+            next_message::<()>(&mut body, &mut BytesMut::new()).await.unwrap();
+            let ticket = head.headers.get(TICKET_HEADER).map(|t| t.to_str().unwrap().to_owned());
+            server.lock().tickets.push(ticket);
+            send(&mut respond, &v1::ApplyUsersResponse::default())
+        }
         "/kvnode.v1.Transactions/Point" => {
             send(&mut respond, &v1::CommitPoint { point: "point".into(), lifetime_milliseconds: 10_000 })
         }
@@ -238,6 +244,19 @@ async fn the_last_step_of_a_collections_restore_has_a_ticket() {
     let request = v1::FinishCollectionRestoreRequest { collection: "c".into(), restore: 7, overwrite: true };
     assert_eq!(kv.finish_collection_restore(request).await.unwrap(), 1);
     assert_eq!(seen(&server), (vec![], 1));
+}
+
+#[tokio::test]
+async fn a_change_of_users_goes_on_a_stream_or_has_a_ticket() {
+    let applied = CallsResponse { results: vec![CallResult::default()], taken: Some(1) };
+    for (script, expected) in
+        [(Script::End(applied, Status::ok("")), (vec![vec![1]], 0)), (Script::Page(404), (vec![vec![]], 1))]
+    {
+        let (kv, server) = start(vec![script]).await;
+        let removal = v1::ApplyUsersRequest { remove_users: vec!["alice".into()], ..Default::default() };
+        kv.apply_users(removal).await.unwrap();
+        assert_eq!(seen(&server), expected);
+    }
 }
 
 #[tokio::test]
