@@ -67,7 +67,12 @@ impl Client {
         etcd_range, KvClient::range, etcd::RangeRequest => etcd::RangeResponse, Read
     }
     unary! {
-        /// etcd's `KV.Txn`.
+        /// etcd's `KV.Txn`. Unlike other writes, it can be repeated by a proxy, because etcd's API has no tickets.
+        ///
+        /// So make each write conditional on its key's `mod_revision`, and treat a failed condition as an unknown outcome: read
+        /// the keys again. `kvnode import` and `kvnode copy` do that. A revision never recurs, so a repetition then fails its
+        /// conditions, unless all keys that it puts were new and have since been deleted. In that case it creates them again, as
+        /// those commands would do themselves after the lost response.
         etcd_txn, KvClient::txn, etcd::TxnRequest => etcd::TxnResponse, Write
     }
     unary! {

@@ -79,6 +79,7 @@ impl<'a> Writer<'a> {
         }
         for Write { item, is_delete, expected, ttl } in writes {
             let key = || item.key.clone().into();
+            // A proxy may repeat the request, so no write goes without its condition: see `Client::etcd_txn`.
             txn.compare.push(etcd::Compare {
                 key: key(),
                 target: CompareTarget::Mod.into(),

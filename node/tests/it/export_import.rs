@@ -4,6 +4,7 @@
 mod copy;
 mod expiry;
 mod moving_replicas;
+mod repeating_proxy;
 mod reset;
 mod site;
 mod spreadsheets;
