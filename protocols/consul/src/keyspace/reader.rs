@@ -25,6 +25,7 @@ use store::collection::{
     RangeResult, Txn, TxnOpResult,
 };
 use store::{Key, StoreError};
+use tokio::time::timeout;
 
 /// One step of a scan. It counts towards memory only when it has arrived.
 const PAGE: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
@@ -34,6 +35,8 @@ const KEY_PAGE: PageBudget = PageBudget { keys_max: 16, ..PAGE };
 const RECORD_OVERHEAD_BYTES: usize = 256;
 /// A result of up to this size, with its JSON text, takes less memory than its query did while it waited.
 const SMALL_RESULT_BYTES_MAX: usize = 4 << 10;
+/// A longer wait for an index means that the floor is unavailable, which must not keep the slots from other requests.
+const SLOT_KEPT_MAX: Duration = Duration::from_millis(250);
 
 pub(crate) struct Reader<'a> {
     keyspace: &'a Keyspace<'a>,
@@ -76,7 +79,7 @@ impl<'a> Reader<'a> {
         Reader { revision, ..self }
     }
 
-    /// A reader that keeps the slot of a large result until it is dropped or restarts.
+    /// A reader that keeps the slot of a large result while it waits for the result's index.
     ///
     /// One change ends many blocking queries, whose index may then take a write to the ring. Meanwhile, all of them would read their
     /// values, and the later ones would be refused for lack of memory.
@@ -93,7 +96,13 @@ impl<'a> Reader<'a> {
         if self.kept_bytes <= SMALL_RESULT_BYTES_MAX {
             drop(self.slot.take());
         }
-        Box::pin(self.keyspace.indexes.index_of(span, self.read_at())).await
+        let mut index = Box::pin(self.keyspace.indexes.index_of(span, self.read_at()));
+        if let Some(_slot) = self.slot.take()
+            && let Ok(index) = timeout(SLOT_KEPT_MAX, &mut index).await
+        {
+            return index;
+        }
+        index.await
     }
 
     fn read_at(&self) -> ReadAt {
