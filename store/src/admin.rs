@@ -1,4 +1,8 @@
-//! What an operator does to a whole collection. `records::admin` applies these steps.
+//! The logged commands by which an operator deletes or restores a whole collection, or sets its quotas. `records::admin`
+//! applies them.
+//!
+//! A *collection* is a named set of ordered keys with revisions and leases, as in etcd. A step that needs *feature level* 7 may
+//! be logged only once all nodes of the cluster understand that version of the command set.
 //!
 //! A backup is too large for one log entry, so the restore of a collection takes several steps. `BeginRestore` creates a *staged
 //! copy* that clients cannot see, `Load` fills it, and `FinishKeepingLocks` puts it in the collection's place in one entry.
@@ -7,7 +11,7 @@ use crate::backup::BackupEntry;
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
-/// A step on one collection. Its result is `Done` with a revision, unless it says otherwise.
+/// A step on one collection. Its `CommandResult` is `Done` with a revision, unless the variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminStep {
     /// Sets or removes the quota in bytes.
@@ -25,9 +29,9 @@ pub enum AdminStep {
     /// Adds entries to the staged copy, in any order and whichever collection they name. Loading an entry again changes
     /// nothing. The result is `Aborted` if the copy is gone.
     Load {
-        /// The restore.
+        /// The revision that `BeginRestore` has returned.
         restore: Index,
-        /// Items, leases and a quota. Plain keys are ignored.
+        /// The collection's keys, leases and quota. Keys outside any collection are ignored.
         entries: Vec<BackupEntry>,
     },
     /// Replaces the collection with the staged copy. The result is `Aborted` if the copy is gone.
@@ -42,9 +46,9 @@ pub enum AdminStep {
         /// The restore.
         restore: Index,
     },
-    /// Like `FinishRestore`, but the collection keeps its locks, and a commit that requires a lease which has ended since the
-    /// backup is refused, although the restore brings that lease back.
-    /// Needs feature level 7.
+    /// Like `FinishRestore`, but clients keep the locks that they hold in the collection now. The restore may bring back a
+    /// lease that has ended since the backup, but a commit that requires such a lease is refused. So a former holder of a lock
+    /// cannot write again. Needs feature level 7.
     FinishKeepingLocks {
         /// The restore.
         restore: Index,

@@ -1,8 +1,12 @@
 //! Single-key write operations, each a function from the key's current value to its next value.
 //!
-//! A [`Change`] is logged, so its effect never changes. That is why some variants differ only in what they do to the key's TTL
-//! ([`TtlEffect`]). A *feature level* is the set of commands that all nodes of a ring understand. A *gateway* is the node that
-//! receives a client's request.
+//! [`Change::apply`] computes that next value, or the reason for a refusal. The caller stores it. The other methods describe a
+//! change without applying it, for the limits on memory and work, and for the expiry timers.
+//!
+//! A [`Change`] is an entry in a replicated log, and old logs are replayed, so the effect of a variant must never be altered.
+//! New behaviour gets a new variant instead, which is why some differ only in what they do to the key's TTL ([`TtlEffect`]). A
+//! new variant is used only from some *feature level* on, which is the version of the command set that all nodes of the cluster
+//! understand.
 //!
 //! Source: Scalaris' single-key operations.
 
@@ -13,7 +17,8 @@ use num_bigint::{BigInt, Sign};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Size limit of a sum. The client session caches each sum until its gateway acknowledges it.
+/// Size limit of the result of an addition, since integers have arbitrary precision. A partition caches each such result in
+/// order to answer a retry, until the node that sent the request has acknowledged it.
 pub const NUMBER_BYTES_MAX: usize = 1 << 16;
 /// Items that one operation may remove from a list. The search for them blocks the event loop.
 pub const REMOVED_ITEMS_MAX: usize = 1 << 18;
@@ -281,7 +286,8 @@ impl Change {
         }))
     }
 
-    /// What a client's change of a plain key means from feature level 7 on: one that depends on the value keeps the TTL.
+    /// The variant that is logged for a client's change from feature level 7 on. A change that depends on the old value then
+    /// keeps the key's TTL running, and an addition refuses a sum that is not finite. Other changes stay as they are.
     pub fn into_safe_update(self) -> Change {
         match self {
             Change::AddOnNumber { by } => Change::Increment { by, ttl_ms: None },
@@ -396,7 +402,7 @@ impl Change {
         }
     }
 
-    /// How much more than its own size it may add to a value.
+    /// How many bytes it may add to a value beyond [`Change::size_bytes`]. Only the `copy` operation of a patch adds any.
     #[inline]
     pub fn amplification_bytes(&self) -> usize {
         self.patch().map_or(0, Patch::amplification_bytes)
@@ -411,7 +417,8 @@ impl Change {
         remove.items().map_or(0, Iterator::count)
     }
 
-    /// The cost of a list edit or a patch, in bytes scanned. Zero for other changes.
+    /// The cost of a list edit or a patch, in bytes scanned, which a transaction adds up against a limit. Zero for other
+    /// changes.
     pub fn edited_bytes(&self, current: Option<&Value>) -> usize {
         if let Change::KeepingTtl(change) = self {
             return change.to_change().edited_bytes(current);
@@ -425,7 +432,7 @@ impl Change {
         list_bytes + self.removed_items() * REMOVED_ITEM_BYTES
     }
 
-    /// Whether the result includes the new value, which the client session then caches.
+    /// Whether the reply includes the new value, as that of an addition does. See [`NUMBER_BYTES_MAX`].
     pub fn returns_value(&self) -> bool {
         matches!(self, Change::AddOnNumber { .. } | Change::AddOnNumberFor { .. } | Change::Increment { .. })
             || matches!(self, Change::KeepingTtl(change) if matches!(**change, ValueChange::AddOnNumber(_)))
@@ -494,6 +501,7 @@ fn wrong_type(found: &Value, needed: TypeName) -> ChangeOutcome {
     ChangeOutcome::Refused(ChangeRefusal::WrongType { found: found.type_name(), needed })
 }
 
+/// The nearest double, or an infinity. The size is checked first, so that a huge integer is never formatted.
 fn to_double(i: &BigInt) -> f64 {
     if i.bits() > DOUBLE_BITS_MAX {
         return if i.sign() == Sign::Minus { f64::NEG_INFINITY } else { f64::INFINITY };
@@ -505,6 +513,7 @@ fn is_finite(number: &Value) -> bool {
     number.type_name() != "double" || matches!(number.decode(), Data::Double(double) if double.is_finite())
 }
 
+/// Adds `by` to the value. The sum of two integers is an integer, and any other sum is a double.
 fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
     const NUMBER: TypeName = "integer or double";
     // Check the types first, to avoid decoding a huge list only to reject it.
@@ -529,7 +538,8 @@ fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
     ChangeOutcome::Write(Some(Value::encode(&sum)))
 }
 
-/// Edits the encoding directly, because a list may have millions of items and this blocks the event loop.
+/// Prepends the items of `add`, and removes one occurrence of each item of `remove`. It works on the encoded items without
+/// decoding them, because a list may have millions and this blocks the event loop.
 fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutcome {
     let Some(added_items) = add.items() else { return wrong_type(add, "list") };
     let Some(removed_items) = remove.items() else { return wrong_type(remove, "list") };

@@ -1,16 +1,18 @@
-//! The version at which a new, restored or salvaged ring starts.
+//! Chooses the version from which a cluster (a *ring*) counts when it is new, is restored from a backup, or is salvaged.
 //!
-//! Clients keep versions and fencing tokens for longer than a ring may live, so a ring must not issue those of an earlier one
-//! again. A partition is *salvaged* by a forced recovery, which continues it from one replica after its quorum was lost.
+//! A partition is *salvaged* by a forced recovery, which continues it from one replica after its quorum was lost. In all three
+//! cases, versions that were issued earlier may be unknown. Clients can still hold those versions, for example as fencing
+//! tokens, so they must not be issued again.
 //!
-//! The first version comes from the wall clock, because that is all that such a ring shares with those whose versions are lost.
+//! The first version is therefore derived from the wall clock, at a rate that writes never reach. For example, a ring that is
+//! created one second after another starts about a million versions higher.
 
 use crate::record::Index;
 use crate::recovery::{RECOVERY_EPOCH_SHIFT, recovery_epoch};
 
 /// No partition writes this many versions a second, so a ring's versions never overtake the clock's.
 const VERSIONS_PER_SECOND: u64 = 1 << 20;
-/// The margin if the clock does not help: more than a partition writes in 12 days.
+/// What is added to a version that is already ahead of the clock: more than a partition writes in 12 days.
 const MARGIN: u64 = 1 << 40;
 
 /// The version that stands for this time. Until the year 2242 it is below 2^53, which JavaScript's numbers hold exactly.
@@ -20,11 +22,14 @@ pub fn clock_version(unix_ms: u64) -> Index {
     of_seconds.saturating_add(of_milliseconds)
 }
 
-/// The first version of a history that continues at `unix_ms` from a state with no version above `floor`.
+/// The first version after a restore or a salvage at `unix_ms`, from data that has no version above `floor`.
 ///
-/// The source went on after that state, and so did any ring that has continued from it before. The clock puts the result
-/// above both. Below feature level 7, a forced recovery takes the versions far ahead of the clock, so such a floor moves on
-/// by a whole recovery epoch.
+/// Exceeding `floor` is not enough: the original ring went on writing after that data was copied, and so did any ring that was
+/// restored from it before. The clock's version is above both.
+///
+/// The exception is a `floor` with a *recovery epoch*, which is a count of forced recoveries in the bits from 52 up. Rings that
+/// do not yet use the clock (below feature level 7) raise their versions that way, far ahead of the clock. The clock's version
+/// is then added to the start of the next epoch.
 pub fn first_version(floor: Index, unix_ms: u64) -> Index {
     let epoch = recovery_epoch(floor);
     let epoch_start = if epoch == 0 { 0 } else { (epoch + 1).saturating_mul(1 << RECOVERY_EPOCH_SHIFT) };

@@ -1,8 +1,11 @@
 //! Limits how much of its own writes a transaction reads.
 //!
-//! A transaction that puts 1,000 keys and then reads their range 1,000 times is small, but has a million items in its result. A
-//! replica's own limit misses that, because it checks the ranges against the state before the transaction. That check is part
-//! of a logged command's effect, and so cannot change. The node that receives the request therefore applies this limit.
+//! A [`Txn`] is an etcd-style transaction on a collection of ordered keys, with a `success` and a `failure` branch. One that
+//! puts 1,000 keys and then reads their range 1,000 times is small, but has a million items in its result.
+//!
+//! Replicas limit the size of a result too, but miss this case: they measure the ranges in the state before the transaction.
+//! Their check cannot be corrected, because old log entries must keep their effect. So the node that receives the request calls
+//! [`Txn::reads_back_too_much`], and refuses the transaction before it is logged.
 
 use super::{CollectionItem, Op, RESULT_BYTES_MAX, Txn};
 use crate::key::Key;
@@ -20,17 +23,19 @@ fn visit<'a>(ops: &'a [Op], visitor: &mut impl FnMut(&'a Op)) {
     }
 }
 
-/// The key that an operation may create, with the memory that each read of it takes. Large values are shared.
+/// The key that an operation may create, with the memory that each read of it takes. A value above `PACKED_BYTES_MAX` is shared
+/// instead of copied, so no value counts for more than that.
 fn written(op: &Op) -> Option<(&Key, usize)> {
     let (key, value_bytes) = match op {
         Op::Put(put) => (&put.key, put.value.as_ref()?.as_bytes().len()),
-        // The size of its result is not known yet.
+        // The size of the updated value is not known yet, so it counts as the largest.
         Op::Update(update) => (&update.key, usize::MAX),
         Op::Range(_) | Op::Delete { .. } | Op::Txn(_) => return None,
     };
     Some((key, size_of::<CollectionItem>() + value_bytes.min(PACKED_BYTES_MAX)))
 }
 
+/// Checks one branch. It ignores the order of the operations, and counts every write once for each range that contains its key.
 fn reads_back_too_much(ops: &[Op]) -> bool {
     let mut spans = Vec::new();
     visit(ops, &mut |op| {

@@ -1,7 +1,8 @@
-//! When the TTLs of plain keys began, as a staircase over their versions. It gives the ages that a leader logs.
+//! Tracks approximately how long ago the TTL of each key began, without storing a time for each key.
 //!
-//! A new leader resumes each TTL from its logged age. Later writes have higher versions, so no time is needed for each key: a
-//! *step* covers a range of versions, and has a time by which all their TTLs had begun.
+//! A partition's leader logs these *ages* now and then, so that its successor can resume the TTLs instead of restarting them.
+//! Later writes have higher versions, so a short list of *steps* is enough: each step covers a range of versions, and has a
+//! time by which all their TTLs had begun. An age may be too low, which only delays an expiry, but never too high.
 //!
 //! With the steps `(up to version 10, at 1 s)` and `(up to version 25, at 4 s)`, the key with version 12 is at least 2 s old at 6 s.
 //! Merging the two leaves only the second, so the keys up to version 10 then seem 3 s younger.
@@ -10,7 +11,7 @@
 //!
 //! Invariants:
 //! 1. No key up to a step's version began later than that step. Versions ascend, and times do not descend.
-//! 2. A merge takes at most one part in [`PRECISION`] from a key's age, unless an entry has no room for more steps.
+//! 2. A merge takes at most one part in [`PRECISION`] from a key's age, unless the steps would not fit into a log entry.
 //!
 //! Source: Datar et al. 2002, Maintaining stream statistics over sliding windows (exponential histograms).
 
@@ -20,9 +21,9 @@ use ring::Time;
 
 /// Writes within this time share a step.
 const STEP_MS: u64 = 50;
-/// See invariant 2.
+/// A merge may make a key seem younger by its age divided by this (invariant 2).
 const PRECISION: i64 = 32;
-/// Steps are merged when there are this many. At full precision, those of ten years are fewer.
+/// Steps are merged when there are this many. Merging always helps, since ten years of writes need fewer steps.
 const STEPS_MAX: usize = 2048;
 
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +41,7 @@ impl Step {
     }
 }
 
+/// The steps of one partition, oldest first. Its methods take a `Time` in microseconds, and compute in milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct KeyStarts {
     steps: Vec<Step>,
@@ -50,7 +52,8 @@ fn signed(ms: u64) -> i64 {
 }
 
 impl KeyStarts {
-    /// Continues from the logged ages. The other keys up to version `applied` begin now.
+    /// The steps of a new leader, from the logged ages. The later keys, up to the current version `applied`, count as written
+    /// now.
     pub(super) fn resume(now: Time, logged: &[KeyAge], applied: Index) -> KeyStarts {
         let now_ms = signed(now.0.div_ceil(1000));
         let step = |age: &KeyAge| Step { up_to: age.up_to, began_ms: now_ms - signed(age.age_ms) };
@@ -58,11 +61,12 @@ impl KeyStarts {
         KeyStarts { steps: earlier.chain([Step { up_to: applied, began_ms: now_ms }]).collect() }
     }
 
-    /// Records that the key with the latest version begins now.
+    /// Records that the TTL of the write with this version begins now.
     pub(super) fn record(&mut self, now: Time, version: Index) {
         // Rounding up makes a key seem younger, so it never expires early (invariant 1).
         let began_ms = signed(now.0.div_ceil(1000).next_multiple_of(STEP_MS));
         match self.steps.last_mut() {
+            // A step covers this version already.
             Some(last) if last.up_to >= version => {}
             // The write shares the last step.
             Some(last) if last.began_ms >= began_ms => last.up_to = version,
@@ -80,7 +84,7 @@ impl KeyStarts {
         step.age_ms(signed(now.0 / 1000))
     }
 
-    /// The steps without those whose keys lose little by taking the time of the next.
+    /// The steps after merging each into the next one, where that costs its keys at most one part in `precision` of their age.
     fn merged(&self, now_ms: i64, precision: i64) -> Vec<Step> {
         let mut kept: Vec<Step> = Vec::new();
         for step in &self.steps {
@@ -97,7 +101,8 @@ impl KeyStarts {
         kept
     }
 
-    /// The ages at `at`, with less precision if there would be more than `count_max`.
+    /// The ages to log at `at`, with less precision if there would be more than `count_max`. Ages of zero are left out, since
+    /// `resume` assumes them.
     pub(super) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
         let now_ms = signed(at.0 / 1000);
         let mut precision = PRECISION;

@@ -1,9 +1,13 @@
-//! Starts the timers of a new leader, and removes obsolete ones, in slices.
+//! The background work on a partition's expiry timers: starting them after an election, and removing stale ones.
 //!
-//! A partition can have too many TTLs to handle at once, so each call does a limited number of *steps*. A timer is *obsolete*,
-//! or stale, if its key was overwritten or its lease has ended. A *sweep* removes such timers.
+//! Only the partition's leader has timers, one for each lease and each key with a TTL. A new leader has to start them all. A
+//! timer becomes *stale* when its key is overwritten or its lease ends, and a *sweep* removes such timers.
 //!
-//! A timer starts from its last logged remaining time whenever its turn comes. So it can be late, but never early.
+//! There can be too many timers to handle at once. So the owner calls [`ExpiryTimers::settle`] with a budget of *steps*, again
+//! and again, until [`ExpiryTimers::is_settled`].
+//!
+//! Leaders log the remaining times of TTLs now and then. A timer is started with the last logged time, however late `settle`
+//! reaches it. So it can fire late, but never early.
 
 use super::{EarlierSamples, Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
 use crate::garbage::Garbage;
@@ -13,10 +17,10 @@ use core::ops::Bound;
 use core::time::Duration;
 use ring::Time;
 
-/// The steps that starting one timer counts. Examining one in a sweep counts one.
+/// The cost of starting one timer, in steps. Examining a timer in a sweep costs one step.
 const STEPS_PER_START: usize = 2;
 
-/// The last key or lease that has had its turn. Keys come first.
+/// The last key or lease whose timer was started, or `None` before the first. All keys come before the leases.
 #[derive(Debug)]
 pub(super) enum StartProgress {
     Keys(Option<Key>),
@@ -30,6 +34,7 @@ pub(super) struct LoggedTimes {
     pub(super) remaining: Option<Duration>,
 }
 
+/// `None` if the key or lease is gone or has no TTL, and for the idle timeout of a restore, which is not logged.
 pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<LoggedTimes> {
     match expiring {
         Expiring::Key(key, _) => {
@@ -50,7 +55,7 @@ pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<Log
 impl ExpiryTimers {
     /// Whether [`ExpiryTimers::settle`] has nothing to do.
     pub fn is_settled(&self, records: &Records) -> bool {
-        // A sweep begins at twice the number at which it ends, so that it runs in batches.
+        // `settle` is asked for at twice the number of stale timers at which a sweep stops, so that sweeps run in batches.
         self.starting.is_none() && !self.has_stale_timers(records, 2 * STALE_TIMERS_MAX)
     }
 
@@ -65,12 +70,12 @@ impl ExpiryTimers {
         self.sweep(records, steps);
     }
 
-    /// Gives every key and lease that has no timer its turn.
+    /// Makes the next calls of `settle` visit all keys and leases, and start the timers that are missing.
     pub fn start_missing(&mut self) {
         self.starting = Some(StartProgress::Keys(None));
     }
 
-    /// Starts the timer of the next key or lease. Returns the new progress, or `None` when all have had their turn.
+    /// Starts the timer of the next key or lease. Returns the new progress, or `None` after the last one.
     fn start_next(&mut self, now: Time, records: &Records, progress: StartProgress) -> Option<StartProgress> {
         match progress {
             StartProgress::Keys(last) => {
@@ -84,7 +89,8 @@ impl ExpiryTimers {
             }
             StartProgress::Leases(last) => {
                 let (name, id, lease) = records.collections().leases_after(last).next()?;
-                // Reserved names sort last. They are the staged copies of restores, whose leases do not run yet.
+                // Collections with reserved names sort last. They are the hidden copies that unfinished restores are filling,
+                // and their leases do not run yet.
                 if name.is_reserved() {
                     return None;
                 }
@@ -100,11 +106,12 @@ impl ExpiryTimers {
             && let Some(LoggedTimes { ttl, remaining }) = logged_times(records, expiring)
         {
             let timer = self.set_timer(now, expiring.clone(), ttl, remaining.unwrap_or(ttl));
+            // If the log has a remaining time, the next renewal of a lease has to be logged too, to replace that time.
             timer.is_checkpointed = remaining.is_some();
         }
     }
 
-    /// Whether the timers exceed the keys and leases with a TTL by more than a quarter, plus `allowed`.
+    /// Whether a sweep is worthwhile: the timers exceed the keys and leases with a TTL by more than a quarter, plus `allowed`.
     fn has_stale_timers(&self, records: &Records, allowed: usize) -> bool {
         let collections = records.collections();
         let live = records.expiring().len() + collections.lease_count();
@@ -112,11 +119,13 @@ impl ExpiryTimers {
         if excess == 0 {
             return false;
         }
-        // Restores in progress and the leases of the ring's own collection have timers too, but cost more to count.
+        // `live` leaves out two kinds of valid timers, which cost more to count: those of unfinished restores, and those of the
+        // leases in the cluster's internal collection.
         excess > collections.staged().count() + collections.get(&Key::new(RING_COLLECTION)).lease_count()
     }
 
-    /// Examines timers in turn, while too many of them are obsolete.
+    /// Removes stale timers while there are too many. It walks `checks`, the queue of timers by time, from where it last
+    /// stopped.
     pub(super) fn sweep(&mut self, records: &Records, steps: &mut usize) {
         while *steps > 0 && self.has_stale_timers(records, STALE_TIMERS_MAX) {
             *steps -= 1;
@@ -132,7 +141,8 @@ impl ExpiryTimers {
         }
     }
 
-    /// Gives up the timers, to be freed in slices. The samples stay true after the end of a term.
+    /// Hands the timers to `garbage`, which frees them gradually, when this node stops leading. Returns its samples of which
+    /// revision each collection had at which time. They are used to compact by age, and stay valid for a later term.
     pub fn discard(self, garbage: &mut Garbage) -> EarlierSamples {
         garbage.add(self.timers.into_iter());
         garbage.add(self.checks.into_iter());

@@ -1,9 +1,11 @@
-//! The items of a history that replicas compare. A partition without rules has none.
+//! Feeds a partition's history into the hash by which replicas detect that they have diverged (`crate::digest`).
 //!
-//! Replicas detect divergence by hashing their state as a sequence of named *items* (`crate::digest`). `crate::history`
-//! explains rules, queues and floors.
+//! The *history* keeps recent changes for watchers. Each of its *rules* selects keys by a prefix, and has a *queue* of their
+//! changes, the *events*. A partition that never had a rule adds nothing to the hash.
 //!
-//! The names of items must ascend, and events are not ordered by key. So numbers name the items, and a key is hashed into their fields.
+//! The state is hashed as a sequence of *items*, each with a name, numeric fields and a value. One call hashes only a bounded
+//! *slice* of them: it begins at the name `from`, and returns `SliceEnd` when the writer is full. So the names must ascend.
+//! Events are not ordered by key, so their names are numbers, and the key goes into the fields as a checksum.
 
 use super::{Cause, History, Loss, Scope};
 use crate::digest_writer::{DigestCursor, DigestWriter, NO_ID, NO_KEY, NO_VALUE, SliceEnd};
@@ -13,6 +15,7 @@ fn key_field(key: &Key) -> u64 {
     crc32fast::hash(key.as_bytes()).into()
 }
 
+/// A tag for the cause of an event, followed by the id of its transaction, or by zeros.
 fn cause_fields(cause: Cause) -> [u64; 4] {
     match cause {
         Cause::Write => [0; 4],
@@ -26,6 +29,7 @@ fn cause_fields(cause: Cause) -> [u64; 4] {
     }
 }
 
+/// A tag for the reason why a queue lacks older events.
 fn loss_field(loss: Loss) -> u64 {
     match loss {
         Loss::RuleStart => 0,
@@ -37,9 +41,10 @@ fn loss_field(loss: Loss) -> u64 {
 }
 
 impl History {
-    /// Writes the revision of the rules, and then each rule with the bounds of its queue.
+    /// Writes the revision of the rules, and then one item for each rule and its queue, named by the queue's position
+    /// (`place`).
     pub(crate) fn digest_rules(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
-        // The writer still has the name of the last collection.
+        // An item's name includes a collection. These items have none, but the writer still has that of the preceding items.
         to.collection = Key::new(b"");
         let [first_place, _, _] = from.id;
         // Item 0 has the revision, and the queues are numbered from 1. A slice that begins later has passed item 0.
@@ -56,8 +61,10 @@ impl History {
                 rule.bytes_max,
                 key_field(&rule.prefix),
             ];
+            // The floor is the log index after which the queue is complete.
             fields.extend([floor.index, loss_field(floor.loss), queue.id]);
             fields.extend([queue.spared.first(), queue.events.first()]);
+            // A gap is a higher floor for one key, whose events were discarded before those of the other keys.
             for gap in &queue.gaps {
                 fields.extend([key_field(&gap.key), gap.floor.index, loss_field(gap.floor.loss)]);
             }
@@ -66,7 +73,8 @@ impl History {
         Ok(())
     }
 
-    /// Writes each event. Its name is the place of its list, from 1, and its number in that list.
+    /// Writes one item for each event. Every queue stores its events in two lists, `spared` and `events`. An item's name is the
+    /// position of its list among those of all queues, from 1, and the event's number in that list.
     pub(crate) fn digest_events(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         let [first_place, first_number, _] = from.id;
         for (place, (_, list)) in (1..).zip(self.lists()).filter(|(place, _)| *place >= first_place) {

@@ -1,4 +1,8 @@
-//! JSON Patch (RFC 6902). Each operation turns the document's encoding into the next one.
+//! Parses and applies a JSON Patch (RFC 6902), which is a list of operations such as `{"op": "add", "path": "/a", "value": 1}`.
+//!
+//! Neither the patch nor the document is decoded into a tree. Both stay in the binary encoding of `crate::value`: a list or an
+//! object is a tag byte (`LIST`, `OBJECT`) followed by length-prefixed parts, which `take_slice` reads one by one. Each
+//! operation builds the next encoding of the document from the previous one.
 
 use super::pointer::Pointer;
 use super::{Budget, COPIED_BYTES_MAX, OPERATIONS_MAX, PatchError, PatchReason};
@@ -6,7 +10,7 @@ use crate::value::{LIST, OBJECT, Value, View, take_slice};
 use num_bigint::BigInt;
 use std::borrow::Cow;
 
-/// One operation, with its encoded value or its source.
+/// One operation, with its encoded `value` or its `from` pointer. Its `path` is kept beside it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation<'a> {
     Add(&'a [u8]),
@@ -32,14 +36,17 @@ pub(super) fn parse(list: &Value) -> Result<Vec<(Pointer<'_>, Operation<'_>)>, P
     Ok(all)
 }
 
+/// Whether a patch has a `copy`, which is the only operation that adds bytes which the patch does not carry itself.
 pub(super) fn has_copy(list: &Value) -> bool {
     parse(list).is_ok_and(|all| all.iter().any(|(_, operation)| matches!(operation, Operation::Copy(_))))
 }
 
+/// The string in an encoded value, if it is one.
 fn text(encoding: Option<&[u8]>) -> Option<&str> {
     if let View::String(text) = View::of(encoding?) { Some(text) } else { None }
 }
 
+/// Parses the encoded object of one operation, and returns its path with it.
 fn parse_one(object: &[u8]) -> Result<(Pointer<'_>, Operation<'_>), PatchReason> {
     let mut rest = object.strip_prefix(&[OBJECT]).ok_or(PatchReason::NotOperations)?;
     let (mut op, mut path, mut from, mut value) = (None, None, None, None);
@@ -76,8 +83,9 @@ fn parse_one(object: &[u8]) -> Result<(Pointer<'_>, Operation<'_>), PatchReason>
     }
 }
 
-/// The encoding of `document` after all operations of `list`.
+/// The encoding of `document` after all operations of `list`. `work` limits the bytes that they process in total.
 pub(super) fn apply(document: &[u8], list: &Value, work: &mut Budget) -> Result<Vec<u8>, PatchError> {
+    // Each `copy` can double the document, so the copied bytes have a limit of their own.
     let mut copies = Budget { bytes_left: COPIED_BYTES_MAX, exceeded: PatchReason::TooMuchCopied };
     let mut document = Cow::Borrowed(document);
     for (index, (path, operation)) in parse(list)?.into_iter().enumerate() {

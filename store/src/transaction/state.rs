@@ -1,7 +1,8 @@
-//! The replicated state of transactions that exists only from feature level 4 on.
+//! A part of a partition's replicated state for transactions: shared (read) locks, the priority of lock holders, and what is
+//! needed to apply a repeated commit only once. `records::locks`, `records::commit` and `records::once` change it.
 //!
-//! A *feature level* is the version of the command set that a whole ring may use. `records::locks` and `records::commit` change
-//! this state.
+//! It is separate from the exclusive locks because only the commands of *feature level* 4 and later create it. A feature level
+//! is the version of the command set that all nodes of the cluster understand.
 
 use super::TxId;
 use super::commit_id::CommitHorizon;
@@ -12,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A transaction that has taken locks with `Action::Prepare`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holder {
-    /// When the transaction first started, by the coordinators' logical clock. Older transactions have priority.
+    /// When the transaction first started, by the logical clock of the nodes that coordinate transactions.
+    /// Older transactions have priority.
     pub(crate) started_us: u64,
     /// The keys on which it has shared locks.
     pub(crate) shared: BTreeSet<Key>,
@@ -21,15 +23,18 @@ pub(crate) struct Holder {
 /// The state that the commands of feature level 4 add to locks and commit IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TxState {
+    /// The transactions that hold locks in this partition.
     pub(crate) holders: BTreeMap<TxId, Holder>,
     /// The holders of each shared lock.
     pub(crate) shared: BTreeMap<Key, BTreeSet<TxId>>,
-    /// The locked keys whose TTL has expired.
+    /// The keys whose TTL has expired while they were locked. Their deletion waits until the locks are released.
     pub(crate) expired: BTreeSet<Key>,
     /// The latest time of the coordinators' clock that this partition has seen.
     pub(crate) clock_us: u64,
+    /// How far this partition has forgotten old commit IDs, which clients choose so that a repeated commit is recognised.
     pub(crate) horizon: CommitHorizon,
-    /// The IDs of commits with a point.
+    /// The IDs and outcomes of the commits that carry a *point*: a log position from before the commit was first sent. The
+    /// point tells whether a missing ID is new, or may have been forgotten.
     pub(crate) once_ids: CommitIds,
 }
 
