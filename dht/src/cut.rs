@@ -1,15 +1,18 @@
-//! Snapshots for clients. Their cut is that of a backup (`backup::cut`), with one message to each node in each phase.
+//! Consistent snapshots, in which a client reads many keys as they were at one instant. This file routes their requests and
+//! messages to the three roles that every node has:
 //!
-//! A *snapshot* lets a client read many keys at a *cut*: the states that all partitions had at one instant. In the first phase
-//! of a cut, each leader begins a *hold*, during which new writes wait, and *pins* its partitions, which freezes a
-//! copy-on-write view of each. In the second phase, it confirms that they have not changed, and ends the hold. A *sweep* is a
-//! read of all partitions with one request to each node.
+//! - `opening` forwards the requests of this node's clients to the coordinator, and replies to them.
+//! - `coordinator` takes a *cut*, which is the states that all partitions had at one instant. Snapshots that wait together
+//!   share one.
+//! - `participant` freezes the partitions that this node leads, and keeps those views for the snapshot's reads.
 //!
-//! Every node has three roles: it forwards its clients' requests (`opening`), takes the cuts if the gateways choose it
-//! (`coordinator`), and keeps the pins of the partitions that it led (`participant`). A read is a sweep, and needs only the pins.
+//! A cut has two phases, with one message to each node in each. On `Pin`, a leader begins a *hold*, during which new writes
+//! wait, and *pins* its partitions, which freezes a copy-on-write view of each. On `Confirm`, it checks that they have not
+//! changed, and ends the hold. A snapshot's messages are thus `Open`, `Pin`, `Pinned`, `Confirm`, `Confirmed`, `Opened` and
+//! finally `Release`.
 //!
-//! The *links* of a chain of backups, which are its base and its deltas, get their cuts in the same way. Such a cut also makes a
-//! backup's pins, which `backup` then reads and releases.
+//! A *link* is one backup in a chain of a full backup and incremental ones. It gets its cut in the same way, and `backup` then
+//! reads and releases the pins. Other backups use the same two phases with one message to each partition (`backup::cut`).
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients" and "Deltas".
 
@@ -29,7 +32,7 @@ use opening::Openings;
 use participant::{CutParticipant, CutPurpose};
 use ring::{NodeRef, Time};
 
-/// The pause after a hold is this many times as long, so that writes are held back for at most 5 % of the time.
+/// After a hold, the next cut waits this many times as long, so that writes are held back for at most 5 % of the time.
 const PAUSE_FACTOR: u32 = 19;
 /// The shortest pause, which bounds the work of cuts.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -44,10 +47,11 @@ fn ring_members(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).collect()
 }
 
-/// The cut of a link, for this gateway.
+/// A completed cut for a link that was requested at this node.
 #[derive(Debug)]
 pub(crate) struct OpenedLink {
-    /// The request with the position of its earlier cut, unless it has already been answered.
+    /// The client's request, with the position of the earlier backup that an incremental one continues. It is `None` if the
+    /// request has already been answered.
     pub(crate) request: Option<(RequestId, Option<ChainPosition>)>,
     pub(crate) cut: ChainCut,
 }
@@ -61,6 +65,7 @@ pub(crate) struct Cuts {
 }
 
 impl Cuts {
+    /// Opens or releases a snapshot for a client. Any node may have pins, so a release goes to all.
     pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, request: ClientSnapshotRequest) {
         match request {
             ClientSnapshotRequest::Open(terms) => self.openings.begin(ctx, id, terms),
@@ -76,6 +81,7 @@ impl Cuts {
         self.openings.begin_link(ctx, id, since);
     }
 
+    /// Passes a message to the role that handles it. Returns the cut of a link if the message completes one.
     pub(crate) fn on_message(
         &mut self,
         ctx: &mut Context,
@@ -86,8 +92,8 @@ impl Cuts {
         let Cuts { openings, coordinator, participant } = self;
         match message {
             CutMessage::Open(reader, terms) => {
-                // The coordinator leads a partition, so it takes part in every cut, and its own participant knows how many cuts
-                // the user has.
+                // Each user may keep only a share of the cuts open. The coordinator leads a partition, so it takes part in
+                // every cut, and its own participant knows how many the user has.
                 let has_share = terms.user.is_none_or(|user| participant.has_share_left(ctx, user));
                 coordinator.on_open(ctx, from, reader, terms, has_share)
             }

@@ -1,11 +1,14 @@
-//! The time slices in which a node runs finds and sweeps, and builds indexes.
+//! Schedules a node's long-running read work, so that it does not block the event loop, and manages its secondary indexes.
 //!
-//! A *find* is a query for the keys whose JSON documents match a filter. A *sweep* is a read of all partitions with one request
-//! to each node. A *slice* is a bounded amount of such work, measured in bytes, after which the event loop handles other
-//! inputs.
+//! There are three kinds of such work:
 //!
-//! At most one slice runs in each loop iteration. Finds take turns, and share the slices with indexes. While the node has other
-//! operations, slices are short and have pauses between them, because each message of an operation can wait for one.
+//! - A *find* queries one partition for the keys whose JSON documents match a filter. It waits in `ctx.find_turns`.
+//! - A *sweep* lists or queries all partitions, with one request to each node. This node's part of it is a *scan*.
+//! - An *index*, which speeds up finds, has to be built at each replica.
+//!
+//! Each call of `handle_timeout` runs at most one *slice*: a bounded amount of work, measured in bytes, in which the three
+//! kinds take turns. While the node also serves other operations, slices are short and have pauses between them, because each
+//! message of such an operation may have to wait for a slice to end.
 //!
 //! Invariants:
 //! 1. Data has priority over indexes: an index is dropped before a write is refused, and built again when there is room.
@@ -22,7 +25,7 @@ use ring::{PartitionId, Time};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The compiled filters that are kept. A find of plain keys brings the same one to each partition.
+/// The compiled filters that are kept. A query of all partitions brings the same filter to each of them.
 const CACHED_FILTERS_MAX: usize = 4;
 /// The work of compiling one byte of an expression.
 const COMPILE_WORK_BYTES: usize = 16;
@@ -30,9 +33,10 @@ const COMPILE_WORK_BYTES: usize = 16;
 const DROPPED_FOR: Duration = Duration::from_secs(10);
 
 /// Slices stay short for this long after another operation.
-const SHARED_FOR: Duration = Duration::from_millis(10);
-/// The time from one short slice to the next, and how many of them make a whole one.
+const SHORT_SLICES_FOR: Duration = Duration::from_millis(10);
+/// The time from one short slice to the next.
 const SHORT_SLICE_INTERVAL: Duration = Duration::from_micros(250);
+/// How many short slices do the work of a full one.
 const SHORT_SLICES: usize = 8;
 
 /// An index that did not fit.
@@ -43,6 +47,7 @@ struct DroppedIndex {
     at: Time,
 }
 
+/// Filters with their compiled forms, the newest first.
 #[derive(Debug, Default)]
 struct FilterCache(VecDeque<(Arc<FilterSource>, Arc<Filter>)>);
 
@@ -50,9 +55,11 @@ struct FilterCache(VecDeque<(Arc<FilterSource>, Arc<Filter>)>);
 #[derive(Debug, Default)]
 pub(crate) struct Finds {
     filters: FilterCache,
+    /// This node's parts of the sweeps that are running.
     pub(crate) scans: Scans,
     /// The indexes that the replicas should have.
     definitions: Vec<Arc<IndexDefinition>>,
+    /// The indexes that were taken out of `definitions` for lack of memory.
     dropped: Vec<DroppedIndex>,
     /// The replicas with an incomplete index.
     building: Vec<PartitionId>,
@@ -70,8 +77,8 @@ impl Finds {
     }
 
     /// Whether the node has had another operation lately, so that slices have to be short.
-    fn is_shared(&self, now: Time) -> bool {
-        now < self.last_operation_at + SHARED_FOR
+    fn has_other_operations(&self, now: Time) -> bool {
+        now < self.last_operation_at + SHORT_SLICES_FOR
     }
 
     /// When there is work for a slice.
@@ -80,22 +87,23 @@ impl Finds {
         if has_work {
             return Some(ctx.now);
         }
-        // A scan may have to wait for a proof of leadership.
+        // A scan may have to wait until a quorum has confirmed that this node still leads.
         self.scans.ready_at(ctx, replicas).map(|at| at.max(ctx.now))
     }
 
     fn next_slice_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let ready_at = self.ready_at(ctx, replicas)?;
-        if self.is_shared(ctx.now) {
+        if self.has_other_operations(ctx.now) {
             // The pause between two slices belongs to the other operations.
             return Some(ready_at.max(self.last_slice_at + SHORT_SLICE_INTERVAL));
         }
         Some(ready_at)
     }
 
-    /// A late slice makes up for those that were missed, so finds keep a share of a busy node.
+    /// The work that the next slice may do. A short slice that is late makes up for those that were missed, so that finds keep
+    /// a share of a busy node.
     fn slice_bytes(&self, ctx: &Context) -> usize {
-        let parts = if self.is_shared(ctx.now) {
+        let parts = if self.has_other_operations(ctx.now) {
             let intervals = ctx.now.since(self.last_slice_at).as_micros() / SHORT_SLICE_INTERVAL.as_micros();
             usize::try_from(intervals).unwrap_or(SHORT_SLICES)
         } else {
@@ -110,6 +118,7 @@ impl Finds {
         !self.dropped.is_empty()
     }
 
+    /// Replaces the list of indexes that the cluster defines. One that was dropped for lack of memory stays dropped.
     pub(crate) fn set_definitions(
         &mut self,
         ctx: &Context,
@@ -140,8 +149,10 @@ impl Finds {
         }
     }
 
+    /// Gives each replica the definitions of its indexes, and notes in `building` which replicas have some to build.
     fn update_replicas(&mut self, ctx: &Context, replicas: &mut Replicas) {
-        // An index of a collection exists only in that collection's partition. An index of plain keys exists in all.
+        // A collection is a named set of keys in one partition, its home, so its index exists only there. An index without a
+        // collection covers the other keys, which are spread over all partitions.
         let homes: Vec<_> =
             self.definitions.iter().map(|d| d.collection.as_ref().map(|name| ctx.partition(name))).collect();
         self.building.clear();
@@ -160,6 +171,7 @@ impl Finds {
         if is_short_of_memory(ctx, replicas) { Some(ctx.now) } else { self.next_slice_at(ctx, replicas) }
     }
 
+    /// Drops an index if memory is short, and runs one slice if that is due.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if is_short_of_memory(ctx, replicas) {
             self.drop_largest_index(ctx, replicas);
@@ -218,7 +230,8 @@ impl Finds {
 }
 
 impl FilterCache {
-    /// A filter, and the work that compiling it has taken. Gateways send no malformed one.
+    /// The compiled filter, and the work that this has taken, which is 0 for a cached one. `None` means a malformed filter,
+    /// which the node that received the client's request should have refused.
     fn compile(&mut self, source: &Arc<FilterSource>) -> Option<(Arc<Filter>, usize)> {
         if let Some((_, filter)) = self.0.iter().find(|(cached, _)| cached == source) {
             return Some((Arc::clone(filter), 0));
@@ -231,6 +244,7 @@ impl FilterCache {
     }
 }
 
+/// Whether the indexes take more than their part of the memory that the data leaves free.
 fn is_short_of_memory(ctx: &Context, replicas: &Replicas) -> bool {
     replicas.index_bytes() > 0 && replicas.index_bytes() > replicas.index_bytes_max(ctx)
 }

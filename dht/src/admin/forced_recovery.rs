@@ -1,12 +1,15 @@
-//! Forced recovery (`kvnode salvage`) of partitions that have lost their quorum.
+//! Forced recovery (`kvnode salvage`): an operator's command that restarts the partitions which have lost their quorum.
 //!
-//! The *recovery epoch* is the upper bits of a log index. A *survey* collects the members' reports (`admin::survey`). A
-//! *durable* member has a data directory, so it can return with its replicas, unless it is *retired*, which means removed for
+//! The node that receives the command *surveys* all members of the ring (the cluster) for their replicas. For each partition
+//! whose latest known membership has no quorum left, it sends `ForceRecovery` to the most up-to-date replica. That replica
+//! continues as the only member (`recover_partition`), and rebalancing then replicates it. A partition without any replica
+//! restarts empty.
+//!
+//! Acknowledged writes may be lost, so log indexes and versions must jump above all that the lost replicas may have used. The
+//! upper bits of a log index, its *recovery epoch*, count the recoveries for that purpose.
+//!
+//! A *durable* member has a data directory, so it can return with its replicas, unless it is *retired*, which means removed for
 //! good.
-//!
-//! All members of the ring report their replicas. If the latest known membership of a partition has no quorum
-//! left, the most up-to-date replica continues as the only member, and rebalancing then replicates it.
-//! Acknowledged writes may be lost, so the recovery epoch records how often this was done.
 //!
 //! Invariants:
 //! 1. A partition that has a quorum is never touched.
@@ -81,12 +84,14 @@ impl ForcedRecovery {
         self.pending.as_ref().map(|pending| pending.survey.deadline)
     }
 
+    /// Evaluates the survey, orders the recovery of each partition without a quorum, and replies with the report.
     fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(PendingRecovery { request, is_dry_run, survey }) = self.pending.take() else { return };
         let absent = silent_durable_members(ctx, &survey);
         // Invariant 3: while such a member could return, the command only reports what it would do.
         let is_dry_run = is_dry_run || !absent.is_empty();
         if !is_dry_run {
+            // Retires the nodes whose removal is pending, so that they cannot return.
             removal::finalize(ctx, replicas);
         }
         let mut report =
@@ -116,7 +121,8 @@ impl ForcedRecovery {
             if is_dry_run {
                 continue;
             }
-            // A member that has just failed is still in the placement, and would never get the command.
+            // Without a surviving replica, the partition restarts at a node that should hold it. That node must have replied:
+            // one that has just failed is still listed, and would never get the command.
             let replacement = || ctx.target_members(id).into_iter().find(|n| !survey.awaited.contains(&n.id));
             let to = best.map(|(n, _)| *n).or_else(replacement);
             let Some(to) = to else {
@@ -135,11 +141,12 @@ impl ForcedRecovery {
     }
 }
 
-/// The durable nodes that have neither replied nor been removed, if any partition lacks a quorum. One that is not
-/// in the latest membership that was reported may be in a later one.
+/// The durable nodes that have neither replied nor been removed, if any partition lacks a quorum. That includes nodes outside
+/// the partition's latest reported membership, because they may be in a later one that no survivor knows of.
 fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
     let mut silent = BTreeMap::new();
     for id in ctx.partitions.all().filter(|id| !survey.has_quorum(*id)) {
+        // A member of the partition that is missing from this node's member table was not even asked.
         let is_unknown = |n: &&NodeRef| n.id != ctx.me.id && ctx.members.get(n.id).is_none();
         let unknown =
             survey.newest_members(id).into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
@@ -154,14 +161,16 @@ fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
 }
 
 /// The version with which a partition continues at `start_index`. It is above all that its lost replicas can have issued.
+///
+/// It is normally taken from the wall clock, which runs faster than any partition's versions (`first_version`). It also has to
+/// exceed the versions of the *witnesses*: the partition's own local replica or, without one, all other local replicas.
 fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_index: Index) -> Index {
-    // A witness is a local replica whose versions the new version has to exceed.
     let own = replicas.get(id);
     // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
     let others = if own.is_none() { Some(replicas.iter()) } else { None };
     let witnesses = own.into_iter().chain(others.into_iter().flatten());
     let registry = ctx.partition(&Key::new(SERVICE_REGISTRY));
-    // In a ring that takes no versions from the clock, the jump of the log index raises them.
+    // A ring that is not yet upgraded to feature level 7 does not use the clock. The jump of the log index raises its versions.
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
@@ -173,17 +182,18 @@ fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_
             first_version(p.records.version_at(p.log.chosen()), now_ms)
         }
     };
-    // In a ring from before feature level 7, an earlier recovery may have taken the versions as high as its log index.
+    // `ctx.first_version` is 0 in a ring that was created before feature level 7. An epoch above 1 means that it was recovered
+    // before, which may have taken the lost versions as high as the log index of that time.
     let may_be_ahead = own.is_none() && ctx.first_version == 0 && recovery_epoch(start_index) > 1;
     let floor = if may_be_ahead { start_index } else { ctx.first_version };
-    // The partition of the service registry is no witness for others, because its versions are raised further, as below.
+    // The partition with the registry of services is no witness for others, because its versions get the extra jump below.
     let witnesses = witnesses.filter(|p| p.id == id || p.id != registry);
     let version = witnesses.map(raised_version).fold(first_version(floor, now_ms), Index::max);
     if id != registry {
         return version;
     }
-    // Agents learn from the upper half of the registry's revision that it may have lost their records. The clock changes that
-    // half only once an hour.
+    // The agents that register services watch the upper 32 bits of the registry's revision: a change tells them that their
+    // records may be lost. The clock changes those bits only about once an hour, so they are raised explicitly.
     ((version >> u32::BITS) + recovery_epoch(start_index)).saturating_mul(1 << u32::BITS)
 }
 

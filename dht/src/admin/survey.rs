@@ -1,6 +1,9 @@
-//! A survey asks every live member for the memberships of its replicas. Removals and forced recoveries use it to learn which
-//! partitions have a quorum. The leaders' gossip also has the memberships, but may be outdated, while a reply is newer than the
-//! question.
+//! A *survey* asks every live node of the cluster which replicas it has, and which members each of them believes its partition
+//! has.
+//!
+//! The removal of a node and a forced recovery use it to learn which partitions still have a quorum. Gossip has the same
+//! information, but may be outdated, while a reply is newer than the question. [`Survey`] is the asking side, and [`answer`]
+//! the replying one. A membership is identified by the `index` of the log entry that decided it, so a higher index is newer.
 
 use crate::context::Context;
 use crate::context::timing::Timing;
@@ -34,12 +37,14 @@ pub(super) struct Survey {
 }
 
 impl Survey {
+    /// Sends the question to all live nodes, including this one. The caller evaluates the replies at `deadline` at the latest.
     pub(super) fn begin(ctx: &mut Context) -> Survey {
         let id = ctx.next_id();
         let all: Vec<NodeRef> = ctx.members.in_ring().map(|m| m.node).collect();
         for to in &all {
             ctx.send(*to, Message::RecoverySurvey { survey: id });
         }
+        // Dead nodes are not asked, but stay in `awaited`, where the caller sees whose replicas are unknown.
         let lost = ctx.members.dead_infos().map(|m| m.node.id);
         Survey {
             id,
@@ -49,7 +54,7 @@ impl Survey {
         }
     }
 
-    /// Records a reply if it belongs to this survey. Returns whether it was the last one to be expected.
+    /// Records a reply if it belongs to this survey. Returns whether all live nodes have now replied in full.
     pub(super) fn on_reply(&mut self, ctx: &Context, reply: &SurveyReply) -> bool {
         if reply.survey != self.id {
             return false;
@@ -73,7 +78,7 @@ impl Survey {
         self.replicas(id).iter().map(|(_, summary)| &summary.members).max_by_key(|m| m.index)
     }
 
-    /// Whether a quorum of those members has reported a replica in that membership.
+    /// Whether a quorum of the partition's newest membership has reported replicas that know this membership.
     pub(super) fn has_quorum(&self, id: PartitionId) -> bool {
         self.newest_members(id).is_some_and(|members| {
             let has_reported = |n: &&NodeRef| {

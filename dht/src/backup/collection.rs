@@ -1,7 +1,11 @@
-//! An operator's steps on one collection. All state is in its partition's log, so any node can coordinate any step.
+//! Handles an operator's request to delete a collection, to set its quotas, or to take one step of its restore.
 //!
-//! The steps delete a collection, set its quotas, or restore it. A restore loads a hidden copy, which replaces the collection
-//! in the last step. That copy is discarded if the restore makes no progress for a minute.
+//! A *collection* is a named set of keys that lives in one partition. `begin` turns the request into commands for that
+//! partition's log. The parent module runs them, and passes their results to `end`, which makes the reply. This node keeps
+//! nothing between requests, so each step may go to another node.
+//!
+//! A restore is `BeginRestore`, any number of `Load`s into a hidden copy, and `FinishRestore`, which replaces the collection
+//! with that copy. The partition discards the copy if the restore makes no progress for a minute.
 
 use super::restore::{check_entries, split_by_size};
 use super::{Next, Phase, Results, answer};
@@ -14,6 +18,8 @@ use store::admin::AdminStep;
 use store::restore::RESTORED_VERSION_MAX;
 use store::{Action, CommandResult, Key};
 
+/// Checks the collection's name and the step, and returns the commands to run. `ring_has` says whether all nodes have been
+/// upgraded far enough to understand a command.
 pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<Next, BackupError> {
     if let Some(failure) = limits::check_edit(&ctx.config, collection, None) {
         return Err(BackupError::Failed(failure));
@@ -29,12 +35,12 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     } else {
         BackupError::CollectionRestoreEnded
     };
-    // A load is split into log entries of limited size. The last step keeps the collection's present locks if the ring's
-    // feature level has the command for that.
+    // A load is split into log entries of limited size. A restore ends with the newer command that keeps clients' locks in the
+    // collection, if all nodes understand it.
     let steps = if let AdminStep::Load { restore, entries } = step {
         check_entries(ctx, &entries)?;
         let mut batches = split_by_size(entries, ctx.config.batch_bytes_max);
-        // An empty step keeps the restore alive.
+        // A load without entries is still logged, because it keeps the hidden copy from being discarded.
         batches.resize_with(batches.len().max(1), Vec::new);
         batches.into_iter().map(|entries| AdminStep::Load { restore, entries }).collect()
     } else if let AdminStep::FinishRestore { restore, may_overwrite } = step
@@ -49,6 +55,7 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     Ok(Next::Run(Phase::Collection { if_aborted }, operations.collect()))
 }
 
+/// Replies with the highest revision among the results, or with the first error. `if_aborted` is the error that `begin` chose.
 pub(super) fn end(if_aborted: &BackupError, results: Results) -> Result<BackupReply, BackupError> {
     let mut revision = 0;
     for (_, result) in results {
@@ -56,6 +63,7 @@ pub(super) fn end(if_aborted: &BackupError, results: Results) -> Result<BackupRe
         if let CommandResult::Done { version, .. } = result {
             revision = revision.max(version);
         } else if matches!(result, CommandResult::Conflict(_)) {
+            // Only the last step of a restore conflicts, if it may not overwrite the collection.
             return Err(BackupError::CollectionNotEmpty);
         } else {
             return Err(if_aborted.clone());

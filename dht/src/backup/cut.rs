@@ -1,11 +1,17 @@
-//! The cut of a backup: one instant at which every partition had its pinned state.
+//! Takes the *cut* with which a backup begins: a frozen view of every partition, such that all views were current at one
+//! instant.
 //!
-//! A *pin* is a frozen view of a partition's state. Its leader also begins a *hold*, during which new writes wait. A *partial*
-//! backup leaves out the partitions that have no quorum. A transaction stores its new values in *locks* on its keys, and they
-//! count only if its *commit decision* is recorded, which may be in another partition.
+//! The node that coordinates the backup tries in rounds of two phases. The parent module sends the operations of each phase:
 //!
-//! A round pins every partition by a linearizable read. After all of those have ended, a second read of each
-//! partition must find the pinned index. Every partition was then unchanged between the two phases.
+//! 1. `pin`: by a linearizable read, each leader makes a *pin*, which is the frozen view. It also begins a short *hold*, during
+//!    which new writes wait.
+//! 2. `on_pinned`: when all have answered, a second read asks each leader to confirm that it is still at the pinned log index.
+//! 3. `on_confirmed`: if all are, no partition has changed between the phases, and the pins can be streamed to the client.
+//!    Otherwise the next round begins, usually with a longer hold.
+//!
+//! A cut may fall into the middle of a two-phase commit. Such a transaction has its new values in *locks* on its keys, and they
+//! count only if its *commit decision* is recorded, which may be in another partition. A *partial* backup leaves out the
+//! partitions that have no quorum.
 //!
 //! Invariant: a commit decision stays until all of its locks are released, so the cut has the decision of every
 //! committed transaction that still has a lock in it. A partial cut lacks the decisions of the partitions that it leaves out.
@@ -35,6 +41,7 @@ pub(super) struct Cut {
     collection: Option<Key>,
     /// In a partial backup, the partitions that are left out.
     missing: Option<PartitionSet>,
+    /// Each partition's pin, with the node that keeps it.
     pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
     /// The nodes that have made a pin in any round, and so have to release it.
     pub(super) holders: Holders,
@@ -46,11 +53,13 @@ impl Cut {
         Cut { id, collection, missing: None, pins: BTreeMap::new(), holders: Holders::default() }
     }
 
+    /// The cut of a partial backup, which does not even try the `skipped` partitions.
     pub(super) fn partial(ctx: &mut Context, skipped: PartitionSet) -> Cut {
         Cut { missing: Some(skipped), ..Cut::new(ctx, None) }
     }
 
-    /// Leaves a partition out of a partial backup if the error says that it has no quorum. Otherwise it returns the error.
+    /// Leaves a partition out of a partial backup if the error says that it has no quorum. Returns the error if it is fatal
+    /// instead, and `None` if the backup can go on.
     fn leave_out(&mut self, partition: PartitionId, error: BackupError) -> Option<BackupError> {
         let (Some(missing), BackupError::Failed(Failure::Unavailable { .. })) = (&mut self.missing, &error)
         else {
@@ -61,7 +70,8 @@ impl Cut {
         None
     }
 
-    fn on_leaders(&self, ctx: &Context, op: BackupOp) -> Operations {
+    /// One copy of `op` for the leader of each partition that this backup covers.
+    fn for_each_leader(&self, ctx: &Context, op: BackupOp) -> Operations {
         match &self.collection {
             Some(name) => vec![(ctx.partition(name), GatewayOp::Backup(None, Box::new(op)))],
             None => {
@@ -78,12 +88,14 @@ impl Cut {
         HOLDS_MS.get(usize::try_from(self.id.round).ok()?).copied()
     }
 
+    /// Begins the first phase of a round.
     pub(super) fn pin(self, ctx: &Context) -> Next {
         let op = BackupOp::Pin { id: self.id, hold_ms: self.hold_ms().unwrap_or(0) };
-        let operations = self.on_leaders(ctx, op);
+        let operations = self.for_each_leader(ctx, op);
         Next::Run(Phase::Pin(self), operations)
     }
 
+    /// Records the pins, and begins the second phase unless a partition has failed.
     pub(super) fn on_pinned(mut self, ctx: &mut Context, gateway: &mut Gateway, results: Results) -> Next {
         let mut error = None;
         for (partition, result) in results {
@@ -108,10 +120,11 @@ impl Cut {
             let failure = Failure::Unavailable { waited: ctx.config.operation_deadline };
             return self.fail(ctx, gateway, BackupError::Failed(failure));
         }
-        let operations = self.on_leaders(ctx, BackupOp::Confirm(self.id));
+        let operations = self.for_each_leader(ctx, BackupOp::Confirm(self.id));
         Next::Run(Phase::Confirm(self), operations)
     }
 
+    /// Opens the backup's stream if no partition has changed. Otherwise it begins the next round, if one is left.
     pub(super) fn on_confirmed(
         mut self,
         ctx: &mut Context,
@@ -126,6 +139,7 @@ impl Cut {
                 Ok(answer) => is_unchanged &= Some(answer) == expected,
                 Err(error) => match self.leave_out(partition, error) {
                     Some(error) => return self.fail(ctx, gateway, error),
+                    // The partition has just been left out, so the round is repeated without it.
                     None => is_unchanged = false,
                 },
             }
@@ -143,6 +157,7 @@ impl Cut {
         }
     }
 
+    /// Ends the backup with an error, and tells the nodes to release its pins.
     fn fail(self, ctx: &mut Context, gateway: &mut Gateway, error: BackupError) -> Next {
         self.holders.notify(ctx, gateway, &BackupOp::Release(self.id.backup));
         Next::Reply(Err(error))

@@ -1,8 +1,12 @@
-//! What a stream has yet to read. Entries are read by partition, and a delta's changes by node, because most partitions have few.
+//! Tracks how far a backup has been read, at the node that streams it to the client.
 //!
-//! A *stream* reads one backup, page by page, from the *pins*: the frozen views of the partitions on the nodes that led them
-//! when the backup began. A full backup consists of *entries*, which are keys, leases and quotas. A *delta* consists of the
-//! *changes* since an earlier backup.
+//! The data comes from *pins*: frozen views of the partitions, kept by the nodes that led them when the backup began. For each
+//! request of the client, `stream` sends the reads from [`Sources::next_pages`], passes their results to [`Sources::on_page`],
+//! and answers with [`Sources::take_reply`].
+//!
+//! A full backup consists of *entries*, which are keys, leases and quotas, and is read partition by partition. An incremental
+//! backup, or *delta*, consists of the *changes* since an earlier one. Most partitions have few changes, so one read covers
+//! many partitions of a node.
 
 use super::Operations;
 use crate::gateway::GatewayOp;
@@ -27,8 +31,10 @@ struct EntrySource {
     node: NodeRef,
     /// The log index at which the partition was pinned.
     index: Index,
-    /// The committed transactions whose new values are still in locks in this partition.
+    /// The committed transactions that had not yet applied their writes to this partition. The pin has those values in the
+    /// transactions' locks, and the backup must include them.
     committed: Vec<TxId>,
+    /// Where the last page ended.
     after: Option<BackupPosition>,
 }
 
@@ -43,17 +49,19 @@ impl EntrySource {
     }
 }
 
+/// The progress of a full backup.
 #[derive(Debug, Default)]
 pub(super) struct EntrySources {
-    /// The entries of other collections, and plain keys, are left out.
+    /// Set if only this collection (a named set of keys) is backed up. All other entries of its partition are left out.
     collection: Option<Key>,
     unread: BTreeMap<PartitionId, EntrySource>,
     /// What the current request has read.
     entries: Vec<BackupEntry>,
+    /// The remaining TTL of each of those keys that has one.
     left_ms: BTreeMap<Key, u64>,
 }
 
-/// Pairs the keys with a TTL among the entries of a page with the times that came with it.
+/// Pairs each key with a TTL in a page with its remaining time. `left_ms` has one time for each such key, in the same order.
 fn times_left_by_key<'a>(
     entries: impl Iterator<Item = &'a BackupEntry>,
     left_ms: Vec<u64>,
@@ -70,6 +78,7 @@ impl EntrySources {
         self.unread.insert(partition, EntrySource { node, index, committed, after: None });
     }
 
+    /// Keeps the wanted entries of a page, and advances or ends the partition's reading.
     fn on_page(&mut self, partition: PartitionId, page: BackupPage) {
         let is_wanted = |entry: &BackupEntry| {
             let is_plain = matches!(entry, BackupEntry::Key { .. });
@@ -106,13 +115,15 @@ impl NodeSources {
     }
 }
 
+/// The progress of a delta.
 #[derive(Debug, Default)]
 pub(super) struct ChangeSources {
-    /// One item for each node. The gateway needs a partition for every operation, so the key is the first partition that was
-    /// added for that node.
+    /// One item for each node. Operations and their results are identified by a partition, so the key is the first partition
+    /// that was added for that node.
     unread: BTreeMap<PartitionId, NodeSources>,
     /// What the current request has read.
     changes: Vec<BackupChange>,
+    /// The remaining TTL of each of those keys that has one.
     left_ms: BTreeMap<Key, u64>,
 }
 
@@ -145,6 +156,7 @@ impl ChangeSources {
     }
 }
 
+/// The progress of a backup of either kind.
 #[derive(Debug)]
 pub(super) enum Sources {
     Entries(EntrySources),
@@ -152,7 +164,7 @@ pub(super) enum Sources {
 }
 
 impl Sources {
-    /// The operations that read the next page of at most `count` sources.
+    /// The operations that read the next page of at most `count` partitions, or of that many nodes for a delta.
     pub(super) fn next_pages(&self, pin: PinId, count: usize) -> Operations {
         match self {
             Sources::Entries(reader) => {
@@ -174,14 +186,15 @@ impl Sources {
         }
     }
 
-    /// Takes the result of an operation. Returns `None` if it is no page.
+    /// Takes the result of an operation. `Some(())` means that it is accepted, and `None` that it is no valid page of this
+    /// kind of backup.
     pub(super) fn on_page(&mut self, partition: PartitionId, result: BackupOpResult) -> Option<()> {
         match (self, result) {
             (Sources::Entries(reader), BackupOpResult::Page(page)) => reader.on_page(partition, page),
             (Sources::Changes(reader), BackupOpResult::Changes(page)) => reader.on_page(partition, page)?,
             // Such a page also has the remaining time of each key with a TTL.
             (Sources::Entries(reader), BackupOpResult::ExpiringPage(page, left_ms)) => {
-                // The backup of one collection must not carry the names of plain keys.
+                // These times belong to keys outside any collection, whose names the backup of one collection must not carry.
                 if reader.collection.is_none() {
                     reader.left_ms.extend(times_left_by_key(page.entries.iter(), left_ms));
                 }

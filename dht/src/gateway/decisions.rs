@@ -1,14 +1,19 @@
-//! The ids of this node's transactions, which are sequence numbers in its sessions for decisions.
+//! Allocates the ids of the transactions that this node coordinates, and lets partitions forget their outcomes afterwards.
 //!
-//! A *decision* is the record, in one partition, of whether a transaction has committed. The *participants* are the partitions
-//! in which the transaction has locks, and they may have to ask for it. A *session* numbers this node's writes to a partition,
-//! and keeps their results until the node *acknowledges* them. An id is *released* when its decision is no longer needed.
+//! In a two-phase commit, one partition records the *decision*: whether the transaction has committed. The other partitions in
+//! which it has locks may have to ask for that record, so it must stay until all locks are gone.
 //!
-//! A partition drops a decision when a later entry of the session acknowledges its id. A session that has become idle
-//! sends an empty commit for that.
+//! Decisions reuse the mechanism that deduplicates writes. A *session* numbers this node's writes to one partition, which keeps
+//! each result until a later write of the session *acknowledges* its number. A transaction's id is such a number, in a session
+//! that is used only for decisions. For example:
 //!
-//! Ids are acknowledged in order, so a commit that cannot reach a participant blocks the later decisions of its session.
-//! New transactions then move to another session, and the blocked one is used again after it has drained.
+//! 1. `allocate_tx_id` reserves number 7, and the decision is logged under it.
+//! 2. When the transaction has no lock left, `release_decision` marks 7 as complete at this node.
+//! 3. The session's next entry acknowledges 7, and the partition drops the decision. If the session stays idle,
+//!    `acknowledge_decisions` sends an empty commit for that purpose.
+//!
+//! Numbers are acknowledged in order, so a transaction that cannot release a lock blocks the later decisions of its session. If
+//! too many are blocked, new transactions move to another session.
 
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
 use crate::context::Context;
@@ -29,6 +34,7 @@ const NO_OPERATION: u64 = 0;
 pub(super) struct UnackedDecisions {
     /// When each session last released an id, by partition and session ID.
     released_at: BTreeMap<(PartitionId, Index), Time>,
+    /// When `acknowledge_decisions` next looks for idle sessions.
     pub(super) due: Option<Time>,
 }
 
@@ -78,7 +84,7 @@ impl Gateway {
                 .find(SessionKey::decisions(ack.partition), ack.session)
                 .complete(ack.session, ack.seq);
         } else {
-            // The acknowledgement may be lost. Releasing its own number schedules another one.
+            // The acknowledgement may be lost. Releasing the empty commit's own id schedules another empty commit.
             self.release_decision(ctx, ack);
         }
     }

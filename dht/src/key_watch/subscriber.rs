@@ -1,8 +1,9 @@
-//! A gateway's subscriptions, one for each source that its watchers follow.
+//! Receives clients' watch requests at the node that they are connected to (their *gateway*), and routes each to a `Feed`.
 //!
-//! A *source* is either the replicas' change logs, which only name the changed keys, or the history of a *rule*, which keeps
-//! every change under a prefix. A `Feed` polls the leaders of one source for all its watchers. Each request brings its
-//! *position*, which has one log index for each partition.
+//! A watcher long-polls: each request brings its *position*, which has one log index for each partition, and is answered with
+//! the changes after it. A `Feed` polls the partitions' leaders for all watchers of one *source*. The source `Latest` only
+//! names the keys that have changed. A source `History` has every change under the prefix of a *rule*, which is a setting that
+//! makes the partitions keep those changes.
 //!
 //! Nothing is kept for a watcher between its requests, so a slow one costs no memory, and any node can take it over.
 
@@ -17,7 +18,8 @@ use ring::{NodeId, Time};
 use std::collections::BTreeMap;
 use store::history::RULES_MAX;
 
-/// There is one feed for each rule, and one for the change logs. The others are for rules that are new, or do not exist.
+/// Each rule needs one feed, and `Latest` needs one. The rest is room for watches of rules that this node has not heard of yet,
+/// or that do not exist.
 const FEEDS_MAX: usize = 2 * RULES_MAX;
 
 /// The watch requests of one gateway.
@@ -27,6 +29,7 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscriber {
+    /// Checks a watch request, and passes it to the feed of its source, which is created if necessary.
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
@@ -38,13 +41,15 @@ impl Subscriber {
         let Some(ring) = ctx.ring else {
             return ctx.reply(id, Reply::Failed(Failure::NotReady { phase: ctx.phase }));
         };
-        // The watchers of one rule share a feed. If this node has yet to hear of the rule, the leaders find it.
+        // Widening the prefix to that of its rule makes all watchers of the rule share a feed. If this node has not heard of
+        // the rule yet, the prefix stays as it is, and the leaders look the rule up.
         if let WatchSource::History(scope, prefix) = &mut watch.source
             && let Some(rule) = ctx.history_rules.all.iter().find(|rule| rule.covers(*scope, prefix))
         {
             *prefix = rule.prefix.clone();
         }
         let has_no_room = self.feeds.len() >= FEEDS_MAX && !self.feeds.contains_key(&watch.source);
+        // This cluster cannot have issued such a position. `CURSOR_NOW` is no log index, but a placeholder for "start now".
         let is_foreign =
             |p: &WatchPosition| p.ring != ring || p.indexes.len() != count || p.indexes.contains(&CURSOR_NOW);
         if has_no_room
@@ -52,6 +57,7 @@ impl Subscriber {
         {
             return ctx.reply(id, Reply::Failed(Failure::Busy));
         } else if watch.source != WatchSource::Latest && !ctx.ring_has(Capability::History) {
+            // Histories exist only once all nodes have been upgraded to support them.
             return ctx.reply(id, Reply::Failed(Failure::UpgradeNotFinished));
         } else if watch.position.as_ref().is_some_and(is_foreign) {
             return ctx.reply(id, Reply::PositionLost(PositionLoss::OtherRing));
@@ -78,6 +84,7 @@ impl Subscriber {
         self.feeds.retain(|_, feed| !feed.is_disposable());
     }
 
+    /// Passes a leader's answer to the feed that has polled it, and drops the feeds that are no longer needed.
     pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeId, reply: WatchReply) {
         if let Some(feed) = self.feeds.values_mut().find(|feed| feed.awaits(from, reply.id)) {
             feed.on_reply(ctx, from, reply);

@@ -1,16 +1,19 @@
-//! Bootstrapping (creating) a ring, so that the nodes present at its start, its *founders*, replicate each partition from its
-//! first entry.
+//! Creates (*bootstraps*) a ring, which is a cluster, and remembers who created it. `joining` decides when to call this module.
+//!
+//! The bootstrapping node makes a *founder* of itself and of every node that is waiting to join. Each founder creates its
+//! initial replicas locally. They are empty, so no snapshot is needed and any minority of the founders may fail right away.
+//!
+//! A ring that has no data yet may be replaced by a new one, with a new id. Such a *rebootstrap* has two causes:
+//!
+//! - Nodes ask to join a founder that is still alone. For example, A has created a ring, and B and C ask to join 20 ms apart. A
+//!   waits for `GATHER_WINDOW` (`schedule_rebootstrap`), and then creates a ring with the founders A, B and C.
+//! - So many nodes have died that the empty ring has no quorum (`should_rebootstrap`).
 //!
 //! A node is *proved dead* if it can never vote again, which a timeout cannot show (`death_proof`). An *absent* member is a
 //! durable one that is down, and may return with its data.
 //!
-//! The bootstrapping node makes a founder of every node that is waiting to join. Each founder creates its
-//! initial replicas locally. They are empty, so no snapshot is needed and any minority of the founders may
-//! fail right away. A founder that is still alone in an empty ring bootstraps again with the next nodes to
-//! join.
-//!
 //! Invariants:
-//! 1. A process creates the initial replicas of a ring at most once. Having discarded its promises there, it
+//! 1. A process creates the initial replicas of a ring at most once. Having discarded its Paxos promises there, it
 //!    never returns to that ring under the same id.
 //! 2. A ring is bootstrapped again only if no live node has any of its data, and the nodes that had replicas
 //!    are proved dead or could not have decided anything without this node. A ring with an absent
@@ -55,14 +58,15 @@ struct PendingJoin {
 /// The bootstrap state of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Bootstrap {
-    /// The founders of this node's ring and their initial positions. The bootstrapping node is the first.
+    /// The founders of this node's ring and their initial positions on the hash circle. The bootstrapping node is the first.
     founders: Vec<(Position, NodeRef)>,
-    /// Their profiles at that time. Every founder must derive the same initial members from them.
+    /// Their zones, processes and memory limits at that time, from which every founder must derive the same initial members.
     founder_profiles: Vec<(NodeId, Profile)>,
     /// Empty rings that this node's ring, or one that it was in before, has replaced.
     replaced: Vec<RingId>,
     /// Rings for which this process has created initial replicas.
     bootstrapped: BTreeSet<RingId>,
+    /// The nodes that may become founders of the next ring that this node creates.
     pending_joins: Vec<PendingJoin>,
     /// When this node, if it is still alone, bootstraps again with the joining nodes.
     gather_deadline: Option<Time>,
@@ -82,15 +86,16 @@ impl Bootstrap {
         is_new
     }
 
-    /// Schedules a lone founder's new bootstrap, late enough to include nodes that start at the same time.
+    /// Schedules a lone founder's rebootstrap after a join request, late enough to include nodes that start at the same time.
+    /// `has_ring` says whether the joining node is in a ring of its own.
     pub(crate) fn schedule_rebootstrap(&mut self, ctx: &Context, has_ring: bool) {
-        // A joining node with its own ring admits no node while it waits, and its request expires soon.
+        // Such a node should not be kept waiting: it admits no other node meanwhile, and its request expires soon.
         let wait = if has_ring { Duration::ZERO } else { GATHER_WINDOW };
         let at = ctx.now + wait;
         self.gather_deadline = Some(self.gather_deadline.map_or(at, |t| t.min(at)));
     }
 
-    /// Whether the scheduled bootstrap is due. Clears the deadline if it is.
+    /// Whether the time that `schedule_rebootstrap` has set has come. Clears the deadline if it is.
     pub(crate) fn take_rebootstrap_due(&mut self, now: Time) -> bool {
         let is_due = self.gather_deadline.is_some_and(|at| at <= now);
         if is_due {
@@ -103,14 +108,15 @@ impl Bootstrap {
         self.gather_deadline
     }
 
-    /// Splits the joining nodes into those that are still waiting for this node, and all others.
+    /// Takes the joining nodes, split into those that can become this node's co-founders, and all others.
     pub(crate) fn take_pending_joins(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
         let mut waiting = Vec::new();
         let mut others = Vec::new();
         for join in core::mem::take(&mut self.pending_joins) {
             // A waiting node repeats its request in every interval, so one that has stopped waits no longer.
             let is_fresh = ctx.now.since(join.requested_at) <= ctx.config.rejoin_probe_interval * 2;
-            // Of two founders on probation, the one with the higher id defers to the other.
+            // A node that has just created a ring is on probation, and not yet a `Member`. If two such nodes ask to join each
+            // other, only the one with the lower id may take the other as a co-founder.
             if is_fresh && (!join.has_ring || join.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
                 waiting.push(join.info);
             } else {
@@ -129,13 +135,15 @@ impl Bootstrap {
     ) {
         replicas.clear(ctx);
         let before = ctx.ring;
-        // The new ring must stay closed to clients if the one that it replaces was.
+        // A ring can be closed to clients until a backup is restored into it, which its id shows. The new ring inherits that.
         let awaits_restore =
             ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked_for_restore);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
         ctx.enter_ring(ring, false);
+        // Versions start from the wall clock, so that they are above those of any earlier ring.
         ctx.first_version = ctx.version_clock_ms().map_or(0, clock_version);
-        // An operator may have changed the layout of the empty ring.
+        // The current layout (number of copies and placement rule) becomes the new ring's founding layout, because an operator
+        // may have changed it in the empty ring.
         ctx.enter_layout(ctx.layout(), ctx.layout());
         self.add_replaced(before.as_slice());
         let founders = replace_members(ctx, others);
@@ -143,6 +151,7 @@ impl Bootstrap {
         let profile = |m: &MemberInfo| Some((m.node.id, m.profile.as_deref()?.clone()));
         let profiles = ctx.members.in_ring().filter_map(profile).collect();
         self.enter_ring(ctx, replicas, founders.clone(), profiles);
+        // The first founder is this node.
         for (position, node) in founders.into_iter().skip(1) {
             self.send_join_accepted(ctx, node, position);
         }
@@ -202,6 +211,7 @@ impl Bootstrap {
         self.bootstrapped.extend(bootstrapped);
     }
 
+    /// Restores what a durable node knew about its ring before a restart.
     pub(crate) fn restore_ring(
         &mut self,
         founders: Vec<(Position, NodeRef)>,
@@ -232,6 +242,7 @@ impl Bootstrap {
         let founders = self.founders.clone();
         let grant = JoinGrant { info, position, members, founders };
         let profiles = self.founder_profiles.clone();
+        // The feature level says which messages all nodes of the ring understand. Only the newer one has the first version.
         let message = match ctx.peers.feature_level {
             level if level.has(Capability::ClockVersions) => Message::JoinAcceptedWithVersion(
                 Box::new(grant),
@@ -272,9 +283,9 @@ impl Bootstrap {
         }
         let lost_since = *self.lost_since.get_or_insert(ctx.now);
         // The members that are declared dead only for their silence, without a proof.
-        let unheard = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
+        let silent_members = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
         let turn = ctx.timeout(Timing::BootstrapTurn);
-        let wait = if unheard == 0 {
+        let wait = if silent_members == 0 {
             Duration::ZERO
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
             // Even if the silent nodes are alive, they have decided nothing without this node.
@@ -290,8 +301,8 @@ impl Bootstrap {
         ctx.now.since(lost_since) >= wait + turn * turns_before
     }
 
-    /// Whether this node bootstrapped the ring and is part of every quorum. The other of two members is part
-    /// of every quorum too, so only the bootstrapping node acts on it.
+    /// Whether this node bootstrapped the ring and is part of every quorum. In a ring of two, both nodes are in every quorum,
+    /// and the first condition keeps them from both bootstrapping again.
     fn is_founder_in_every_quorum(&self, ctx: &Context, replicas: &Replicas) -> bool {
         self.founders.first().is_some_and(|(_, node)| node.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
@@ -322,7 +333,7 @@ fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position,
     });
     let admitted = |other: MemberInfo| MemberInfo {
         position: position_of(other.node.id),
-        // This marks its join as unconfirmed, until the node changes its own entry.
+        // A node raises its incarnation when it changes its own entry. Until then, 1 shows that it has not confirmed its join.
         incarnation: 1,
         state: MemberState::Alive,
         replicas: 0,
@@ -333,7 +344,8 @@ fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position,
     founders
 }
 
-/// The placement on the founders that get replicas: the durable ones if there are enough, and never a gateway.
+/// Assigns the partitions to the founders. Memory-only nodes get replicas only if there are fewer durable founders than copies.
+/// A gateway, which only forwards requests, never gets any.
 fn initial_placement(
     ctx: &Context,
     founders: &[(Position, NodeRef)],

@@ -1,18 +1,19 @@
-//! Leaving a ring gracefully, and dissolving a ring on an operator's command.
+//! Two ways in which a node stops being a member of its ring (the cluster): it leaves gracefully, or the ring is dissolved.
 //!
-//! The *target placement* says which nodes should hold each partition. A *proof of death* tells the other members that a node
-//! will never vote again, so that they can drop it without its vote.
+//! A leave begins with a request, or when the process of a memory-only node is stopping (`stopping`). The node gossips that it
+//! is leaving, so it is no longer chosen to hold partitions, and their leaders move its replicas to other nodes. That is the
+//! *handover*. The node is *drained* when it has no replica, or when no node remains that could take one. It then waits briefly
+//! for operations that are under way, and announces that it has left. If the remaining nodes have no room, it becomes a member
+//! again instead, unless its process is stopping.
 //!
-//! A leaving node gossips its state, which removes it from the target placement. The leaders of its
-//! partitions, possibly including itself, then replace it by ordinary rebalancing. It has left when it has no
-//! replica, or when no node remains that could take one. If the remaining nodes have no room, it stays,
-//! unless its process is stopping.
+//! Dissolving ends a split brain. If two rings both have data, an operator names the one to discard, and all its members halt.
 //!
 //! Invariants:
 //! 1. A node that has left holds no data that is still needed, unless no node remained to take it, or `stopping` has given up.
 //! 2. Writes that clients started at a leaving node get time to finish before it announces that it has left, because that
 //!    announcement closes its client sessions.
-//! 3. That announcement is a proof of death. The node stops voting in the same step, and never resumes.
+//! 3. The node stops voting in the same step as that announcement, and never resumes. So the announcement is a *proof of death*,
+//!    with which the other members can drop the node without its vote.
 //! 4. Of two rings with data, one is dissolved only by a command that names it, while the other is in
 //!    contact.
 
@@ -35,7 +36,9 @@ const LAST_WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 /// The state of a graceful leave.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
+    /// The leave requests that wait for their reply.
     requests: Vec<RequestId>,
+    /// When the leave was last requested.
     since: Time,
     /// Since when there has been nothing left to hand over.
     drained_at: Option<Time>,
@@ -44,7 +47,7 @@ pub(crate) struct Leaving {
     /// When that number last changed.
     progressed_at: Time,
     /// Whether the process is stopping, so that the node cannot stay.
-    is_for_good: bool,
+    is_stopping_process: bool,
     /// When it gave up handing over its replicas.
     given_up_at: Option<Time>,
     /// Whether it has left with replicas that another member could have taken.
@@ -52,6 +55,7 @@ pub(crate) struct Leaving {
 }
 
 impl Leaving {
+    /// Handles a request to leave. The reply comes when the node has left, or when the handover is stuck or takes too long.
     pub(crate) fn begin(&mut self, ctx: &mut Context, id: RequestId) {
         self.start(ctx);
         if ctx.phase == Phase::Left {
@@ -60,8 +64,10 @@ impl Leaving {
         self.requests.push(id);
     }
 
+    /// Enters the phase `Leaving`, or extends the deadline of a leave that is under way.
     fn start(&mut self, ctx: &mut Context) {
         match ctx.phase {
+            // A node on probation has just created a ring, and does not serve it yet.
             Phase::Member | Phase::Probation => {
                 ctx.phase = Phase::Leaving;
                 self.since = ctx.now;
@@ -72,13 +78,14 @@ impl Leaving {
                 ctx.refresh_placement();
             }
             Phase::Leaving => self.since = ctx.now,
+            // Such a node takes part in no partition, so it hands nothing over. `Held` waits for its ring to be upgraded.
             Phase::Idle | Phase::Joining | Phase::Held | Phase::Left => ctx.phase = Phase::Left,
         }
     }
 
     /// Begins the leave of a memory-only node whose process is stopping.
     pub(crate) fn begin_for_good(&mut self, ctx: &mut Context) {
-        self.is_for_good = true;
+        self.is_stopping_process = true;
         self.start(ctx);
     }
 
@@ -87,8 +94,8 @@ impl Leaving {
         self.given_up_at.get_or_insert(ctx.now);
     }
 
-    /// Whether this node admits others while it leaves. It does if a member remains, and has had time to announce that it
-    /// leaves too.
+    /// Whether this leaving node lets new nodes join. It does only if the ring goes on: some member is still not leaving after
+    /// `LeaveNotice`, the time in which the news of its leave would have arrived.
     pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
             && ctx.now.since(self.since) >= ctx.timeout(Timing::LeaveNotice)
@@ -120,6 +127,7 @@ impl Leaving {
         // Invariant 2. The wait for the clients' writes is bounded, and shorter for a node that has given up.
         let waits_for_writes = waited < ctx.config.operation_deadline
             && self.given_up_at.is_none_or(|at| ctx.now.since(at) < LAST_WRITES_TIMEOUT);
+        // Even an idle node stays for `LeaveLinger`, because operations may still be on their way to it.
         if waited >= ctx.timeout(Timing::LeaveLinger) && (is_idle || !waits_for_writes) {
             self.leave_now(ctx, replicas);
         }
@@ -134,7 +142,7 @@ impl Leaving {
             self.progressed_at = ctx.now;
         }
         // The handover would never end, so the node becomes a member again, unless its process is stopping.
-        if !self.is_for_good && self.has_no_takers(ctx, replicas) {
+        if !self.is_stopping_process && self.has_no_takers(ctx, replicas) {
             ctx.phase = Phase::Member;
             ctx.members.update_me(ctx.now, |m| m.state = MemberState::Alive);
             ctx.refresh_placement();
@@ -150,6 +158,8 @@ impl Leaving {
     pub(crate) fn leave_now(&mut self, ctx: &mut Context, replicas: &Replicas) {
         self.is_unfinished =
             has_more_to_hand_over(ctx, replicas) && replicas.iter().any(|p| p.log.is_member(&ctx.process));
+        // Invariant 3: a durable node must not restart as a member. The barrier holds the announcement back until this flag is
+        // on disk.
         ctx.boots.has_left = true;
         ctx.barrier();
         self.announce_leave(ctx);
@@ -163,6 +173,7 @@ impl Leaving {
     fn has_no_takers(&self, ctx: &Context, replicas: &Replicas) -> bool {
         let is_refusing = |h: &Health| h.replicas_refused > 0 || h.impairment.is_some();
         let others = ctx.live_members().filter(|m| m.node.id != ctx.me.id);
+        // No node refuses the last copy of a partition for lack of room, so such a handover can still go on.
         ctx.now.since(self.progressed_at) >= ctx.config.operation_deadline
             && !replicas.iter().any(|p| is_last_copy(ctx, p))
             && others.filter_map(|m| m.health.as_deref()).any(is_refusing)
@@ -189,7 +200,7 @@ impl Leaving {
 
 /// Whether this node has replicas, and must not simply drop them.
 fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
-    // A member that is declared but not proved dead may be behind a network partition, and remain.
+    // A member that the failure detector has declared dead may only be cut off. It counts unless there is a proof of its death.
     let stays = |m: &Member| match m.info.state {
         MemberState::Alive => true,
         MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
@@ -200,8 +211,9 @@ fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
     !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays))
 }
 
-/// Handles the command to dissolve this node's ring in favour of another ring with data. Without a `named`
-/// ring it is a dry run. Returns whether the ring was dissolved.
+/// Handles the command to dissolve this node's ring in favour of `other`, a ring with data that is in contact. Without a
+/// `named` ring it is a dry run. `keys` is the sum over all members, so it counts every copy. Returns whether the ring was
+/// dissolved.
 pub(crate) fn on_dissolve_request(
     ctx: &mut Context,
     id: RequestId,
@@ -229,7 +241,8 @@ pub(crate) fn on_dissolve_request(
     is_dissolved
 }
 
-/// Stops this node as a member of `ring`, and tells all known members to do the same.
+/// Stops this node as a member of `ring`, and tells all known members to do the same. `at` is an address in the
+/// ring `other`, which remains.
 pub(crate) fn dissolve_ring(ctx: &mut Context, ring: RingId, other: RingId, at: SocketAddr) {
     let me = ctx.me.id;
     let infos = ctx.members.in_ring().chain(ctx.members.dead_infos());

@@ -1,12 +1,13 @@
-//! Routes messages around a broken link, through a member that reaches both ends.
+//! Routes messages around a broken link, through a *relay*: a member that reaches both ends.
 //!
-//! The failure detector finds the relay, first among this node's Chord neighbours. The protocols above see a ring
-//! that is fully connected.
+//! If A cannot reach C, A's failure detector looks for a relay, say B. At A, `route` wraps each message for C in a
+//! `Message::Relay` to B. At B, `forward` passes it on, and C handles the content as if it came from A. The protocols above
+//! therefore see a cluster that is fully connected.
 //!
 //! Invariants:
 //! 1. A message takes at most one relay hop.
-//! 2. Gossip is never relayed, since it tests the direct link. Neither is a message to an address, such as an
-//!    identity probe, since it asks who listens there.
+//! 2. Gossip is never relayed, since it tests the direct link. Neither is a message that may go to a node outside the cluster
+//!    (`is_cross_ring`), such as an identity probe, which asks who listens at an address.
 //!
 //! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
 
@@ -14,6 +15,7 @@ use crate::context::Context;
 use messages::{Effect, Message};
 use ring::NodeRef;
 
+/// Whether the two invariants allow a message to be relayed.
 pub(crate) fn is_relayable(message: &Message) -> bool {
     !message.is_cross_ring() && !matches!(message, Message::Gossip(_) | Message::Relay { .. })
 }
@@ -25,6 +27,7 @@ pub(crate) fn route(ctx: &Context, effect: Effect) -> Effect {
     if !is_relayable(message) {
         return effect;
     }
+    // The same match again, now by value.
     let Effect::Send { to, message, .. } = effect else { return effect };
     Effect::Send {
         to: via,
@@ -33,7 +36,7 @@ pub(crate) fn route(ctx: &Context, effect: Effect) -> Effect {
     }
 }
 
-/// Passes messages on for the member `from`.
+/// Acts as the relay: passes on to `to` the messages that `origin` has written, and that have arrived from `from`.
 pub(crate) fn forward(
     ctx: &mut Context,
     from: NodeRef,

@@ -1,10 +1,15 @@
-//! `kvnode replicas` and `kvnode placement`: checks a change of the layout, makes it, and reports its progress.
+//! Serves the commands `kvnode replicas` and `kvnode placement`, which change the cluster's *layout*: the number of copies of
+//! each partition, and the rule that places them on nodes. The partitions' leaders then move the replicas by themselves.
 //!
-//! The *layout* is the number of copies of each partition, and the rule that places them. It is stored as a record in the
-//! ring's own collection. A *holder* is a node that the placement gives replicas. An empty `LayoutChange` only asks for the
-//! progress.
+//! The layout is stored as one record in the cluster's internal key space, and is changed by compare-and-swap:
 //!
-//! The layout is a linearizable register. Each request reads its record, and a change then replaces the record if it is unchanged.
+//! 1. `change_layout` starts a linearizable read of the record.
+//! 2. `on_layout_read` estimates what would move (`plan`), and checks that it fits (`lack_of_room`). A dry run ends here, and
+//!    so does an empty `LayoutChange`, which only asks for the progress of the moves.
+//! 3. The record is replaced if it is unchanged, and `on_layout_written` replies.
+//!
+//! A *placement* is the assignment of partitions to nodes that a layout yields, and a *holder* is a node that it gives
+//! replicas. A `Configuration` has the present members of one partition, as far as this node knows them.
 //!
 //! Invariants:
 //! 1. A node follows a new layout only after it is decided.
@@ -47,11 +52,14 @@ struct Differences {
     moves: BTreeMap<NodeId, Moves>,
 }
 
+/// Counts the replicas that each node would gain and lose if all partitions moved to `placement`.
 fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration]) -> Differences {
     let mut differences = Differences::default();
     for c in configurations {
+        // An override is a list of members that the load balancer has chosen in place of the computed ones.
         let targets = placement.overridden(c.partition, ctx.placement.overrides().members(c.partition));
-        // If the members are only presumed from the placement, nothing shows that the partition has arrived there.
+        // If this node does not know the members, it presumes the intended ones. That does not show that the partition has
+        // moved.
         let mut is_pending = c.is_presumed;
         for id in c.members.iter() {
             let moves = differences.moves.entry(*id).or_default();
@@ -72,7 +80,7 @@ fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration
     differences
 }
 
-/// What the layout `wanted` requires. Sizes are estimated from the mean replica.
+/// The report on what a change to `wanted` would copy, and to which nodes. Sizes are estimated from the mean replica.
 fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> LayoutReport {
     let before = ctx.layout();
     let computed = ctx.placement.computed();
@@ -119,6 +127,7 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
     if wanted < before && report.wanted.rule == report.before.rule {
         return None;
     } else if wanted > before && (1..wanted.count()).contains(&durable) {
+        // The cluster has nodes with a disk, but too few for all copies, so some copies would be only in memory.
         return Some(LayoutRefusal::TooFewDurable(durable));
     } else if let Some(f) = report.receivers.iter().find(|f| ctx.member(f.node.id).disk != Disk::Ok) {
         return Some(LayoutRefusal::Impaired(f.node));
@@ -132,6 +141,7 @@ fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
         let load_after = Load { data_bytes: forecast.data_bytes, ..load };
         Some((load_after.per_mille_with(0), forecast.node))
     };
+    // Without any receiver to judge, there is no reason to refuse.
     let (per_mille, fullest) = report.receivers.iter().filter_map(used_per_mille).max()?;
     if per_mille > LayoutReport::USED_PER_MILLE_MAX {
         return Some(LayoutRefusal::TooFull(fullest, per_mille));
@@ -145,13 +155,14 @@ fn after_change(layout: Layout, change: LayoutChange) -> Layout {
 }
 
 impl DhtNode {
+    /// Begins a request by reading the record, unless this node has to refuse it at once.
     pub(super) fn change_layout(&mut self, id: RequestId, change: LayoutChange, is_dry_run: bool) {
         let ctx = &self.ctx;
         let is_change = after_change(ctx.layout(), change) != ctx.layout();
         let reply = if ctx.phase != Phase::Member {
             Reply::Failed(Failure::NotReady { phase: ctx.phase })
         } else if is_change && !self.has_all_quorums(&self.configurations()) {
-            // Those partitions could not follow, and the others would be moved in the middle of an outage.
+            // A partition without a quorum could not move, and the others would be moved in the middle of an outage.
             self.refuse_without_quorum(change)
         } else if let Some(failure) = self.admission_failure() {
             self.reply_without_record(change, failure)
@@ -219,6 +230,7 @@ impl DhtNode {
         }
     }
 
+    /// Replies with the plan, or starts to write the new layout.
     fn on_layout_read(
         &mut self,
         id: RequestId,
@@ -226,8 +238,8 @@ impl DhtNode {
         is_dry_run: bool,
         record: LayoutRecord,
     ) {
-        // A node follows the highest layout that it has seen, which may be higher than the record's: a layout from before the
-        // record existed is not in it, and a forced recovery may have lost it.
+        // Layouts have versions, and `follow_layout` adopts only a higher one. This node's may be higher than the record's: the
+        // cluster may be older than the record, or a forced recovery may have lost it.
         if let Some(layout) = record.layout {
             self.ctx.follow_layout(layout);
         }
@@ -238,11 +250,13 @@ impl DhtNode {
         if is_dry_run || report.refusal.is_some() || change == LayoutChange::default() {
             return self.ctx.reply(id, Reply::Layout(report));
         }
+        // This gives the new layout its version.
         report.wanted = report.before.followed_by(report.wanted);
         let write = record.replace(report.wanted);
         self.begin_layout_step(id, LayoutStep::Writing(report), write);
     }
 
+    /// Adopts the layout that the record now has, which is another request's if the compare-and-swap has failed, and replies.
     fn on_layout_written(&mut self, id: RequestId, mut report: Box<LayoutReport>, result: &TxnResult) {
         let decided =
             if result.succeeded { Some(report.wanted) } else { LayoutRecord::in_result(result).layout };

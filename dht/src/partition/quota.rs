@@ -1,7 +1,11 @@
-//! A leader's enforcement of the quotas of collections.
+//! Checks a write against its collection's quota in bytes, at the partition's leader, before the write is proposed.
 //!
-//! A quota limits the live data of one collection. `QuotaExceeded` refuses a write. `Busy` makes its gateway try again, because
-//! undecided entries may still change the answer.
+//! A *collection* is a named set of keys in one partition, and an *edit* is a write to it, usually an etcd-style transaction. A
+//! quota limits a collection's current data, without its history. The rejection `QuotaExceeded` is final. `Busy` makes the
+//! *gateway*, the node that received the client's request, try again, because undecided entries may still change the answer.
+//!
+//! For example, 100 bytes of a quota are free. A write of 300 bytes is admitted. The next write is `Busy` while the first is
+//! undecided, and `QuotaExceeded` once that has added its bytes.
 //!
 //! Invariants:
 //! 1. A write is refused only if its collection has reached its quota, so the write that crosses it is applied.
@@ -17,11 +21,13 @@ use store::collection::{
 };
 use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
-/// The gateways enforce this collection's quota: only they can tell growth from a change of health.
+/// The collection of registered services. The gateways enforce its quota instead, because only they can tell a new registration
+/// from a change of a service's health, which must never be refused.
 pub(crate) const SERVICE_REGISTRY: &[u8] = b"kvnode/registry";
 
 impl Partition {
-    /// Why a quota keeps this write from being proposed now.
+    /// Why a quota keeps this write from being proposed now. `None` admits it, as for any write that is not to a collection
+    /// with a quota.
     pub(crate) fn check_quota(&self, seq: &SessionSeq, action: &Action) -> Option<Rejection> {
         let (name, edit) = action.edit()?;
         let collection = self.records.collections().get(name);
@@ -54,8 +60,8 @@ impl Partition {
         }
     }
 
-    /// Whether a write deletes a key, and frees what it adds to others, like the release of one of Consul's locks.
-    /// Replacing a key's TTL adds nothing either.
+    /// Whether a write is a *release*, which the memory limits let through: it deletes a key, and frees at least what it adds
+    /// to other keys, like the release of a lock in Consul's API. Replacing an existing TTL counts too, since it adds nothing.
     pub(crate) fn is_release(&self, action: &Action) -> bool {
         if let Action::Change { key, change, .. } = action {
             return change.changes_only_ttl() && self.records.expiring().contains_key(key);
@@ -67,6 +73,7 @@ impl Partition {
             && frees_what_it_adds(&self.records.collections().get(collection), edit)
     }
 
+    /// An estimate of how much the undecided entries may add to this collection.
     fn undecided_edit_bytes(&self, name: &Key) -> usize {
         let is_own = |action: &&Action| action.edit().is_some_and(|(collection, _)| collection == name);
         self.undecided_actions()
@@ -86,6 +93,7 @@ impl Partition {
     }
 }
 
+/// The current value and revisions of one key, read as a range of that key alone.
 pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<CollectionItem> {
     let one = PageBudget { keys_max: 1, bytes_max: 1 };
     collection.page(&RangeQuery::of(KeyRange::one(key.clone())), one).ok()?.items.pop()
@@ -105,6 +113,7 @@ fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
         let current = CompareOperand::ModRevision(item.mod_revision.try_into().ok()?);
         (compare.target == current).then_some((item.key, item.value?.as_bytes().len()))
     });
+    // The size of each pinned key. A key is removed when it is counted, so that it is freed only once.
     let mut old_bytes = BTreeMap::from_iter(pinned);
     let mut added = 0;
     let mut freed = 0;

@@ -1,12 +1,13 @@
-//! What a leader does when a target member cannot take its replica.
+//! What a partition's leader does when a node that should get a replica has no room for it, or has a disk problem.
 //!
-//! The *targets* are the nodes that the placement chooses for a partition, and a *holder* is any node that it gives replicas. A
-//! partition is *complete* if it has as many members on holders as it has targets. The *overlap* of some nodes counts their pairs
-//! that share a zone or a process, and so would fail together.
+//! The *placement* assigns partitions to the *holders*, which are the nodes that store data. A partition's *targets* are the
+//! holders that it should be on. The rebalancer calls this module while the partition's members differ from its targets. A
+//! partition is *complete* if it has as many members on holders as it has targets. The *overlap* of some nodes counts their
+//! pairs that share a zone or a process, and so would fail together.
 //!
 //! Invariants:
-//! 1. A partition that lacks a member takes any node with room, the nearest to its position first.
-//! 2. A partition with too many members gives one up without waiting, which may make the room.
+//! 1. A partition that lacks a member takes any node with room, the nearest on the consistent-hashing circle first.
+//! 2. A partition with too many members drops one without waiting. That frees memory for which another move may be waiting.
 //! 3. A complete partition waits for a target without room for [`CALL_OFF_AFTER`], and then keeps its present member.
 
 use super::is_in;
@@ -32,7 +33,7 @@ pub(super) fn substitute(ctx: &Context, p: &Partition, transfers: &SnapshotSende
     if staying.count() >= targets.len() {
         return;
     }
-    // A ready learner has installed its snapshot, and is not a member yet. A node that is being sent one counts too.
+    // A ready learner is a future member that has installed its snapshot. A node that is being sent one counts too.
     let has_replica = |n: &NodeRef| {
         p.log.members().contains(n.id)
             || p.log.ready_learners().any(|l| l.id == n.id)

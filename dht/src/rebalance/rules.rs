@@ -1,8 +1,13 @@
-//! When a move of a replica or a leadership makes the load more even.
+//! The tests by which the load balancer decides whether to move a replica (`shedding`) or a leadership (`load`) from a *sender*
+//! node to a *receiver*.
 //!
-//! A partition's *rate* is the operations per second on its collections. A node's *leader load* is the sum of the rates of the
-//! busy partitions that it leads. A node's *reserve* is the part of its memory for data above the usual limit for new replicas
-//! (85 %).
+//! - `has_capacity`: the sender is short of memory, and *sheds* any replica to an emptier node.
+//! - `evens_data`: memory is not short, but a partition has large *collections*. A collection is a named set of keys that is
+//!   stored in one partition, so it can make that partition much larger or busier than the others.
+//! - `evens_leaders`: the sender leads too many busy partitions. A partition's *rate* is the operations per second on its
+//!   collections, and a node's *leader load* is the sum of the rates of the busy partitions that it leads.
+//!
+//! A node's *share* is the used fraction of its memory for data, usually in thousandths (`per_mille`).
 //!
 //! Invariant: after a move the receiver is less loaded than the sender was before it, by a margin. Under a constant load,
 //! moves therefore end.
@@ -15,24 +20,26 @@ use ring::Load;
 
 /// The receiver of a replica stays at or below this share of the sender's data.
 const REPLICA_RECEIVER_PERCENT_MAX: u128 = 90;
-/// The same for a leadership and the sender's rate. It is closer, because such a move copies no data and has only R - 1 receivers.
+/// The same for a leadership and the sender's rate. The margin is smaller, because such a move copies no data, and only
+/// the partition's other members can receive it.
 const LEADER_RECEIVER_PERCENT_MAX: u128 = 95;
 /// A partition counts towards its leader's load once its rate is the configured `busy_operations_per_second` divided by this.
 const COUNTED_RATE_DIVISOR: u64 = 5;
-/// The usual margin between a receiver and a sender is the share at which nodes shed, divided by this.
+/// The usual margin of `has_capacity` is the share above which nodes shed, divided by this. By default that is 60 % / 12 = 5 %.
 const MARGIN_DIVISOR: u64 = 12;
 /// The fractional bits of the fixed-point numbers that [`share_with`] returns.
 const SHARE_BITS: u32 = 48;
 
-/// Whether a node has room for `bytes` from a node that uses `sender_per_mille` of its memory. It has to stay below that
-/// share by a margin, which is 5 points by default.
+/// Whether a node with this `load` may take `bytes` from a sender whose share is `sender_per_mille`. It has to stay below that
+/// share by a margin.
 ///
-/// A nearly full ring has too little free memory for such differences. The receiver may therefore use its reserve,
-/// and the margin is at most a third of what the sender has free, down to one point.
+/// In a nearly full cluster, no node is emptier by the usual margin. So the margin is at most a third of what the sender has
+/// free, but at least 1 %, and the usual limit of 85 % for new replicas does not apply. For example, a sender at 85 % may fill
+/// a receiver up to 80 %, and one at 97 % up to 96 %.
 pub(super) fn has_capacity(config: &Config, load: Load, bytes: u64, sender_per_mille: u64) -> bool {
     let after = load.per_mille_with(bytes);
     let margin = config.shed_above_per_mille.div_ceil(MARGIN_DIVISOR);
-    // Overhead and last copies can take a sender beyond its limit, which must not happen to a receiver.
+    // A sender can be above 100 %, for example with a replica that it could not refuse. A receiver must not follow it there.
     let sender_per_mille = sender_per_mille.min(1000);
     let narrow_margin = ((1000 - sender_per_mille) / 3).max(MARGIN_PER_MILLE_MIN);
     after.saturating_add(margin.min(narrow_margin)) <= sender_per_mille
@@ -45,7 +52,8 @@ pub(super) fn share_with(load: Load, more_bytes: u64) -> u128 {
     used / u128::from(load.data_bytes_max.clamp(1, 1 << SHARE_BITS))
 }
 
-/// Whether a partition's collections, times `factor`, are large enough to be placed by size.
+/// Whether a partition's collections are large enough to be moved for the sake of even data. `factor` divides the threshold: a
+/// move needs 1, and the test for moving back uses 2, so that a size near the threshold does not cause moves back and forth.
 pub(super) fn is_placed_by_size(ctx: &Context, p: &Partition, factor: usize) -> bool {
     let data_bytes = p.records.collections().iter().map(|(_, c)| c.data_bytes()).sum::<usize>();
     data_bytes.saturating_mul(factor) >= ctx.config.spread_bytes_min

@@ -1,8 +1,12 @@
-//! Moves replicas from fuller nodes to emptier ones. A node that is short of memory *sheds* any partition, and another only
-//! those with large collections.
+//! Moves replicas from fuller nodes to emptier ones, by offers. This file has both the offering and the accepting side.
 //!
-//! An *override* is a list of members in a partition's log that replaces the computed placement. The *targets* are the nodes that
-//! should hold a partition, after any override. A *round* is one pass of the load balancer, once a second.
+//! The load balancer calls [`Shedding::offer`] in each *round*, once a second. A node that is short of memory *sheds*: it
+//! offers any replica (`OfferReplica`). Any other node offers only partitions that are large because of their *collections*,
+//! which are sets of keys that are stored in one partition (`OfferCollections`).
+//!
+//! A move is recorded as an *override*: a list of members in a partition's log that replaces the computed placement. The
+//! *targets* are the nodes that should hold a partition, after any override. A node normally takes no replica above 85 % of its
+//! memory, but may *promise* room beyond that for an offered one.
 //!
 //! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
 //!
@@ -17,8 +21,8 @@
 //!
 //! An offer gets no reply, and any of these messages may be lost. A then tries another receiver in its next round.
 //!
-//! This is also what relieves a full ring. A new node takes its computed replicas from a few neighbours, so at first only those
-//! have room. The limit of 85 % would keep all of it there, and leave the other nodes full.
+//! Shedding is also how one new node relieves a full cluster. The placement gives it replicas of only a few neighbours, and
+//! those would take on others only up to 85 %. Without offers, the remaining nodes would stay full.
 //!
 //! Invariants:
 //! 1. A node makes at most one offer per round, and none while one of its replicas is on its way to a node that takes it.
@@ -38,7 +42,7 @@ use messages::balance::BalanceMessage;
 use ring::members::MemberInfo;
 use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 
-/// A partition smaller than this fraction of a node's memory is not worth an override.
+/// A partition smaller than a node's memory divided by this is not worth an override.
 pub(super) const SHED_FRACTION_MIN: u64 = 1000;
 
 /// A replica that another node offers to this one.
@@ -69,14 +73,17 @@ struct ReplicaMove {
 /// The offers that one node makes and accepts.
 #[derive(Debug, Default)]
 pub(super) struct Shedding {
+    /// The partition of this node's latest offer.
     last_offered: Option<PartitionId>,
     /// The nodes that have had offers since one was last accepted, the latest last.
     tried: Vec<NodeId>,
+    /// This node accepts no further `OfferCollections` before this time.
     next_collections_accept: Time,
 }
 
 impl Shedding {
-    /// Offers the replica whose move leaves the fuller of the two nodes with the most room.
+    /// Offers the replica whose move leaves the fuller of the two nodes with the most room. `load` is this node's. The
+    /// `disputed` partitions are not moved: their replicas differ, and this one may be the only good one.
     pub(super) fn offer(
         &mut self,
         ctx: &mut Context,
@@ -108,7 +115,7 @@ impl Shedding {
             let is_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
             is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m, 0)
         };
-        // This node would keep a replica that a backup has pinned, so moving it would only fill the receiver.
+        // This node would keep a replica from which a backup is being read, so moving it would only fill the receiver.
         let unpinned = replicas.iter().filter(|p| !p.records.has_backup_pins());
         let candidates: Vec<&Partition> = unpinned.filter(is_worth_moving).collect();
         if candidates.is_empty() {
@@ -120,7 +127,8 @@ impl Shedding {
             return;
         }
         if !is_short_of_memory {
-            // A node takes only one large collection in each round, so the two best receivers take turns.
+            // A node accepts only one large collection in each round. Remembering only the last receiver makes the two best
+            // receivers take turns.
             self.tried.drain(..self.tried.len().saturating_sub(1));
         } else if self.last_offered.is_some_and(|id| !is_target(ctx, id)) {
             // This node is no longer a target of the partition that it offered last, so that offer was accepted.
@@ -136,6 +144,7 @@ impl Shedding {
             for to in receivers.iter().filter(|m| can_take(m, bytes)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
+                // Among other things, a move must not worsen the spread of the replicas over zones and processes.
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
                     let receiver_share = share_with(to.load, bytes);
                     offers.push(ReplicaMove {
@@ -209,6 +218,7 @@ fn may_accept(ctx: &Context, replicas: &Replicas, room: &Room, offer: Offer) -> 
         && is_settled(ctx, replicas, room)
 }
 
+/// Asks the partition's leader to move the offered replica to this node.
 fn accept(ctx: &mut Context, offer: Offer) {
     let Offer { from, partition, leader, .. } = offer;
     send(ctx, leader, BalanceMessage::MoveReplica { partition, from });
@@ -237,9 +247,10 @@ fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
     let is_blocked = |p: &Partition| {
         let blocks = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
         let (targets, present) = (ctx.target_members(p.id), p.log.members());
-        // A disputed partition keeps its surplus members. Any other drops them at once.
+        // Surplus members are normally dropped at once. If they are still there, the replicas differ, and all of them are kept.
         present.nodes.len() > targets.len() || targets.iter().any(|n| !present.contains(n.id) && blocks(n))
     };
+    // A node that is refusing replicas will not get those that it lacks.
     let refuses = is_refusing(ctx, ctx.me.id);
     // No replica may be about to leave (the first arm), and none about to arrive without a promise (the second).
     ctx.partitions.all().all(|id| match replicas.get(id) {

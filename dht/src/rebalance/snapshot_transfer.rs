@@ -1,18 +1,20 @@
-//! The receiving side of snapshot transfers, which bring a partition's records and log state to a learner, or to a
-//! member that needs truncated entries.
+//! The receiving side of snapshot transfers, which bring a partition's records and log state to a *learner* (a future member),
+//! or to a member that needs truncated entries.
 //!
-//! A *learner* is a future member of a partition. A *last copy* is a replica without which the partition's data would be lost. A
-//! *probe* is an empty chunk with which the sender asks for an ack.
+//! The sender pushes numbered chunks to `on_chunk`, and the receiver acknowledges how many it has. The last chunk gives the log
+//! index of the snapshot. The receiver keeps its old replica until the snapshot is complete. If chunk 3 is lost, the receiver
+//! ignores chunks 4 and 5. The sender then sends a *probe*, which is an empty chunk that only asks for an ack, and the ack
+//! tells it to continue with chunk 3.
 //!
-//! The sender pushes chunks, and the receiver acknowledges how many it has. The last chunk gives
-//! the log index of the snapshot. The receiver keeps its old replica until the snapshot is complete.
+//! A *last copy* is a replica without which the partition's data would be lost. Only a durable node has a `ctx.journal`,
+//! through which it writes to its write-ahead log (WAL).
 //!
 //! Invariants:
 //! 1. A transfer has one sender and numbered chunks, each of which is applied once.
 //! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
 //! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
-//! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member never refuses.
-//!    [`Room`] says how much room there is.
+//! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member takes it even then.
+//!    [`Room`] says how much memory this node offers for new replicas.
 //!
 //! Source: `docs/design/reconfiguration.md`.
 
@@ -33,7 +35,7 @@ use std::collections::BTreeMap;
 use store::garbage::Garbage;
 use store::{IncomingSnapshot, SnapshotChunk};
 
-/// A replica counts as refused until its leader has not offered it for this long.
+/// How long `is_refused` remembers a refusal. A leader that still wants to place the replica here renews it.
 const REFUSED_FOR: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
@@ -41,7 +43,7 @@ struct IncomingTransfer {
     id: u64,
     from: NodeRef,
     receiver: IncomingSnapshot,
-    /// Where a durable node writes the chunks.
+    /// Identifies this transfer's chunks in the WAL of a durable node.
     stream: Option<Stream>,
     bytes: usize,
     began: Time,
@@ -80,9 +82,11 @@ pub(crate) struct SnapshotTransfers {
     refused: BTreeMap<PartitionId, Time>,
     /// Bytes received for incomplete incoming transfers.
     incoming_bytes: usize,
+    /// When a transfer last completed. `completed` is cleared no sooner than one timeout after that.
     last_completed: Time,
-    /// What dropped transfers had received. The next timeout passes it on.
+    /// The data of dropped transfers. `handle_timeout` moves it to `ctx.garbage`, which frees it gradually.
     garbage: Garbage,
+    /// When `handle_timeout` next looks for transfers and requests that have timed out.
     next_check: Option<Time>,
 }
 
@@ -101,7 +105,8 @@ impl SnapshotTransfers {
         self.incoming.values().filter_map(|t| Some(t.stream?.start)).min()
     }
 
-    /// Handles a chunk, and installs the snapshot after the last one.
+    /// Handles a chunk of the partition `id`, and installs the snapshot after the last one. Only that chunk has a `snapshot`,
+    /// which is the state of the log.
     pub(crate) fn on_chunk(
         &mut self,
         ctx: &mut Context,
@@ -113,6 +118,7 @@ impl SnapshotTransfers {
     ) {
         let ack =
             |chunks, installed_at| Message::SnapshotAck { partition: id, transfer, chunks, installed_at };
+        // The sender has missed the final ack.
         if let Some(completed) = self.completed.get(&id)
             && completed.id == transfer
         {
@@ -144,7 +150,8 @@ impl SnapshotTransfers {
             journal.write_chunk(stream, chunk.clone());
         }
         let complete = incoming.receiver.receive(chunk);
-        // A hot key arrives many times. Counting each copy would make this node refuse a replica that fits.
+        // A key that is written during the transfer is sent again. Counting each copy would make this node refuse a replica
+        // that fits.
         let replaced_bytes = incoming.receiver.take_replaced_bytes().min(incoming.bytes);
         incoming.bytes -= replaced_bytes;
         self.incoming_bytes -= replaced_bytes;
@@ -179,6 +186,7 @@ impl SnapshotTransfers {
         let unique = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
         let stream =
             ctx.journal.as_ref().map(|journal| journal.open_stream(id, StreamKind::Incoming, unique));
+        // A damaged replica has lost its records but kept its votes, so it needs the snapshot as a member does.
         let is_required = self.requested.contains_key(&id)
             || replicas.damaged.contains_key(&id)
             || is_member(ctx, replicas, id);
@@ -197,7 +205,8 @@ impl SnapshotTransfers {
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
 
-    /// Whether a chunk is the next of its transfer, and can be stored now. Answers it otherwise, if that helps its sender.
+    /// Whether a chunk is the next of its transfer, and the disk can take it now. If not, this may answer the sender: a
+    /// duplicate or a probe gets an ack, and a transfer is refused if another sender is active or the disk has no space.
     fn admit(
         &mut self,
         ctx: &mut Context,
@@ -240,7 +249,8 @@ impl SnapshotTransfers {
         fits
     }
 
-    /// Whether an incoming transfer may grow by `bytes`. One that may not is dropped, unless it is required.
+    /// Whether the transfer of a partition may take `bytes` more memory. An optional transfer that does not fit is dropped. For
+    /// a required one, this may free the replica's old records.
     fn make_room(
         &mut self,
         ctx: &mut Context,
@@ -263,6 +273,7 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
+        // A replica that this node has agreed to take from a fuller node (`shedding`) may exceed the usual limit.
         let fits = has_room(self.room.reported(load, replicas.overhead_bytes()), bytes)
             || self.room.has_promised_room(id, load, bytes);
         if fits && !ctx.disk.is_full() {
@@ -299,6 +310,8 @@ impl SnapshotTransfers {
         from: NodeRef,
     ) {
         let may_fit = space::may_fit_snapshot(ctx, id, replicas.get(id).map_or(0, |p| p.records.bytes()));
+        // A request is repeated at most once per interval, and not while a snapshot is arriving or the disk has no space for
+        // one.
         let is_new = self.requested.get(&id).is_none_or(|t| ctx.now.since(*t) >= CHECK_INTERVAL);
         if is_new && !self.incoming.get(&id).is_some_and(|t| t.is_active(ctx)) && may_fit {
             self.requested.insert(id, ctx.now);
@@ -314,7 +327,8 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Drops the short transfers from a node that is suspected, and all from one that is gone.
+    /// Drops the transfers from a node that the failure detector suspects. One that has run for long would be costly to
+    /// restart, so it is dropped only once its sender is gone for good.
     pub(crate) fn on_node_lost(&mut self, ctx: &Context, node: NodeId) {
         self.retain_transfers(|_, t| t.from.id != node || outlasts_suspicion(ctx, node, t.began));
     }
@@ -371,6 +385,7 @@ fn refuse(ctx: &mut Context, sender: NodeRef, (partition, transfer): (PartitionI
     ctx.send(sender, Message::SnapshotAbort { partition, transfer });
 }
 
+/// Sends an ack. A durable node holds it back until everything that it has written so far is synced (invariant 3).
 fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {
     match &ctx.journal {
         Some(journal) => ctx.send_after_sync(journal.last_batch(), to, ack),

@@ -1,11 +1,16 @@
-//! Bounds the time for which this node's leaders defer the ends of transactions (`partition::finishes`).
+//! Decides whether, and for how long, the leaders on this node may defer the last log entry of a transaction.
 //!
-//! A *finish* is the log entry that applies a committed transaction's writes and releases its locks. A leader *defers* it so that
-//! it shares the messages and the sync of the next entry. A *sweep* is a listing or a find that reads all partitions.
+//! That entry, the *finish*, applies a committed transaction's writes in one partition and releases its locks. No client waits
+//! for it, so a leader *defers* it until its next entry, and the two share their messages and their disk sync.
+//! `partition::finishes` keeps the deferred entries. This module has the node's timer, which proposes them if no other entry
+//! comes.
+//!
+//! A read of one key sees a deferred write at once. Two other kinds of readers depend on the finish: watches of keys, and
+//! *sweeps*, which are the listings and queries that scan all partitions.
 //!
 //! Invariants:
-//! 1. A finish is deferred for at most half of a leader's tick. No request waits for that timer.
-//! 2. Nothing is deferred while plain keys are watched or swept here, because those readers see a write only once it is applied.
+//! 1. A finish is deferred for at most half of `leader_tick_interval`. No request waits for that timer.
+//! 2. Nothing is deferred while keys are watched or swept here.
 
 use super::Replicas;
 use crate::context::Context;
@@ -57,16 +62,18 @@ impl Replicas {
         is_deferred
     }
 
-    /// Notes a poll for the changes of plain keys. Its gateway sends the next one when this one is answered.
+    /// Stops deferring, because a watcher's node has sent a long poll for changed keys. The next poll follows when this one is
+    /// answered, so twice the poll's timeout lasts until then.
     pub(crate) fn on_keys_watched(&mut self, ctx: &mut Context) {
         self.stop_deferring(ctx, ctx.config.watch_poll_timeout * 2);
     }
 
-    /// Notes a sweep, whose gateway has to read each locked key by itself.
+    /// Stops deferring, because a sweep has arrived. Each key that it finds locked costs its sender a separate read.
     pub(crate) fn on_keys_swept(&mut self, ctx: &mut Context) {
         self.stop_deferring(ctx, SWEEP_PERIOD);
     }
 
+    /// Proposes all deferred finishes now, and defers no others for `period`.
     fn stop_deferring(&mut self, ctx: &mut Context, period: Duration) {
         self.finishes.prompt_until = self.finishes.prompt_until.max(ctx.now + period);
         self.propose_finishes_until(ctx, Time(u64::MAX));
@@ -81,6 +88,7 @@ impl Replicas {
 
     fn propose_finishes_until(&mut self, ctx: &mut Context, until: Time) {
         while let Some((_, id)) = self.finishes.due.pop_front_if(|(at, _)| *at <= until) {
+            // The timer is outdated if its finish has been proposed with another entry.
             if self.all.get(id).and_then(Partition::finishes_due).is_some_and(|due| due <= until) {
                 self.change(id, |replica| replica.propose_finishes(ctx));
             }

@@ -1,13 +1,16 @@
-//! Freshness checks, which give each replica its age.
+//! Periodic checks that bound how stale each local replica is, so that it can answer reads which accept a given staleness.
 //!
 //! A replica's *age* is the time since it was last known to be current, and such knowledge is a *confirmation*. A replica's
-//! *votes end* at the highest log index that may have been decided with its vote.
+//! `votes_end` is the highest log index that may have been decided with its vote.
 //!
-//! Once per interval, a node asks each peer with which it shares partitions where its votes end in all of them. A replica
-//! that has applied everything up to the reports of a quorum was current when the check was sent.
+//! Once per interval, a node asks each peer for its `votes_end` in all partitions that the two share. Every decided entry has a
+//! vote in every quorum. So a replica that has applied everything up to the reports of a quorum was current when the check
+//! began. For example, A begins a check at 10 s, and A and B of {A, B, C} both report index 40. Once A has applied entry 40, it
+//! is confirmed as of 10 s, and at 12 s its age is 2 s.
 //!
-//! A check has a digest of the sender's own votes, so a peer that agrees need not list its partitions. A node with many peers
-//! first asks only a quorum of each partition, and *follows up* with the other members of those that stay unconfirmed.
+//! A check carries a hash of the sender's own `votes_end` values, so a peer with the same values only replies that they match.
+//! A node with many peers first asks only a quorum of each partition, and *follows up* with the other members of those that
+//! stay unconfirmed.
 //!
 //! Invariants:
 //! 1. A confirmation has the time at which its check began, on this node's clock. Delays and pauses therefore only
@@ -28,11 +31,12 @@ use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A new replica is checked after this share of the interval.
+/// A new replica is checked after the interval divided by this.
 const FIRST_CHECK_DIVISOR: u32 = 10;
-/// The follow-up comes after this share of the interval.
+/// The follow-up comes after the interval divided by this.
 const FOLLOW_UP_DIVISOR: u32 = 20;
-/// Up to this many peers are all asked at once. The failure detector of such a ring would otherwise ping them instead.
+/// Up to this many peers are all asked at once. Asking fewer would save nothing, because the failure detector would ping the
+/// others instead.
 const ASKED_AT_ONCE_MAX: usize = 11;
 
 /// A peer's part in the latest check.
@@ -54,7 +58,9 @@ impl PeerCheck {
 /// Schedules the checks of one node.
 #[derive(Debug, Default)]
 pub(crate) struct FreshnessChecks {
+    /// When the next check begins.
     next: Option<Time>,
+    /// When the current check began.
     last: Time,
     check_id: u64,
     peers: BTreeMap<NodeId, PeerCheck>,
@@ -97,6 +103,8 @@ impl FreshnessChecks {
         }
     }
 
+    /// Evaluates the previous check, opens a new one at each replica with this node's own report, and collects the peers to
+    /// ask.
     fn begin_check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         (self.last, self.check_id) = (ctx.now, ctx.next_id());
         self.peers.clear();
@@ -113,6 +121,7 @@ impl FreshnessChecks {
         self.peers.retain(|id, _| super::can_ask(ctx, *id));
     }
 
+    /// Asks all peers, or only a quorum of each partition if there are many, and schedules what comes next.
     fn send_check(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let interval = ctx.timeout(Timing::Freshness);
         if self.peers.len() <= ASKED_AT_ONCE_MAX {
@@ -146,8 +155,8 @@ impl FreshnessChecks {
     }
 }
 
-/// Few nodes that include a quorum of each local partition. The leaders are among them, because a follower notices a crash
-/// soonest by its open connection.
+/// A small set of nodes, chosen greedily, that includes a quorum of each local partition. The leaders are among them, because
+/// asking a leader keeps the connection to it open, by which a follower notices its crash soonest.
 fn quorums(ctx: &Context, replicas: &Replicas) -> BTreeSet<NodeId> {
     let leaders = replicas.iter().filter_map(|p| p.log.leader()).map(|leader| leader.id);
     let mut chosen: BTreeSet<NodeId> =
@@ -163,7 +172,8 @@ fn quorums(ctx: &Context, replicas: &Replicas) -> BTreeSet<NodeId> {
     chosen
 }
 
-/// Reports where this node's votes end, in the partitions of which `from` is a member.
+/// Answers a peer's check with this node's `votes_end` in each partition of which `from` is a member. If those values have the
+/// hash `expected`, it only replies that they match.
 pub(crate) fn on_check(
     ctx: &mut Context,
     replicas: &Replicas,

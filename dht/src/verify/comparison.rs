@@ -1,8 +1,10 @@
-//! One comparison of a partition's members, from its first slice to its last.
+//! The state that a partition's leader keeps while it checks that all replicas have the same data. `leader` sends the messages.
 //!
-//! A *slice* is a bounded part of the partition's state, which all members hash at the same log index in one *round* of
-//! requests. A replica's *provenance* says whether it is a copy of another one (see `witnesses`). If hashes differ, an
-//! *examination* finds the items that do.
+//! The data is hashed in *slices* of bounded size. In each *round*, all members hash one slice at the same log index, and
+//! [`Comparison::add`] folds the answers into one hash for each member. After the last slice, members with equal hashes form a
+//! *group*. If there are several groups, an *examination* lists the items of the slices that differed, for the report. Each
+//! answer also has the replica's *provenance*, which says whether it was copied from another replica, and so is no independent
+//! evidence (`witnesses`).
 //!
 //! A comparison is judged only at its end. Two replicas may be damaged in different slices, and repairing one from the other
 //! would give the second damage a majority.
@@ -35,7 +37,8 @@ pub(super) struct Comparison {
     pub(super) began: Time,
     /// Where the next slice begins.
     pub(super) cursor: Option<Box<DigestCursor>>,
-    /// Whether it only finishes an interrupted comparison, so that changes of leader cannot keep the last slices unchecked.
+    /// Whether it began in the middle, where an interrupted comparison had stopped. If each new leader began at the first
+    /// slice, frequent elections could keep the last slices from ever being checked.
     pub(super) is_resumed: bool,
     /// Whether a difference was seen, perhaps by the resumed comparison before this one.
     pub(super) is_suspect: bool,
@@ -44,6 +47,7 @@ pub(super) struct Comparison {
     pub(super) examination: Examination,
     /// The members that have hashed every slice so far.
     participants: Vec<Participant>,
+    /// How often the current slice has been repeated.
     retries: u32,
 }
 
@@ -55,6 +59,7 @@ struct Participant {
 }
 
 impl Comparison {
+    /// Begins a comparison of the live members, at the slice where this replica's hashing last stopped, if any.
     pub(super) fn new(ctx: &Context, p: &Partition) -> Comparison {
         let (members, cursor) = (p.log.members(), p.hashing.next_cursor());
         Comparison {
@@ -79,7 +84,7 @@ impl Comparison {
         }
     }
 
-    /// Follows a resumed comparison that has reached its end with a whole one.
+    /// Starts again from the first slice, after a resumed comparison has reached the end. Only a complete pass can be judged.
     pub(super) fn restart(&mut self, ctx: &Context, p: &Partition) {
         *self = Comparison { is_suspect: self.is_suspect, ..Comparison::new(ctx, p) };
     }
@@ -99,6 +104,7 @@ impl Comparison {
             self.retries += 1;
             return false;
         }
+        // All have answered, or the retries are used up. A member without an answer drops out of the comparison.
         let mut first_hash = None;
         let mut differs = false;
         self.participants.retain_mut(|participant| {
@@ -132,11 +138,12 @@ impl Comparison {
 
     /// Starts to look for the items that differ, if some do.
     pub(super) fn begin_examination(&mut self, ctx: &Context) {
-        // One member of each group lists its items. This node is preferred, because its listing needs no network.
+        // One member of each group sends the list of its items. This node is preferred, because its list needs no network.
         let lister =
             |group: &Group| group.iter().map(|(node, _)| *node).max_by_key(|node| node.id == ctx.me.id);
         match self.groups().iter().map(lister).collect::<Option<Vec<_>>>() {
             Some(listers) if listers.len() > 1 => self.examination.listers = listers,
+            // With fewer than two groups, there is no difference to find.
             Some(_) | None => self.examination.give_up(),
         }
     }

@@ -1,7 +1,7 @@
-//! The latest reports on differing replicas. Every node keeps them, so they outlast the restart of a faulty one.
+//! A bounded list of the latest reports that the replicas of a partition were found to differ. Every node keeps one in memory,
+//! so the reports outlast the restart of the faulty node.
 //!
-//! A report either has led to a replica being discarded, or describes a *dispute*: a difference in which no replica was
-//! discarded.
+//! A report describes either a *repair*, in which a wrong replica was discarded, or a *dispute*, in which none was discarded.
 
 use messages::verify::DifferenceReport;
 use ring::Time;
@@ -15,7 +15,8 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Reports(VecDeque<(Time, DifferenceReport)>);
 
 impl Reports {
-    /// Every comparison reports a dispute again, so only its latest report is kept.
+    /// Adds a report, and drops older ones to stay within the size limit. A dispute is reported again by every comparison of
+    /// its partition, so only the latest report on it is kept.
     pub(super) fn add(&mut self, now: Time, report: DifferenceReport) {
         // Of this partition's earlier reports, only those on discarded replicas stay, unless the new one is a duplicate.
         self.0.retain(|(_, kept)| {
@@ -24,7 +25,8 @@ impl Reports {
         self.0.push_back((now, report));
         let mut bytes: usize = self.0.iter().map(|(_, kept)| kept.size_bytes()).sum();
         while bytes > KEPT_BYTES_MAX {
-            // Nothing else remains of a discarded replica, so the reports on older disputes are dropped first.
+            // A repair's report is the only evidence left of the discarded replica. So the oldest dispute is dropped first, not
+            // counting the new report, and the oldest repair only if there is none.
             let older = self.0.len() - 1;
             let first = self.0.iter().take(older).position(|(_, kept)| !kept.has_discarded()).unwrap_or(0);
             bytes -= self.0.remove(first).map_or(bytes, |(_, dropped)| dropped.size_bytes());

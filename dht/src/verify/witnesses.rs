@@ -1,9 +1,11 @@
-//! Weighs the groups of replicas that agree with each other.
+//! Decides which replicas of a partition are right, after a comparison has sorted them into *groups* with equal hashes. `judge`
+//! then has the others repaired.
 //!
-//! Independent replicas do not suffer the same damage, so their agreement shows that they are right. A copy has whatever
-//! damage its source had. A replica's *provenance* says which of the two it is. A group's *witnesses* are the different
-//! independent replicas that its members are, or were copied from. If no group is known to be right, the partition is
-//! *disputed*, and nothing is repaired.
+//! A majority alone is not enough, because a replica that was copied from another has whatever damage its source had. Each
+//! replica therefore reports its *provenance*: it is a copy of some node's replica, it is *independent* of the others, or that
+//! is unknown. Independent replicas do not suffer the same damage, so their agreement shows that they are right. A group's
+//! *witnesses* are the different independent replicas that its members are, or were copied from. If no group is known to be
+//! right, the partition is *disputed*, and nothing is repaired.
 //!
 //! For example, A and B agree, and C differs from them. If all three are independent, two witnesses stand against one, and C is
 //! repaired. If B is a copy of A, each group has one witness, and the partition is disputed.
@@ -14,16 +16,18 @@ use messages::verify::Provenance;
 use ring::{NodeId, NodeRef};
 use std::collections::BTreeSet;
 
-/// Replicas that agree in every slice.
+/// Replicas whose hashes are all equal.
 pub(super) type Group = Vec<(NodeRef, Provenance)>;
 
 pub(super) fn contains(group: &Group, id: NodeId) -> bool {
     group.iter().any(|(node, _)| node.id == id)
 }
 
-/// The number of a group's witnesses, which is at least one. A copy stands for its source if that is an independent replica. In
-/// the same group, the two count once. In another group, the source has changed since it was copied, so the copy adds a
-/// witness. Any other source may itself be a copy of a replica in this group, and does not count.
+/// The number of a group's witnesses, which is at least one. Each independent member is one. A copy depends on its source:
+///
+/// - The source is independent and in this group: the two count once.
+/// - The source is independent and in another group: one of the two has changed since the copy was made, so the copy counts.
+/// - The source is not known to be independent: it may itself be a copy of a replica in this group, so the copy does not count.
 fn witnesses(group: &Group, all: &[Group]) -> usize {
     let is_independent =
         |id| all.iter().flatten().any(|(node, from)| node.id == id && *from == Provenance::Independent);
@@ -35,7 +39,8 @@ fn witnesses(group: &Group, all: &[Group]) -> usize {
     origins.collect::<BTreeSet<_>>().len().max(1)
 }
 
-/// Whether the first and largest group is known to be right. If it has all members, no better evidence is left.
+/// Whether the first group, which is the largest, is known to be right: it is a quorum with more witnesses than any other
+/// group, or it has all `members` of the partition, so that no replica can contradict it.
 pub(super) fn is_first_proven(groups: &[Group], members: usize, quorum: usize) -> bool {
     let Some((first, others)) = groups.split_first() else { return false };
     let witnesses_against = others.iter().map(|group| witnesses(group, groups)).max().unwrap_or(1);

@@ -1,9 +1,10 @@
-//! What a stopping node can expect of the other members, and which partitions therefore need it.
+//! The tests by which a node that got a stop signal decides whether it may exit. `stopping` builds a new [`Outlook`] from the
+//! member table for each check, and keeps the node running while some partition needs it.
 //!
-//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum. The *relief* is the nodes
-//! that stay in the ring, and could take over its part in that quorum. A member is *proved dead* if it can never vote again. A
-//! *salvage* is an operator's forced recovery of a partition that has lost its quorum. The *survey* asks the other members
-//! which replicas they have (`survey`).
+//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum, and waiting can change
+//! that. The *relief* is the nodes that stay in the cluster, and could take over its part in that quorum. A *durable* node
+//! keeps its replicas on disk, and may return, while a *memory-only* node loses them. A member is *proved dead* if it can never
+//! vote again. The *survey* asks the other members which replicas they have (`survey`).
 //!
 //! For example, the memory-only node A stops, in a ring with these other members:
 //!
@@ -101,7 +102,8 @@ impl Outlook {
         could_be_relieved && self.may_decide(ctx, p)
     }
 
-    /// Whether a partition can count on a member's vote after this node's exit.
+    /// Whether a partition can count on a member's vote after this node's exit: the member stays, and has confirmed its
+    /// replica.
     fn is_reliable(&self, ctx: &Context, survey: &Survey, p: &Partition, id: NodeId) -> bool {
         if !self.staying_voters.contains(&id) {
             return false;
@@ -110,7 +112,7 @@ impl Outlook {
         if ctx.me.id.is_durable() && !ctx.peers.is_up_to_date(id) {
             return false;
         }
-        // The survey covers only the partitions of which this node is a member.
+        // The survey covers only the partitions of which this node is a member. In any other, the replica is assumed.
         !p.log.is_member(&ctx.process) || survey.has_replica(id, p.id)
     }
 
@@ -120,7 +122,8 @@ impl Outlook {
         needing.all(|p| self.can_shrink(ctx, survey, p) && self.has_no_room_to_grow(ctx, p))
     }
 
-    /// Whether a partition has a reliable member, and all its other members still vote but are about to go.
+    /// Whether a partition could survive by dropping members: it has a reliable one, and all others still vote but are about to
+    /// go.
     fn can_shrink(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
         let is_reliable = |n: &NodeRef| self.is_reliable(ctx, survey, p, n.id);
         let is_going = |n: &NodeRef| {
@@ -136,7 +139,8 @@ impl Outlook {
         candidates.peek().is_some() && candidates.all(|id| is_short_of_room(ctx, *id, p))
     }
 
-    /// Whether a partition has lost its quorum for good, and its data would end with the stopping nodes although others stay.
+    /// Whether this node should stay so that an operator can salvage a partition by a forced recovery: the partition has lost
+    /// its quorum for good, and its data would end with the stopping nodes although other nodes stay.
     pub(super) fn awaits_salvage(&self, ctx: &Context, p: &Partition) -> bool {
         let keeps_copy = |n: &NodeRef| self.relief.contains(&n.id) || has_stopped_with_disk(ctx, n.id);
         self.has_relief()
@@ -146,8 +150,8 @@ impl Outlook {
             && !p.records.is_empty()
     }
 
-    /// Whether a partition needs other members in order to do without this durable node. Waiting is enough for one that only
-    /// lacks an answer, a snapshot or an election, or that already has every member that stays.
+    /// Whether this durable node can exit only after a partition has got new members. That is not so if the partition only
+    /// waits for an answer, a snapshot or an election, or if all nodes that stay are its members already.
     pub(super) fn calls_for_replacement(&self, ctx: &Context, p: &Partition) -> bool {
         self.has_relief()
             && self.lacks_staying_quorum(p)
@@ -186,9 +190,11 @@ pub(super) fn is_exit_safe(ctx: &Context, replicas: &Replicas) -> bool {
 
 /// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go on voting.
 fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeId) -> bool) -> usize {
+    // `ctx.process` has this node's identity and the nodes that are proved dead, from which the log computes its quorums.
     let mut survivors_view = ctx.process.clone();
     if !ctx.me.id.is_durable() {
-        // To the survivors, this node is just another member. It announces its end, so they can drop it as proved dead.
+        // To the survivors, this node is just another member, so the view gets a wildcard identity. This node announces its
+        // end, so they can drop it as proved dead.
         survivors_view.me.id = NodeId::ANY;
         survivors_view.prove_dead(ctx.me.id);
     }
@@ -196,8 +202,8 @@ fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeI
     held.filter(|p| !p.log.has_quorum(&survivors_view, &votes)).count()
 }
 
-/// Whether a member outlasts this node. Memory-only members go one after another, and each is dropped. Durable ones that stop
-/// together all stay members.
+/// Whether a member can be expected to vote after this node's exit. A durable member that is stopping cannot. A memory-only
+/// member that is leaving can, because such nodes exit one at a time, and the partition drops each before the next.
 fn remains(ctx: &Context, id: NodeId) -> bool {
     id != ctx.me.id && ctx.member(id).is_live() && !ctx.is_stopping(id)
 }
@@ -218,8 +224,9 @@ fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
         MemberState::Left => true,
         MemberState::Dead => {
             let was_long_gone = signal_at.since(m.since) >= GONE_AFTER;
-            // A member that has not greeted this durable node was gone before its start. Otherwise the first node of a ring
-            // that was shut down would wait for all others, if it is stopped again before they start.
+            // Durable nodes exchange greetings after a start, so a member without one has been down since this node started. It
+            // must not count: after a shutdown of the whole cluster, the first node to start would otherwise wait for all
+            // others if it is stopped again.
             was_long_gone || (ctx.me.id.is_durable() && ctx.is_ungreeted(id))
         }
     }

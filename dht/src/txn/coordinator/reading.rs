@@ -1,8 +1,13 @@
-//! Reads without locks, and their validation in a transaction that writes nothing.
+//! The part of a transaction's coordinator that reads keys without locking them, and decides what follows those reads.
 //!
-//! The transaction's *log* has the versions that it has read and the values that it will write. The *steps* are the operations
-//! of this call, and are executed on the log. A commit that `always_concludes` logs its outcome even without writes (see
-//! `once`). A *repetition* is a commit that the client says it has sent before (see `resolving`).
+//! A client runs a transaction as one or more *calls*, each with some operations, its *steps*. The transaction's *log* has the
+//! versions that it has read and the values that it will write. It travels with the client, so `request.log` is from the
+//! earlier calls, and `self.log` includes this one. `execute` evaluates the steps on that log.
+//!
+//! After the reads (`on_read`), a call that commits writes goes on to `lock`, which begins the two-phase commit. A transaction
+//! that only reads avoids locks by *validating*: it reads all its keys a second time (`on_validated`). For example, it reads
+//! `a` at version 5 and `b` at version 9, and then gets 5 and 9 again, so it can reply. If `b` is now at version 10, it starts
+//! again under locks, or reports a conflict if its steps have already used the old value.
 //!
 //! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between the rounds.
 
@@ -21,6 +26,7 @@ impl Coordinator {
             && !self.kind.always_concludes()
     }
 
+    /// Handles the first round of reads. It is a conflict if a key has changed since an earlier call read it.
     pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
         let (mut changed, count) = (Vec::new(), reads.len());
         for (key, state) in reads {
@@ -34,7 +40,7 @@ impl Coordinator {
         } else if self.needs_consistent_reads() && count > 1 {
             self.validate();
         } else {
-            // A snapshot of one key needs no validation.
+            // Either consistency is not needed yet, or only one key was read, which is consistent by itself.
             self.log.has_consistent_reads |= self.needs_consistent_reads();
             self.execute()?;
             self.on_executed();
@@ -42,19 +48,23 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Chooses what follows the steps: the reply, the commit, or a validation.
     fn on_executed(&mut self) {
         let request = &self.call.request;
         let is_consistent = self.log.entries.len() <= 1 || self.log.has_consistent_reads;
-        // A failed condition is normally validated, because it may rest on values that never existed at the same instant.
-        // After earlier calls that is the client's task, as for any other error of its function.
-        let has_failed_earlier = self.log.failed.is_some() && !request.log.entries.is_empty();
-        if !request.commit || has_failed_earlier {
+        // `log.failed` means that a step has failed, for example a compare-and-set. That is normally validated, because it may
+        // rest on values that never existed at the same instant. If there were earlier calls, validating is left to the client,
+        // as for any other error in its transaction.
+        let has_failed_in_later_call = self.log.failed.is_some() && !request.log.entries.is_empty();
+        if !request.commit || has_failed_in_later_call {
             self.end_without_writes();
         } else if self.kind.always_concludes() {
-            // Even without writes, only the committing entry can compare plain keys and a collection's keys at one instant.
+            // This kind of commit logs its outcome even without writes (see `once`). Only that log entry can check the keys of
+            // this log and those of a collection (a key space with its own transactions) at one instant.
             if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
-            // A repetition that could be applied twice must not run. `resolve` only looks up what became of the first copy.
+            // The client says that it has sent this commit before. If it could be applied twice, it must not run, and `resolve`
+            // only looks up what became of the first copy.
             if self.is_repetition() && !self.may_commit_again() { self.resolve() } else { self.lock() }
         } else if is_consistent {
             self.end_without_writes();
@@ -63,10 +73,12 @@ impl Coordinator {
         }
     }
 
+    /// Starts the second round, which reads every key in the log again.
     fn validate(&mut self) {
         self.read(Stage::Validating, self.log.entries.keys().cloned().collect());
     }
 
+    /// Handles the second round. The call ends if no key has changed.
     pub(super) fn on_validated(&mut self, reads: Fetched) -> Result<(), Failure> {
         let (mut changed, mut are_still_absent) = (Vec::new(), true);
         for (key, state) in reads {
@@ -85,8 +97,8 @@ impl Coordinator {
             self.end_without_writes();
         } else if self.results.is_some() {
             // The steps are already executed, and their results rest on the old reads, so newer ones cannot replace them. But
-            // an absent key is compared by its partition's latest deletion, which may concern another key. Only locks can tell
-            // whether that is a real conflict.
+            // an absent key has no version, and counts as changed after any deletion in its partition, even of another key. If
+            // only such keys have changed, locks tell whether the conflict is real.
             if are_still_absent { self.lock() } else { self.on_changed(changed) }
         } else {
             // No step has used these reads, so they are dropped and made again under locks.
