@@ -1,7 +1,9 @@
 //! An ordered map from keys to values with a few fixed fields, built to take little memory. A key can have several versions.
 //!
-//! A `BTreeMap` leaves a third to a half of its slots empty, and each value would be an allocation with two reference counts.
-//! Here a tree only finds a [`Leaf`], which is no larger than its entries and has their small values in one buffer.
+//! It stores the keys of a partition and of each collection. A `BTreeMap` leaves a third to a half of its slots empty, and each
+//! value would be an allocation with two reference counts. This map is a tree whose [`Leaf`]s are no larger than their entries,
+//! and keep their small values in one buffer. Each subtree has a [`Summary`] with its number of entries and its newest
+//! revision, so that a scan can count or skip it without a visit.
 //!
 //! An *entry* is a key with its versions. A version without a value is a deletion, and an entry is *live* if its last version has
 //! a value.
@@ -67,7 +69,7 @@ impl<'a, F> Stored<'a, F> {
     }
 }
 
-/// The approximate memory of the last versions that have a value. It does not depend on the order of past changes.
+/// The approximate memory of the last version of each live entry. It does not depend on the order of past changes.
 #[derive(Clone, Copy, Debug, Default)]
 struct LiveMemory {
     bytes: usize,
@@ -155,7 +157,8 @@ impl<F: Fields> PackedMap<F> {
         Cursor::new(&self.root, first..end)
     }
 
-    /// The entries after `after`, in order, without the subtrees in which no revision is above `floor`.
+    /// The entries after `after`, in order. It skips the subtrees in which no revision is above `floor`, but may still return
+    /// older entries from the other subtrees.
     pub(crate) fn iter_newer(
         &self,
         after: Option<&Key>,
@@ -235,13 +238,13 @@ impl<F: Fields> PackedMap<F> {
         self.retain_versions(key, 0..0);
     }
 
-    /// Lets `heap` move the allocations of the entries from a key on (see `crate::defragment`). If `heap` ends the step early,
-    /// returns the key at which to continue.
+    /// Lets `heap` move the allocations of the entries from a key on, to empty sparse pages of memory (`crate::defragment`). If
+    /// `heap` runs out of its budget first, returns the key at which to continue.
     pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.root.defragment(&from.unwrap_or_else(|| Key::new(b"")), heap)
     }
 
-    /// Hands the map to `garbage`, which frees it a few leaves at a time.
+    /// Hands the map to `garbage`, which frees it a few leaves at a time, so that dropping a large map does not stall the node.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         garbage.add_pieces(self.len(), self.root.into_leaves().map(|leaf| leaf.len()));
     }

@@ -1,7 +1,15 @@
 //! What the upper bits of a log index say about forced recoveries.
 //!
-//! A forced recovery continues the log at an index that has the next *recovery epoch* in its bits from 52 up, and a random
-//! number in the 8 bits below. Both together are the *recovery ID*, which also tells two concurrent recoveries apart.
+//! In a *forced recovery*, an operator restarts a partition that has lost its quorum from what is left, which may lack the last
+//! entries. So that their indexes are not used again, the log continues at a far higher index:
+//!
+//! | bits | meaning |
+//! |---|---|
+//! | 52 to 63 | the *recovery epoch*, which each forced recovery raises |
+//! | 44 to 51 | a random number, which tells two concurrent recoveries apart |
+//! | 0 to 43 | the count of entries |
+//!
+//! The epoch and the random number together are the *recovery ID*.
 
 use crate::record::Index;
 

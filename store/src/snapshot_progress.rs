@@ -1,7 +1,10 @@
 //! How far an outgoing snapshot has got. Writes update it, and [`crate::snapshot`] builds chunks from it.
 //!
-//! A snapshot sends keys in order while writes continue. A write to a key that was sent already *marks* that key as changed,
-//! and the snapshot then sends it again.
+//! A snapshot copies a partition's replica to another node or to the disk. It sends keys in order while writes continue. A
+//! write to a key that was sent already *marks* that key as changed, and the snapshot then sends it again.
+//!
+//! The *plain keys* come first, and then the keys of *collections*, which are named key spaces with revisions and leases. The
+//! *metadata*, such as sessions, locks and leases, follows the keys.
 
 use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, LeaseId};
 use crate::garbage::Garbage;
@@ -11,7 +14,7 @@ use crate::record::Index;
 use crate::snapshot_metadata::PartSender;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The keys and leases of a replaced collection that are marked as changed in one step.
+/// The most keys and leases that `mark_collection` marks. It does so while one log entry is applied, which must not take long.
 const MARKED_ITEMS_MAX: usize = 16 * IMMEDIATE_KEYS_MAX;
 
 /// A snapshot that this replica is sending.
@@ -26,9 +29,11 @@ pub(crate) struct OutgoingSnapshot {
     pub(crate) next: u32,
     /// The size limit of the metadata in one chunk.
     pub(crate) metadata_bytes_max: usize,
+    /// Sends metadata that is too large for one chunk. It works in *rounds*, each with what has changed since the round before.
     pub(crate) parts: PartSender,
     /// Set if there are so many leases that they are sent like keys, instead of with the other metadata.
     pub(crate) leases: Option<LeaseProgress>,
+    /// How far the partition's history, its list of recent changes, has been sent.
     pub(crate) events: SentEvents,
 }
 
@@ -71,13 +76,14 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Marks all keys and leases of a collection as changed. Returns false if they are too many, so that the snapshot has to
-    /// end.
+    /// Marks all keys and leases of a collection that is added or removed as a whole. Returns false if they are too many and
+    /// some may have been sent, so that the snapshot has to be abandoned.
     pub(crate) fn mark_collection(&mut self, name: &Key, collection: &Collection) -> bool {
         let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
         if collection.item_count() > MARKED_ITEMS_MAX {
             // The snapshot can continue only if it has certainly sent nothing of this collection.
             let has_sent_no_key = self.sent_up_to < Some(cursor(&Key::new(b"")));
+            // Leases travel either like keys or in the rounds of metadata, so neither may have begun.
             let has_sent_no_lease = self.leases.is_none() && self.parts.rounds == 0;
             return has_sent_no_key && has_sent_no_lease;
         }
@@ -86,6 +92,7 @@ impl OutgoingSnapshot {
         true
     }
 
+    /// Hands the marks to `garbage`, which frees them a few at a time.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         garbage.add(self.changed.into_iter());
     }

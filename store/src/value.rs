@@ -1,10 +1,12 @@
 //! Typed values with a canonical encoding: equal values have equal bytes.
 //!
-//! The store keeps a value encoded, as one byte string whatever its shape. Only operations that need the
-//! contents (adding to a number, editing a list) look inside. The first byte is the type tag.
+//! The store keeps a value encoded, as one byte string whatever its shape. Only operations that need the contents (adding to a
+//! number, editing a list) look inside. [`Value`] is the encoded form and [`Data`] the decoded one. The submodules read and
+//! build encodings without decoding them.
 //!
-//! A scalar's content follows its tag, and ends with the encoding. Each element of a list is preceded by its length, as are the name
-//! and the value of each member of an object. So `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`.
+//! The first byte is the type tag. A scalar's content follows it and runs to the end, so it needs no length. Each element of a
+//! list is preceded by its length, as are the name and the value of each member of an object. So
+//! `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`.
 //!
 //! Invariants:
 //! 1. `decode(encode(d))` returns `d`, and equal data have equal encodings: object members are sorted,
@@ -30,6 +32,7 @@ use std::sync::Arc;
 /// The deepest nesting of lists and objects.
 pub const DEPTH_MAX: usize = 128;
 
+// The type tags.
 pub(crate) const NULL: u8 = 0;
 const FALSE: u8 = 1;
 const TRUE: u8 = 2;
@@ -89,6 +92,7 @@ impl Value {
         self.0 = Arc::from(&*self.0);
     }
 
+    /// Moves the bytes to a new allocation if `heap` wants to empty their page of memory.
     pub(crate) fn defragment(&mut self, heap: &mut dyn Heap) {
         move_bytes(&mut self.0, heap);
     }
@@ -244,6 +248,7 @@ fn put_sized(out: &mut Vec<u8>, data: &Data) {
     put_slice(out, &inner);
 }
 
+/// Appends the encoding of `data`.
 fn put(out: &mut Vec<u8>, data: &Data) {
     match data {
         Data::Null => out.push(NULL),
@@ -309,7 +314,7 @@ fn take_len(rest: &mut &[u8]) -> Result<usize, ValueError> {
 #[inline]
 pub(crate) fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError> {
     let (&first, tail) = rest.split_first().ok_or(ValueError::Malformed)?;
-    // Most parts of a document are short.
+    // Most lengths fit into one byte, which needs no loop.
     let len = if first < 0x80 {
         *rest = tail;
         usize::from(first)

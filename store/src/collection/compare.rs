@@ -1,7 +1,9 @@
-//! The comparisons of a transaction.
+//! The conditions of a transaction on a collection, which is a key space with revisions and leases like that of etcd.
 //!
-//! They are those of etcd's `Txn`. A leader checks a comparison of a large range in advance, and adds a *note* on how far it
-//! holds, so that applying the transaction need not visit every key (see `compare_scan`).
+//! They are the comparisons of etcd's `Txn`, and every replica evaluates them when it applies the transaction. A leader checks
+//! a comparison of a large range in advance, and adds a *note* on how far it holds (see `compare_scan`). For example, the note
+//! `{ revision: 10, rest: n }` says that it held for the keys before `n` at revision 10. Replicas then visit only the keys from
+//! `n` on, and those that have changed after revision 10.
 
 mod note;
 
@@ -26,7 +28,8 @@ pub enum CompareOperand {
     Lease(i64),
     /// The key's value, compared bytewise. The comparison is always false for a missing key.
     Value(Value),
-    /// Like `Value` with a text, which also equals the typed value that is written as this text.
+    /// Like `Value`, for an operand that a client has given as text. It also equals the value of another type that is written
+    /// as this text. For example, the text `7` equals both the string "7" and the integer 7.
     Text {
         /// The text.
         text: Value,
@@ -107,6 +110,7 @@ impl Compare {
                 Some(stored) => stored.comparable_bytes().cmp(ValueRef::from(value).comparable_bytes()),
                 None => return false,
             },
+            // A note only occupies a place in the list of comparisons, and is no condition.
             CompareOperand::Note(_) => return true,
         };
         self.relation.holds(order)

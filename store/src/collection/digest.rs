@@ -1,7 +1,13 @@
-//! The items of a collection that replicas compare. [`crate::digest`] says what is left out.
+//! Feeds a collection into the hash by which replicas check that they are equal. [`crate::digest`] calls the three functions
+//! here: for the collection's totals, its leases, and the versions of its keys.
 //!
-//! Replicas hash their state in *slices* of bounded size, and a cursor says where a slice begins. An item is written as its
-//! key, three numbers that complete its position, its numeric fields and its value. A full slice ends with `SliceEnd`.
+//! Replicas hash their state as a sequence of *items*, in *slices* of bounded size. The cursor `from` names the item at which a
+//! slice begins. `to.item` takes an item's key, three numbers that order the items of one key (`from.id` in a cursor), its
+//! numeric fields and its value. It returns `SliceEnd` when the slice is full. `to.skip` hashes nothing, but counts what was
+//! passed over, which bounds the work of a slice.
+//!
+//! State that may differ between healthy replicas must be left out. Nodes of different releases compare their hashes, so a
+//! newer field is hashed only where it is set.
 
 use super::{Collection, LeaseId};
 use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};
@@ -17,6 +23,7 @@ fn lease_of(number: u64) -> LeaseId {
 }
 
 impl Collection {
+    /// Writes one item with the collection's number of keys, its revision and its quotas.
     pub(crate) fn digest_header(&self, _: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         // Replicas drop an emptied collection at different times.
         if self.is_empty() && !self.quota.is_set() {
@@ -31,6 +38,7 @@ impl Collection {
         to.item(b"", [0; 3], fields, b"")
     }
 
+    /// Writes one item for each lease, in the order of their IDs.
     pub(crate) fn digest_leases(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (id, lease) in self.leases.range(lease_of(from.id[0])..) {
             let fields = [lease.granted, lease.ttl_s, lease.remaining_ms.unwrap_or(u64::MAX), 1];
@@ -41,14 +49,16 @@ impl Collection {
         Ok(())
     }
 
-    /// Writes the state at the compaction revision, and every later version.
+    /// Writes, for each key, its version at the compaction revision and every later one.
     pub(crate) fn digest_versions(&self, from: &DigestCursor, to: &mut DigestWriter) -> Result<(), SliceEnd> {
         for (key, history) in self.histories.iter_from(Bound::Included(&from.key)) {
-            // Replicas purge earlier versions, and a tombstone at the compaction revision, at different times.
+            // Replicas free the compacted versions at different times, and also a tombstone at the compaction revision. So a
+            // key that is absent at that revision starts with the next one.
             let mut first_revision = match history.live_at(self.compacted) {
                 Some(version) => version.mod_revision,
                 None => self.compacted.saturating_add(1),
             };
+            // The key has only versions that wait to be freed, so the loop below writes nothing.
             if history.last().mod_revision < first_revision {
                 to.skip()?;
             }

@@ -1,7 +1,12 @@
 //! Range reads of a collection at one revision, in pages of bounded size.
 //!
-//! A scan visits the *stored* keys, which include deleted ones whose history is still kept. It can pass a *run*, which is a
-//! whole subtree of keys, in one step if it only has to count them (`collection::scan`).
+//! A *collection* is an ordered key space with revisions, like that of etcd. [`Collection::page`] reads a [`RangeQuery`] in key
+//! order until a budget is spent. The caller joins the pages with [`RangePage::append`], and gets the result from
+//! [`RangeQuery::sort_and_limit`]. A transaction reads a whole range at once, with `Collection::range`.
+//!
+//! As in etcd, the result counts all keys of the range, also those beyond the limit. A scan visits the *stored* keys, which
+//! include deleted ones whose history is still kept. Where it only has to count, it can pass a *run*, a whole subtree of keys,
+//! in one step (`collection::scan`). The second argument of `scan.step` is the most present keys that such a run may have.
 
 use super::item::{CollectionItem, KeyRange};
 use super::scan::{Scan, Scanned};
@@ -108,6 +113,7 @@ impl RangeQuery {
         }
     }
 
+    /// The revision to scan at. `Index::MAX` sees the latest version of every key.
     pub(super) fn read_revision(&self) -> Index {
         if self.revision == 0 { Index::MAX } else { self.revision }
     }
@@ -122,7 +128,8 @@ impl RangeQuery {
     }
 
     /// For a descending read with a limit, the number of stored keys at the start of the range that cannot be in the result.
-    /// Returns 0 for any other read, or if `visits_max` steps from the end do not find enough keys.
+    /// For example, with the keys `a` to `e` and a limit of 2, that is 3. Returns 0 for any other read, or if `visits_max`
+    /// steps from the end do not find enough keys.
     fn keys_beyond_limit(&self, scan: &Scan<'_>, visits_max: u64) -> usize {
         if self.limit == 0 || self.order != (RangeOrder { by: OrderBy::Key, is_descending: true }) {
             return 0;
@@ -327,6 +334,7 @@ impl Collection {
                             visit((key, version));
                         }
                     }
+                    // The key is stored, but absent at this revision.
                     Some(Scanned::Key(_, None)) | None => {}
                 }
             }

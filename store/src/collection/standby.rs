@@ -1,7 +1,8 @@
-//! Changes of a standby's collection. They have no events, so each key has exactly one version.
+//! The operations on a collection that only a standby needs. `records::standby` calls them.
 //!
-//! A *standby* is a ring that stays closed to clients and applies the backups of another ring, its *source*
-//! (`records::standby`).
+//! A *standby* is a cluster that stays closed to clients and applies the backups of another one, its *source*, until it is
+//! promoted to take over. A *collection* is a key space with revisions and leases, like that of etcd. A standby keeps no
+//! history in it: each key has exactly one version, and a removal leaves neither a tombstone nor an event for watchers.
 
 use super::history::KeyTotals;
 use super::lease::REVIVED;
@@ -9,7 +10,7 @@ use super::{Collection, CollectionItem, KEY_BYTES, LeaseId};
 use crate::key::Key;
 
 impl Collection {
-    /// Removes a key without a trace, and returns it.
+    /// Removes a key, also from its lease and from the collection's totals, and returns it.
     pub(crate) fn unload_item(&mut self, key: &Key) -> Option<CollectionItem> {
         let version = self.live_version(key)?;
         let (item, totals) = (version.item(key), KeyTotals::of(key, version));
@@ -30,14 +31,16 @@ impl Collection {
         }
     }
 
-    /// Keeps a lease from guarding commits, because it may have ended in the source since it was saved.
+    /// Marks a lease as *revived*: it keeps its keys, but a commit that requires this lease is refused. The lease may have
+    /// ended in the source since the backup was taken, so its holder must not rely on it.
     pub(crate) fn mark_revived(&mut self, id: LeaseId) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.granted = REVIVED;
         }
     }
 
-    /// The keys by which clients hold or await locks, in the order of their turns.
+    /// The keys by which clients hold or await locks, oldest first, which is the order in which they get a lock. As in etcd's
+    /// recipe, such a key is named `NAME/LEASE` and attached to that lease. A promotion gives each a new fencing token.
     pub(crate) fn lock_items(&self) -> Vec<CollectionItem> {
         let keys = self.attachments.iter().filter(|(id, key)| id.lock_name(key.as_bytes()).is_some());
         let mut items: Vec<_> = keys.filter_map(|(_, key)| Some(self.live_version(key)?.item(key))).collect();

@@ -1,8 +1,10 @@
-//! Estimates the cost of editing a collection before the edit is applied. The unit is the *byte of work* of `records::work`,
-//! which takes at most about 4 ns.
+//! Estimates how long a transaction or another edit of a collection will take to apply, without applying it. A leader uses that
+//! to bound the work that it admits, because applying blocks the event loop. A *collection* is a key space with revisions, like
+//! that of etcd. The unit is the *byte of work*, which takes at most about 4 ns (`records::work`).
 //!
-//! *Pending* entries are those that are proposed but not applied yet, and may add keys first. A *note* is the result of a range
-//! comparison that the leader has computed in advance. A *deferred* deletion has not stored all its tombstones yet.
+//! An edit is applied after the *pending* log entries, which are proposed but not applied yet, and may add keys to its ranges.
+//! A scan also visits deleted keys whose history is kept. A large deletion is *deferred* (`is_deleting`): it takes effect at
+//! once, but stores its tombstones later. To *purge* is to free the old versions that a compaction has made unreadable.
 
 use super::purge::PURGE_BATCH_MAX;
 use super::{
@@ -15,7 +17,7 @@ use crate::record::Index;
 const COMPARE_BYTES: usize = 16;
 /// The work of counting a range by its subtrees.
 const COUNT_BYTES: usize = 1024;
-/// The work of returning one key of a range, which is read twice.
+/// The work of returning one key of a range, which takes two visits of it.
 const READ_BYTES: usize = 64;
 /// The further work of sorting it.
 const SORT_BYTES: usize = 128;
@@ -38,7 +40,7 @@ impl Compare {
 }
 
 impl Txn {
-    /// Whether it costs no more than its own size: it names no range, and computes no value.
+    /// Whether applying it costs no more than its own size: it names no range, and computes no value from an old one.
     pub(crate) fn is_cheap(&self) -> bool {
         let is_single = |span: &KeyRange| span.until == RangeEnd::SingleKey;
         self.compares.iter().all(|c| is_single(&c.span))
@@ -83,31 +85,35 @@ struct Estimate<'a> {
 }
 
 impl Estimate<'_> {
-    /// An upper bound of the keys that a scan of a range visits.
+    /// An upper bound of the keys that a scan of a range visits. A single key counts as 0, since the entry's own size covers
+    /// it.
     fn visited_keys(&self, span: &KeyRange) -> usize {
         if span.until == RangeEnd::SingleKey {
             return 0;
         }
         let with_deleted = self.collection.histories.cursor(span).len();
+        // The bound below is never less than this, so the live keys need not be counted.
         if with_deleted <= VISITS_PER_LIVE_KEY {
             return self.added_keys + with_deleted;
         }
         let live = self.collection.stored_keys(span);
+        // The `1 +` is for the deleted keys that a scan visits even in a range without a live one.
         self.added_keys + with_deleted.min(VISITS_PER_LIVE_KEY * (1 + live))
     }
 
-    /// An upper bound of the keys that a comparison visits.
+    /// An upper bound of the keys that a comparison visits. A `note` says that the leader has checked it in advance, at
+    /// `note.revision`, for the keys before `note.rest`.
     fn compared_keys(&self, compare: &Compare, note: Option<&CompareNote>) -> usize {
         let all = self.visited_keys(&compare.span);
         // A note limits the scan to the keys that have changed.
         let Some(note) = note else { return all };
-        // While a deletion is deferred, the log of revisions lacks some of those.
+        // While a deletion is deferred, `changes` lacks some of those keys, so they cannot be counted.
         if self.collection.is_deleting() {
             return all;
         }
         let changed =
             self.collection.changes.since(note.revision.saturating_add(1)).take(ADDED_KEYS_MAX).count();
-        // The key that has violated the comparison may change, and the keys from there on must then be scanned.
+        // The leader stops checking at a key that violates the comparison. If that key changes, the rest has to be scanned.
         let unchecked = match note.rest.clone() {
             Some(from) => self.visited_keys(&KeyRange { from, ..compare.span.clone() }),
             None => 0,
@@ -130,7 +136,7 @@ impl Estimate<'_> {
     }
 
     fn op_bytes(&self, op: &Op) -> usize {
-        // An operation that would scan more fails.
+        // An operation that would scan more than `KEYS_MAX` keys fails, which caps its work.
         let scanned_max = usize::try_from(KEYS_MAX).unwrap_or(usize::MAX);
         match op {
             Op::Put(_) => 0,
@@ -153,12 +159,12 @@ impl Estimate<'_> {
 impl Collection {
     /// The work of a transaction, if the entries before it may write up to `pending_bytes`.
     pub fn txn_work_bytes(&self, txn: &Txn, pending_bytes: usize) -> usize {
-        // Large pending entries are mostly values, so their share is limited.
+        // At worst, the pending bytes are all tiny puts. Large entries are mostly values instead, hence the cap.
         let added_keys = txn.put_count() + (pending_bytes / PUT_BYTES_MIN).min(ADDED_KEYS_MAX);
         Estimate { collection: self, added_keys, pending_bytes }.txn_bytes(txn)
     }
 
-    /// The work of [`Collection::check_compares`] from its start.
+    /// The work of checking all of a transaction's comparisons of ranges in advance, with [`Collection::check_compares`].
     pub fn compare_work_bytes(&self, txn: &Txn) -> usize {
         let estimate = Estimate { collection: self, added_keys: 0, pending_bytes: 0 };
         txn.sum_compares(&|compare| {
@@ -167,7 +173,8 @@ impl Collection {
         })
     }
 
-    /// The work of [`Collection::is_unchanged`]. A count visits each key only while a deletion is deferred.
+    /// The work of checking at a commit that a range is as the transaction has read it ([`Collection::is_unchanged`]). Without
+    /// a `revision`, only the number of keys is compared, which needs no visit of each key unless a deletion is deferred.
     pub(crate) fn guard_work_bytes(&self, read: &RangeGuard) -> usize {
         if read.revision.is_none() && !self.is_deleting() {
             return COUNT_BYTES;
@@ -186,7 +193,8 @@ impl Collection {
         self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.attached.keys)
     }
 
-    /// The work of the batch that is purged after a compaction at `first`. A replay does all of it at once.
+    /// The work of the first batch of changes that is purged after a compaction at the revision `first`. A replay of the log at
+    /// a start does the whole batch at once.
     pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
         let compacted = first.max(self.compacted);
         let unpurged = self.changes.since(self.purged).take_while(|change| change.revision < compacted);

@@ -1,7 +1,10 @@
 //! The rules that say which keys and collections have a history.
 //!
-//! A history is a bounded list of recent changes, the *events*, from which a watcher can resume (`crate::history`). The rules
-//! are stored in the *ring's own collection*, a hidden one for settings, so the revisions here are those of that collection.
+//! A history is a bounded list of recent changes, the *events*, from which a watcher can resume (`crate::history`). An operator
+//! adds a rule for a prefix, either of *plain keys* or of the names of *collections*, which are key spaces of their own.
+//!
+//! The rules of a cluster (*ring*) are stored in the *ring's own collection*, a hidden one for settings, so the revisions here
+//! are those of that collection. Each partition's leader copies the rules into its log when it sees newer ones.
 
 use crate::key::Key;
 use crate::record::Index;
@@ -30,8 +33,8 @@ pub struct Rule {
     pub prefix: Key,
     /// The revision at which it was added. A rule that is removed and added again has another, and starts without events.
     pub created: Index,
-    /// The revision at which it was last written. Limits that are changed and changed back are thus logged again, so a leader with an
-    /// old copy of the rules cannot bring back those in between.
+    /// The revision at which it was last written. If limits go from A to B and back to A, this makes the rule differ from its
+    /// first form, so it is logged again. A leader whose copy still says B then has an older revision, and cannot bring B back.
     pub changed: Index,
     /// How long an event is kept, unless it has to make room.
     pub retention_ms: u64,
@@ -40,7 +43,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// Whether it selects this key or name, and so all that start with it.
+    /// Whether this key or name starts with the rule's prefix. If `name` is itself a prefix, the rule selects all under it.
     #[inline]
     pub fn covers(&self, scope: Scope, name: &Key) -> bool {
         self.scope == scope && name.as_bytes().starts_with(self.prefix.as_bytes())

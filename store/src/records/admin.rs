@@ -1,15 +1,20 @@
-//! Quotas, and the deletion and restore of one collection while the partition serves.
+//! Applies an operator's log entries for one collection: setting a quota, deleting it, and restoring it from a backup while the
+//! partition serves.
 //!
-//! A *guard* is a commit's condition that its client still holds a lock or a lease (`transaction::once`).
+//! A *collection* is a named key space with revisions, leases and locks, like that of etcd. Each log entry has a *version*, a
+//! rising number that becomes the revision of what the entry writes.
 //!
-//! A restore loads a staged copy, which is a collection under a reserved name. Snapshots carry it like any other, and
-//! clients cannot address it. One entry then puts it in the collection's place.
+//! A restore takes several entries. `BeginRestore` creates an empty *staged copy*: a collection under a reserved name, which
+//! clients cannot address and snapshots carry like any other. Its revision identifies the restore. Each `Load` adds a part of
+//! the backup, and `FinishRestore` or `FinishKeepingLocks` then puts the copy in the collection's place.
 //!
 //! Invariants:
 //! 1. Clients see either the former collection or the whole restored one.
 //! 2. After a restore or a deletion, every earlier revision is compacted.
-//! 3. The modification revision of a restored key is above every earlier revision, so no condition on one holds.
-//! 4. From feature level 7 on, a restore neither ends a lock nor lets a former holder pass a guard.
+//! 3. The modification revision of a restored key is above every earlier revision, so a write that is conditional on an earlier
+//!    revision fails.
+//! 4. `FinishKeepingLocks` ends no lock. A commit that requires a lock or a lease which its client has lost still fails, even
+//!    if the backup has that lock or lease.
 //!
 //! Source: `docs/design/cuts.md`, "Operations on one collection".
 
@@ -45,6 +50,7 @@ impl Records {
                 if !existed {
                     return CommandResult::Aborted;
                 }
+                // The partition's history, from which watchers resume, gets an event unless the collection was already blank.
                 if loses_anything {
                     self.record_collection(name, version, Cause::CollectionDeleted);
                 }
@@ -53,6 +59,7 @@ impl Records {
                 self.collections.record_drop(version);
             }
             AdminStep::BeginRestore { first_version } => {
+                // Versions jump to `first_version`. The cap leaves room for them to keep rising.
                 version = self.raise_version(version, RESTORED_VERSION_MAX.min(*first_version));
                 self.replace_collection(&staged_name(name), Some(Collection::new(version)));
             }
@@ -66,7 +73,7 @@ impl Records {
             }
             AdminStep::Load { entries, .. } => {
                 let staged = staged_name(name);
-                // A plain key belongs to no collection, and would be written under the staged copy's name.
+                // `BackupEntry::Key` is a key outside all collections, which must not be written under the staged copy's name.
                 for entry in entries.iter().filter(|entry| !matches!(entry, BackupEntry::Key { .. })) {
                     self.load(&staged, entry);
                 }
@@ -112,11 +119,12 @@ impl Records {
         self.resend_collection(&staged_name(name), &restored);
         // A quota that is set now takes precedence over the one in the backup.
         restored.quota = current_quota.or(restored.quota);
-        // The keys take this entry's version as their modification revision (invariant 3). They have no events, so the
-        // collection's first readable revision must be a later one.
+        // The keys take this entry's version as their modification revision (invariant 3). No change events exist for those
+        // writes, so the collection's first readable revision must be the next one.
         let revision = self.raise_version(version, version.saturating_add(1));
         restored.set_mod_revisions(version);
         restored.restart_at(revision);
+        // A collection without keys, leases or a quota is not stored. Only its last revision is remembered (invariant 2).
         if restored.is_droppable() {
             self.replace_collection(name, None);
             self.collections.record_drop(revision);
@@ -128,6 +136,9 @@ impl Records {
     }
 
     /// Inserts or removes a whole collection. Returns whether there was one before.
+    ///
+    /// It also makes outgoing snapshots send the collection again (`resend_collection`), notes the change in the change log
+    /// (`log_replacement`), and hands the old collection to the backups that still read it (`retire`).
     fn replace_collection(&mut self, name: &Key, new: Option<Collection>) -> bool {
         if let Some(new) = &new {
             self.resend_collection(name, new);

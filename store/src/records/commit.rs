@@ -1,9 +1,17 @@
-//! The steps of a commit: prepare, conclude and fence.
+//! Applies the log entries of a transaction's two-phase commit to one partition: prepare, conclude and fence.
 //!
-//! A transaction *prepares* in a partition by validating and locking its keys there. Its *conclusion* is the entry that commits
-//! it, in the *decision partition*. A client may send a commit several times under one *commit ID*, and each copy is a
-//! *sending*. A *fence* records an ID as denied, so that no delayed sending is applied. IDs are forgotten after a while, and
-//! the *horizon* says how far. A *read point* is the log position at which the transaction read. See `docs/design/commits.md`.
+//! A transaction *prepares* in each *participant* partition: that checks that its keys are still as it has read them, locks
+//! them, and stores their new values in the locks as *write intents*. One entry in the *decision partition*, the *conclusion*,
+//! then checks and writes the keys there and commits. `version` is always the entry's version, which rises with the log index.
+//!
+//! A client may send a commit several times under one *commit ID*. Each copy is a *sending*, and one that the client has marked
+//! as not the first is a *repetition*. The decision partition records the ID with the outcome. A *fence* records an ID as
+//! denied, so that no delayed sending is applied. IDs are forgotten after a while, and the *horizon* is the version up to which
+//! they are.
+//!
+//! A commit's *ticket* has its ID and its *read point*, the log position at which the transaction read. For example, with a
+//! read point of 100 and a horizon of 90, a missing ID was never recorded. With a horizon of 120, it may have been recorded and
+//! forgotten, so the repetition is not applied. See `docs/design/commits.md`.
 //!
 //! Invariants:
 //! 1. A conclusion validates its keys, installs its writes and records the decision in one step, or does none of that.
@@ -51,8 +59,9 @@ impl Records {
         self.record(key).is_some_and(|record| record.version > version)
     }
 
-    /// The keys because of which an action can only ever end in a conflict, unless it has been applied already.
-    /// `chosen` is the index of the last decided entry.
+    /// The keys that were overwritten since an action's transaction read them. With any, the leader can report the conflict
+    /// without logging the action. Returns none if an earlier sending may have had an outcome. `chosen` is the index of the
+    /// last decided entry.
     pub fn overwritten_keys(&self, action: &Action, chosen: Index) -> Vec<Key> {
         // An earlier sending may have overwritten the keys itself, so its recorded outcome is the answer.
         if let Action::Conclude(conclusion) = action
@@ -60,9 +69,9 @@ impl Records {
         {
             return Vec::new();
         }
-        // This conflict is reported without a log entry, so it needs the proof that no sending has had an outcome
-        // (`find_verdict`). A restore can bring the key's old version back. It then has to raise the horizon, which exists only
-        // in `tx_state`.
+        // `ConcludeOnce` promises that a denial holds for ever, and this one is not logged. So `find_verdict` has to prove that
+        // no sending has had an outcome. A restore could also bring the key's old version back, and only the horizon that it
+        // raises then refuses a late sending. A partition without `tx_state` has no horizon yet.
         if let Action::ConcludeOnce(conclusion) = action
             && (self.tx_state.is_none() || self.find_verdict(&conclusion.ticket, chosen).is_some())
         {
@@ -78,7 +87,7 @@ impl Records {
         self.commits.status(id) == IdStatus::Committed
     }
 
-    /// The number of retained decisions.
+    /// The number of transactions whose outcome this partition still keeps as their decision partition.
     pub fn decisions_len(&self) -> usize {
         self.decisions.len()
     }
@@ -91,6 +100,7 @@ impl Records {
         };
         for (accessed, intent) in accesses.keys.iter().zip(intents) {
             let holder = self.tx_state.get_or_insert_default().holders.entry(tx).or_default();
+            // The start time decides which of two transactions wins a conflict over a lock.
             holder.started_us = accesses.started_us;
             if accessed.access == Access::Read {
                 self.lock_shared(&accessed.key, tx);
@@ -106,11 +116,13 @@ impl Records {
         tx.is_some_and(|tx| self.decisions.contains_key(&(tx.session, tx.seq)))
     }
 
-    /// The result of a conclusion whose transaction is aborted, or whose commit ID must not be accepted.
+    /// The result of a conclusion that must not run, because its transaction is aborted, or its commit ID is recorded or may
+    /// have been forgotten. `None` means that it may run.
     pub(super) fn find_prior_outcome(&self, conclusion: &Conclusion) -> Option<CommandResult> {
         if self.is_decided(conclusion.tx) {
             return Some(CommandResult::Aborted);
         }
+        // A commit without an ID has no earlier sending to look for, so it may run.
         let CommitTicket { id, read, is_repeated } = conclusion.ticket?;
         let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
         // A sending that the client has marked as repeated must have read after every forgotten ID. A first sending may come
@@ -124,7 +136,7 @@ impl Records {
         }
     }
 
-    /// Validates the keys of the decision partition, and commits if all of them evaluate (invariant 1).
+    /// Validates the keys of the decision partition, and commits if every change of them applies (invariant 1).
     pub(super) fn conclude(&mut self, version: Index, conclusion: &Conclusion) -> CommandResult {
         let Conclusion { tx, participants, ticket, accesses } = conclusion;
         let Validated { evaluated, intents } = match self.evaluate(accesses) {
@@ -144,7 +156,8 @@ impl Records {
         CommandResult::Evaluated(evaluated)
     }
 
-    /// Records the decision to commit, and writes this partition's plain keys.
+    /// Records the decision to commit, and writes the transaction's keys in this partition. `tx` is `None` if it has taken no
+    /// locks.
     pub(super) fn install_commit(
         &mut self,
         version: Index,
@@ -155,8 +168,8 @@ impl Records {
     ) {
         if let Some(tx) = tx {
             self.decisions.insert((tx.session, tx.seq), Decision::Committed(participants.to_vec()));
-            // The transaction has also locked keys here. The conclusion has their final writes, so the locks
-            // are released without their intents.
+            // Only a transaction with locks here has a start time on record. The conclusion has the final writes of those keys,
+            // so the locks are released without their intents.
             if self.started_us(&tx).is_some() {
                 self.finish_tx(version, &tx, false);
             }
@@ -168,6 +181,7 @@ impl Records {
 
     /// Computes the write intent of each key, or returns the keys that are not in their expected states.
     pub(super) fn evaluate(&mut self, accesses: &Accesses) -> Result<Validated, Vec<Key>> {
+        // The partition keeps the highest time that it has seen of the logical clock which orders transactions.
         let clock_us = self.clock_us().max(accesses.clock_us);
         self.tx_state.get_or_insert_default().clock_us = clock_us;
 
@@ -189,13 +203,14 @@ impl Records {
             return Err(changed);
         }
 
-        // The result is cached whole in the session, so its values are limited.
+        // The result is cached in case the request is repeated, so the size of its values is limited.
         let values_fit = wanted_bytes <= EVALUATED_BYTES_MAX;
         let mut evaluation = if values_fit { Evaluation::Complete } else { Evaluation::TooLarge };
         let mut reads = Vec::new();
         let mut intents = PerKey::with_capacity(keys.len());
         for (accessed, record) in keys {
             let read = if values_fit && accessed.wants_value {
+                // A missing key is reported with the version of the partition's last deletion.
                 let missing = Record { version: self.removed, value: None };
                 Some(record.map_or(missing, RecordRef::to_record))
             } else {
@@ -241,7 +256,8 @@ impl Records {
     ) -> Option<Intent> {
         match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
             ChangeOutcome::Write(Some(value)) => Some(match change.ttl_effect() {
-                // No client can make `Change::AddOnNumberFor` a step of a transaction, and its effect here is frozen.
+                // `KeepOrStart` comes from `Change::AddOnNumberFor`, which no client can put into a transaction. It removes the
+                // TTL here, and must go on doing so, because a logged command keeps its effect.
                 TtlEffect::Remove | TtlEffect::KeepOrStart(_) => Intent::Put(value),
                 TtlEffect::Start(ttl_ms) => Intent::PutFor(value, ttl_ms),
                 TtlEffect::Restart => Intent::put(value, self.full_ttl_ms(key)),
@@ -255,8 +271,11 @@ impl Records {
         }
     }
 
-    /// Makes sure that the commit with this ID is not applied from now on, and tells whether it was before.
+    /// Makes sure that the commit with this ID is not applied from now on. Returns `Committed` if it was applied before,
+    /// `Aborted` if it certainly was not, and `Forgotten` if that is unknown.
     pub(super) fn fence(&mut self, version: Index, id: CommitId, read: Option<ReadPoint>) -> CommandResult {
+        // As after a repetition, the first sending may still be on its way, and must not count as new once this ID is
+        // forgotten.
         let horizon = &mut self.tx_state.get_or_insert_default().horizon;
         horizon.last_repetition = version;
         let forgotten = horizon.ids;
@@ -271,7 +290,8 @@ impl Records {
         }
     }
 
-    /// Whether a read saw at least this version, in the same history. A forced recovery may have lost IDs.
+    /// Whether a read saw at least this version. It does not count if an operator has since forced the partition to recover
+    /// without a quorum, which changes the recovery ID and may have lost commit IDs.
     fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
         read.recovery_id == recovery_id(self.applied) && read.version >= version
     }

@@ -1,13 +1,14 @@
-//! Records the events of a partition's history while entries are applied.
+//! Adds to a partition's *history*, the recent changes that clients can list or resume a watch from. The code that applies log
+//! entries calls `with_event` for a *plain key*, and `record_collection` for a *collection*, a key space with revisions.
 //!
 //! An *event* is one change of a key or a collection. A *rule* selects by prefix which of them are recorded, and each rule has
 //! a *queue* of events (`crate::history`). A `place` is the position of a queue in the list of queues.
 //!
 //! Invariants:
 //! 1. Every change that a client or a timer makes to a plain key passes through [`Records::with_event`].
-//! 2. A restore of the partition records nothing, and restarts every queue.
-//! 3. An event depends only on the state that all replicas share. So that of a collection has no keys, because replicas store
-//!    the tombstones of a large deletion at different times.
+//! 2. A restore of the partition from a backup records nothing, and restarts every queue.
+//! 3. An event depends only on the state that all replicas share. A collection's event therefore has only its new revision and
+//!    not the changed keys, because replicas store the tombstones of a large deletion at different times.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,8 @@ impl Cause {
 }
 
 impl Collection {
-    /// Whether its deletion is an event. Replicas drop an emptied collection at different times, so its mere existence cannot decide that.
+    /// Whether deleting this collection is an event: it has keys, leases, a quota in bytes or uncompacted revisions. Its mere
+    /// existence cannot decide that, because replicas drop an emptied collection at different times.
     pub(super) fn has_anything_to_lose(&self) -> bool {
         !self.is_empty()
             || self.lease_count() > 0
@@ -38,7 +40,7 @@ impl Collection {
 }
 
 impl Records {
-    /// The part of [`Records::bytes`] that compactions and trims can free.
+    /// The part of [`Records::bytes`] that is past changes and can be freed: old revisions of collections, and events.
     #[inline]
     pub fn history_bytes(&self) -> usize {
         self.collections.history_bytes() + self.history.bytes()
@@ -51,7 +53,7 @@ impl Records {
             return 0;
         }
         let Action::Change { key, change, .. } = action else { return 0 };
-        // A put carries its value, which the event shares.
+        // An unconditional put (`blind_write`) carries its value, which the event shares. A key without a rule has no event.
         if change.blind_write(usize::MAX).is_some() || self.history.place(Scope::Keys, key).is_none() {
             return 0;
         }
@@ -70,6 +72,7 @@ impl Records {
         }
     }
 
+    /// Appends the key's state after a write to the queue at `place`. `existed` says whether it existed before the write.
     fn record_key(&mut self, place: usize, key: &Key, cause: Cause, existed: bool) {
         let record = self.record(key);
         // Deleting a missing key changes nothing, and a restore records nothing (invariant 2).
@@ -80,6 +83,7 @@ impl Records {
         let event = Event {
             index: self.applied,
             key: key.clone(),
+            // A deleted key has no version left, so its event gets that of the current entry.
             version: record.map_or(self.version_at(self.applied), |record| record.version),
             value: record.and_then(|record| record.to_value()),
             ttl_ms: self.full_ttl_ms(key),
@@ -92,6 +96,7 @@ impl Records {
     #[inline]
     pub(super) fn record_collection(&mut self, name: &Key, revision: Index, cause: Cause) {
         let Some(place) = self.history.place(Scope::Collections, name) else { return };
+        // Internal collections have no history, and a restore records nothing (invariant 2).
         if is_of_clients(name) && !self.is_restoring() {
             let event = Event {
                 index: self.applied,

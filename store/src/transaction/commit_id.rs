@@ -1,9 +1,14 @@
-//! What tells a commit ID that was never recorded from one that a partition has forgotten.
+//! The types with which a partition applies a repeated commit at most once, although it forgets old commit IDs. The checks are
+//! in `records::commit`.
 //!
 //! A client may send a commit several times under one ID, and each copy is a *sending*. A *repetition* is a sending that the
-//! client has marked as not the first. The *decision partition* records the ID with the commit's outcome, and forgets it after
-//! a while. A missing ID proves that a commit is new only if its transaction read after the newest forgotten ID was recorded
-//! (`records::commit`).
+//! client has marked as not the first. One partition of the transaction, the *decision partition*, records the ID with the
+//! commit's outcome, and forgets it after a while. A missing ID proves that a commit is new only if its transaction read after
+//! the newest forgotten ID was recorded.
+//!
+//! Positions in the log are given as *versions*, which rise with each entry. For example, a transaction has read at version
+//! 100, so its ID can only have been recorded after 100. If IDs are forgotten up to version 90, a missing ID was never
+//! recorded. If they are forgotten up to 120, the partition cannot tell, and does not apply the repetition.
 
 use super::CommitId;
 use crate::record::Index;
@@ -12,7 +17,8 @@ use serde::{Deserialize, Serialize};
 /// A position in a partition's log at which a transaction has read. Its commit can only be recorded later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadPoint {
-    /// The [recovery ID](crate::recovery) of the log index. A forced recovery changes it, and may lose commit IDs.
+    /// The [recovery ID](crate::recovery) of the log index. It changes when an operator forces a partition without a quorum to
+    /// continue, which may lose commit IDs.
     pub recovery_id: u64,
     /// The version of the last applied entry.
     pub version: Index,
@@ -34,8 +40,9 @@ pub struct CommitTicket {
 pub(crate) struct CommitHorizon {
     /// The version of the latest entry whose ID is forgotten.
     pub(crate) ids: Index,
-    /// Like `ids`, but only for IDs that a repetition may have recorded. Their first sendings can still be on their way.
+    /// Like `ids`, but only for IDs that a repetition may have recorded, whose first sendings can still be on their way. A
+    /// first sending is checked only against this bound, so that a slow transaction is not refused needlessly.
     pub(crate) repeated_ids: Index,
-    /// The version of the latest entry of a repetition.
+    /// The version of the latest entry in which a repetition has recorded an ID. `repeated_ids` never exceeds it.
     pub(crate) last_repetition: Index,
 }
