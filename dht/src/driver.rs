@@ -22,13 +22,14 @@ use store::defragment::Heap;
 ///
 /// Only the query [`Core::ring_level`] has a default. No input has one, so that a wrapper cannot drop it by omission.
 pub trait Core {
-    /// How many operations may be in flight, and how long each may take.
+    /// How many operations of clients may be in flight, and how long each may take.
     fn operation_limits(&self) -> (usize, Duration);
 
     /// Loads what the next few messages need into the CPU's cache. It has no effect except on speed.
     fn prefetch(&self, messages: &[Message]);
 
-    /// Whether a long job continues at the next timeout, which the driver must then keep to within a millisecond.
+    /// Whether a long job that runs in small steps has its next step due now. The driver must then call `handle_timeout`
+    /// without rounding its timer up to the next millisecond.
     fn needs_exact_timeout(&self) -> bool;
 
     /// Handles a request from a client or from the process itself.
@@ -43,7 +44,7 @@ pub trait Core {
     /// The connection to a node broke or could not be made.
     fn handle_connection_lost(&mut self, now: Time, peer: NodeRef);
 
-    /// Reports what a connection has shown about an address.
+    /// Reports what the network layer has learnt about an address while it connected there.
     fn handle_address(&mut self, now: Time, addr: SocketAddr, report: AddressReport);
 
     /// Reports the protocol version that a handshake with a peer has negotiated.
@@ -73,7 +74,7 @@ pub trait Core {
     /// The scrub that [`Core::poll_scrub`] has asked for has ended.
     fn handle_scrubbed(&mut self, has_damage: bool);
 
-    /// How long the WAL can get with the current data.
+    /// The size that the WAL can reach with the current data, before its oldest batches can be deleted.
     fn wal_peak_bytes(&self) -> u64;
 
     /// Reports the largest packet that reaches a peer; `None` if there is no restriction.
@@ -82,7 +83,7 @@ pub trait Core {
     /// Reports that a large message from a peer is arriving, which shows that the peer is alive.
     fn handle_peer_activity(&mut self, now: Time, from: NodeRef);
 
-    /// Reports the backlog of the link to a peer, or that fragments from it are arriving.
+    /// Reports how much waits to be sent to a peer, or that fragments of a message from it are arriving.
     fn handle_link(&mut self, now: Time, peer: NodeRef, event: LinkEvent);
 
     /// Handles the timers that were due at [`Core::next_timeout`].
@@ -91,10 +92,11 @@ pub trait Core {
     /// When [`Core::handle_timeout`] is to be called next.
     fn next_timeout(&self) -> Option<Time>;
 
-    /// Whether the core accepts this message from a member of `ring`.
+    /// Whether the core accepts this message from a member of `ring`. A *ring* is a cluster.
     fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool;
 
-    /// The feature level of the ring that the core has joined, which decides whether peers have to prove a token.
+    /// The ring's *feature level*, which says what all members support, or `None` until the core has joined a ring. The driver
+    /// needs it to decide whether peers have to authenticate with a token.
     fn ring_level(&self) -> Option<Level> {
         None
     }
@@ -117,7 +119,7 @@ pub trait Core {
     /// Continues a pass that moves data out of half-empty pages of the heap. Returns whether it is complete.
     fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool;
 
-    /// Sets how much of its deadline the next request has already spent.
+    /// Sets how long the next request has waited before it reached the core. That time counts against its deadline.
     fn set_waited(&mut self, waited: Duration);
 }
 
@@ -128,6 +130,8 @@ impl Core for DhtNode {
 
     fn ring_level(&self) -> Option<Level> {
         match self.ctx.phase {
+            // A node on `Probation` has founded a ring, but may still be called back into its former one. A `Held` node is a
+            // member that waits for the ring's level to be raised.
             Phase::Idle | Phase::Joining | Phase::Probation => None,
             Phase::Held | Phase::Member | Phase::Leaving | Phase::Left => Some(self.ctx.peers.feature_level),
         }
@@ -138,6 +142,7 @@ impl Core for DhtNode {
     }
 
     fn needs_exact_timeout(&self) -> bool {
+        // `finds` are the queries that filter by value. `cuts` fix the state of all partitions for backups and snapshots.
         self.finds.ready_at(&self.ctx, &self.replicas) == Some(self.ctx.now)
             || self.cuts.next_timeout(&self.ctx, &self.replicas) == Some(self.ctx.now)
     }

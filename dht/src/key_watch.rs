@@ -1,11 +1,12 @@
-//! Watches over many partitions: of the plain keys that have changed, and of every change in a history.
+//! Serves the watches that span many partitions. This file only declares the modules.
 //!
-//! A *plain key* is hashed to its partition, so a watch of a prefix has to follow all partitions. A *source* is either the
-//! replicas' change logs, which only name the changed keys, or a *history*, which keeps every change under a configured prefix.
-//! A *gateway* is the node that serves the watcher.
+//! A *plain key*, one outside all collections, is hashed to its partition, so a watch of a prefix has to follow all partitions.
+//! A watch reads one of two *sources*: the replicas' change logs, which only name the changed keys, or a *history*, which keeps
+//! every change under a configured prefix.
 //!
-//! At a gateway, the `subscriber` has one `feed` for each source, with one long poll at each leading node for all partitions and
-//! watchers together. At those nodes, the `publisher` answers the polls.
+//! The watcher is connected to one node, its *gateway*. There, the `subscriber` has one `feed` for each source. A feed keeps
+//! one long poll open at each node that leads partitions, for all of those partitions and all watchers together. At the polled
+//! nodes, the `publisher` answers.
 //!
 //! Source: `docs/design/watches.md`.
 

@@ -1,10 +1,21 @@
 //! This node's replica of one partition: the log, the records that result from applying it and, at the
 //! leader, the pending requests.
 //!
-//! An *attempt* is one transmission of an operation from a gateway, the node that received the client's request. The leader
-//! *proposes* a write as a log entry, which is *decided* once a quorum has accepted it. A new leader is *serving* once its own
-//! first entry is decided; before that, its records may lack the writes of earlier leaders. A *hold* keeps new proposals out of
-//! the log while a backup or a client's snapshot fixes its view of all partitions (see `backup`).
+//! A request passes through this file as follows:
+//! 1. A *gateway*, the node that received the client's request, sends it to the leader. Each transmission is an *attempt*.
+//! 2. `handle_attempt` dispatches it, mostly to a submodule. A read waits until the leadership is confirmed, and a write is
+//!    *proposed* as a log entry (`propose`).
+//! 3. The entry is *decided* once a quorum has accepted it. `apply_decided` applies it at every replica, and the leader
+//!    replies.
+//! 4. If the leader is deposed first, `fail_pending` answers all that waits.
+//!
+//! The records are *plain keys*, which are hashed to their partitions, and *collections*, which are key spaces with revisions
+//! like that of etcd. A gateway numbers its writes within a *session*, so that a repeated attempt is applied only once. A
+//! *hold* keeps new proposals out of the log while a backup or a client's snapshot fixes its view of all partitions (see
+//! `backup`).
+//!
+//! A *durable* node stores its replicas in a write-ahead log (WAL), which it syncs in *batches*. Only such a node has
+//! `ctx.journal`, which collects the next batch. The *work* of an entry is the cost of applying it, counted in bytes.
 //!
 //! Invariants:
 //! 1. Records change only by applying decided entries in order. A write's result is that of applying its
@@ -138,7 +149,8 @@ impl AttemptCaller {
     }
 }
 
-/// The limit on a change log during a replay, in which nothing else trims it.
+/// The limit on the *change log*, which names the recently changed keys for watchers, while the WAL is replayed at a start.
+/// Nothing else trims it then.
 const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
 
 /// Matches an applied command with the callers that wait for it.
@@ -149,7 +161,7 @@ enum ProposalKey {
     /// The opening of a client session: the gateway, and the nonce of its request.
     OpenSession(NodeId, u64),
     FinishTx(TxId),
-    /// Any step of the history.
+    /// Any entry that configures or trims the history of changes. They share a key, so only one is undecided at a time.
     History,
 }
 
@@ -182,19 +194,34 @@ impl ProposalKey {
 /// The requests that are pending at a leader.
 #[derive(Debug, Default)]
 struct PendingRequests {
+    // Reads that wait for the confirmation that this node still leads.
     reads: Vec<PendingRead>,
     /// The size and the work of the transactions among those reads.
     read_cost_bytes: usize,
+
+    // Writes that wait for their entry to be applied.
     proposals: Proposals,
+    /// The releases of committed transactions' locks, which wait to be sent with the next entry.
     finishes: Vec<DeferredFinish>,
+
+    // What transactions hold up, or have asked for.
+    /// Reads of a locked key, which wait for the outcome of its transaction.
     blocked: Vec<BlockedRead>,
+    /// Writes and lock requests that wait for a key lock.
     locks: LockQueue,
+    /// The keys at which retried transactions take turns, so that they do not conflict again.
     reservations: Reservations,
+    /// The log positions after which commit ids must be kept, because a large commit is still on its way.
     kept_points: KeptPoints,
+
+    // Long reads: watches that wait for a change, then watches and filter queries (*finds*) that are answered in several steps.
     watches: Vec<ParkedWatch>,
     large_watches: VecDeque<LargeWatch>,
     finds: VecDeque<(AttemptCaller, RunningFind)>,
+
+    // What restricts new writes.
     holds: Holds,
+    /// How far the collections that record the health of services may still grow while memory is full.
     health_limits: HealthLimits,
 }
 
@@ -204,48 +231,58 @@ pub(crate) struct ReplicaUsage {
     pub(crate) keys: usize,
     /// Records with their history, and writes that were proposed here and not applied yet.
     pub(crate) bytes: usize,
-    /// The part of `bytes` that compactions and trims can free.
+    /// The part of `bytes` that is past changes and can be freed: old revisions of collections, and `event_bytes`.
     pub(crate) history_bytes: usize,
-    /// The part of that which the history's rules keep, and the number of their queues.
+    /// The changes that are kept as *events* under the prefixes for which an operator has configured a history.
     pub(crate) event_bytes: usize,
+    /// The number of queues of such events: one for each of those prefixes in each replica.
     pub(crate) history_queues: usize,
     pub(crate) log_bytes: usize,
     /// The part of `log_bytes` that is in logs which are no cheaper to send than a snapshot.
     pub(crate) surplus_log_bytes: usize,
     pub(crate) change_log_bytes: usize,
     pub(crate) index_bytes: usize,
-    /// The pins of snapshots for clients.
+    /// The old data that is kept for clients' snapshots.
     pub(crate) cut_bytes: usize,
-    /// The pins of backups.
+    /// The old data that is kept for running backups.
     pub(crate) pinned_bytes: usize,
     pub(crate) reservation_bytes: usize,
     /// What the records take beyond `bytes`, see [`Records::overhead_bytes`].
     pub(crate) overhead_bytes: usize,
-    /// The replicas that have work left for later slices.
+    /// The number of replicas that still have to finish a large entry in the background, such as storing a deletion's
+    /// tombstones.
     pub(crate) unsettled: usize,
-    /// The replicas that a restore of the ring is loading.
+    /// The number of replicas that are being loaded from a backup.
     pub(crate) restoring: usize,
 }
 
 /// This node's replica of a partition.
 #[derive(Debug)]
 pub struct Partition {
+    // The replicated state, and what is derived from it.
     /// The partition's id.
     pub id: PartitionId,
     /// The Multi-Paxos log.
     pub log: Replica<Command>,
     /// The state that results from applying the log.
     pub records: Records,
-    /// Where those records came from.
+    /// Whether the records were built independently or copied from another replica, whose damage they may share.
     pub provenance: Provenance,
+    /// The secondary indexes over the records' values.
     pub(crate) indexes: Indexes,
+
+    // The state of the submodules.
     pending: PendingRequests,
     /// When this replica was last known to be current.
     pub(crate) freshness: Freshness,
+    /// The hash of the records that the leader has asked for, to compare the replicas.
     pub(crate) hashing: Hashing,
+    /// When the events of the history were applied here.
     event_ages: EventAges,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
+
+    // This node's leadership, and the sending of its entries.
     /// When this node's last term as the leader ended. During a term it is in the far future.
     pub(crate) led_until: Option<Time>,
     /// Whether entries were proposed and not sent yet.
@@ -254,28 +291,36 @@ pub struct Partition {
     pub(crate) trace: Option<Trace>,
     /// Whether entries were sent since the leader last checked for lagging members.
     pub(crate) sent_since_tick: bool,
+
+    // Measurements for the node's totals.
     /// This partition's contribution to the node's total usage.
     pub(crate) counted: ReplicaUsage,
     /// The operations on collections that this leader has received since the load was last measured.
     pub(crate) collection_operations: u64,
-    /// Whether the journal lists this replica as having an unwritten vote.
+
+    // What is still to be written to the WAL.
+    /// Whether the replica is in the journal's `dirty` list: it has a promise or a vote that is not written yet.
     pub(crate) is_dirty: bool,
-    /// Whether the journal lists this replica as having an unwritten decided index.
+    /// Whether it is in the `lazy` list: only its decided index is unwritten, which is worth no sync of its own.
     pub(crate) is_lazy: bool,
     /// The last batch with a record of this replica.
     pub(crate) written_in: u64,
+
+    // What limits or stops writes.
     /// The approximate size of the entries that were proposed here and not applied yet.
     proposed_bytes: usize,
+    /// The estimated work of those entries.
     undecided: UndecidedWork,
     /// The size of all entries that this replica has applied.
     pub(crate) applied_bytes: usize,
-    /// The bytes that may be written, while writes are throttled so that the transfer of the last copy finishes.
+    /// Set while writes are throttled, so that a transfer of the partition's only remaining copy can catch up with them: the
+    /// bytes that may still be written.
     pub(crate) write_credit_bytes: Option<usize>,
     /// Whether an invariant was violated. The replica then neither votes nor serves.
     pub(crate) is_stopped: bool,
 }
 
-/// What handling an attempt has left for the next flush.
+/// What the node still has to send for an attempt. It does so later, for many attempts together.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AttemptEffect {
     /// An entry has to be replicated.
@@ -370,7 +415,7 @@ impl Partition {
         }
     }
 
-    /// The number of pending operations, excluding parked watches.
+    /// The number of pending operations that count against `waiting_per_partition_max`. Watches are not among them.
     pub(crate) fn waiting(&self) -> usize {
         self.pending.reads.len()
             + self.pending.proposals.len()
@@ -388,17 +433,19 @@ impl Partition {
         op: PartitionOp,
     ) -> AttemptEffect {
         let is_closed = self.records.is_restoring() && !is_served_during_restore(&op);
-        // A backup's second read must get through to a partition that its hold has filled.
+        // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
         let is_full =
             self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
         if is_closed || is_full {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             return AttemptEffect::Nothing;
         }
+        // Count the operations on collections, for the measurement of load.
         let is_edit = matches!(&op, PartitionOp::Execute(_, action) if action.edit().is_some());
         if is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex) {
             self.collection_operations += 1;
         }
+        // A transaction's read `wants_point`: it also returns the log position at which it was served.
         match op {
             PartitionOp::Read(key) => {
                 let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX, started_us: None };
@@ -456,8 +503,11 @@ impl Partition {
         }
     }
 
-    /// Whether this action may create a collection whose revision 1 would count as compacted. That happens after an edit has
-    /// left a new collection empty, which drops it at revision 1. `Command::KeepFirstRevision` undoes that effect.
+    /// Whether this action has to be preceded by `Command::KeepFirstRevision`.
+    ///
+    /// A new collection starts with all revisions compacted up to the highest one of any dropped collection. An edit that
+    /// leaves a new collection empty drops it at revision 1, so later collections could not be read at revision 1, although
+    /// nothing was lost. Old logs depend on that effect, so a separate command undoes it.
     fn may_compact_first_revision(&self, action: &Action) -> bool {
         let edited = action.edit().map(|(collection, _)| collection);
         let Some(collection) = edited.or(action.admin_step().map(|(collection, _)| collection)) else {
@@ -468,6 +518,7 @@ impl Partition {
         dropped == Some(1) || dropped == Some(0) && self.proposed_bytes > 0
     }
 
+    /// Appends a command to the log, and registers `caller` for its result. During a hold, the command is queued instead.
     fn propose(&mut self, ctx: &mut Context, caller: AttemptCaller, command: Command) -> AttemptEffect {
         // Deferred releases of key locks go first, so that this entry does not meet those locks.
         self.propose_finishes(ctx);
@@ -476,6 +527,7 @@ impl Partition {
             return AttemptEffect::Nothing;
         }
         let proposal_key = ProposalKey::of(&command);
+        // The amplification is what a command may add to the data beyond its own size, as a patch that copies does.
         let bytes = command.size_bytes() + command.amplification_bytes();
         // If a proposal with this key is still undecided, the caller waits for that entry instead of adding another.
         if let Some(key) = proposal_key
@@ -483,6 +535,7 @@ impl Partition {
         {
             return AttemptEffect::Nothing;
         }
+        // `recorded_bytes` is what the command's events will take beyond its own size.
         let (work_bytes, recorded_bytes) = if let Command::Execute { action, .. } = &command {
             (self.expected_work_bytes(action), self.records.recorded_bytes(action))
         } else {
@@ -495,6 +548,7 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
+        // If the gateway's vote and the leader's form a quorum, the news of the leader's sync lets it decide the entry itself.
         if is_awaited && ctx.journal.is_some() {
             self.log.announce_to(caller.node.id, index);
         }
@@ -559,8 +613,10 @@ impl Partition {
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
         let mut work_bytes = 0;
         let mut have_locks_changed = false;
+        // The budget for updating indexes in this call. Keys beyond it are indexed later.
         let mut index_steps = ctx.config.settle_steps();
         while let Some((index, entry)) = self.log.next_decided() {
+            // The records now reflect exactly the entries before this one, which may be the state that the leader wants hashed.
             self.hash_if_due(index - 1);
             let EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
@@ -679,7 +735,8 @@ fn is_final(answer: &CommandResult) -> bool {
     !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
 }
 
-/// Whether a partition that a restore has closed still accepts this operation.
+/// Whether a partition that is being restored from a backup still accepts this operation. It serves the restore itself, and the
+/// *ring collection*, a hidden one with the cluster's settings.
 fn is_served_during_restore(op: &PartitionOp) -> bool {
     if let PartitionOp::Execute(_, action) = op {
         action.restores_partition() || action.edits_ring_collection()
@@ -701,11 +758,12 @@ fn learns_result_locally(
     answer: &CommandResult,
 ) -> bool {
     let Command::Execute { action, .. } = command else { return false };
+    // A repeated or a traced attempt always gets a reply.
     let may_learn = caller.attempt == 1 && !caller.is_traced;
     // Gateways take only these results from their replicas.
     let is_one_step = matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
-    let is_taken = is_one_step || action.accesses().is_some();
-    may_learn && is_taken && is_final(answer) && log.is_learnt_by(caller.node.id, index)
+    let is_taken_locally = is_one_step || action.accesses().is_some();
+    may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(caller.node.id, index)
 }
 
 /// Whether an action only replaces the record of the ring's layout, which is no client data.

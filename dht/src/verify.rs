@@ -1,10 +1,15 @@
 //! Compares the replicas of each partition, in the background and for `kvnode verify`, and repairs those that differ.
 //!
-//! Bad memory or a bug can change one replica without any error. To find that, the members hash each *slice*, a bounded part of
-//! the state. A *witness* is a replica that cannot have got its damage from another one (see `witnesses`). A *verdict* orders
-//! the replicas outside the majority to be discarded and copied again. A difference without such a majority is a *dispute*.
+//! Bad memory or a bug can change one replica without any error. To find that, the partition's leader has all members hash
+//! their state, one bounded *slice* at a time. That needs no log entry and no copy of the state. If hashes differ, the members
+//! list the slice's items. The leader then sends a *verdict*, which orders the replicas outside the majority to be discarded
+//! and copied again.
 //!
-//! The leader drives the comparison, slice by slice. It needs no log entry and no copy of the state.
+//! A replica that was copied from another one may have inherited its damage, so the two count as one *witness*. For example, A
+//! and B agree, and C differs. If all three are independent, C is repaired. If B is a copy of A, one witness stands against
+//! one. That is a *dispute*, which lasts until an operator chooses a replica.
+//!
+//! This file only passes requests, messages and timeouts to the submodules that do the work.
 //!
 //! Invariants:
 //! 1. Only hashes of the same slice at the same log index are compared.
@@ -40,10 +45,15 @@ use survey::VerifySurveys;
 /// This node's part in the comparison of replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Verifier {
+    /// At every node: the differences that were found anywhere in the ring.
     pub(crate) alarms: Alarms,
+    /// As a leader: the comparisons of its partitions.
     comparisons: Comparisons,
+    /// The check of this node's files that `kvnode verify` asks for.
     pub(crate) disk: DiskChecks,
+    /// As a member: the leaders' requests for hashes and lists of items.
     requests: SliceRequests,
+    /// As the node that `kvnode verify` polls: the *surveys*, each of which asks all nodes for their progress.
     surveys: VerifySurveys,
 }
 
@@ -52,12 +62,12 @@ fn is_active(ctx: &Context) -> bool {
 }
 
 impl Verifier {
-    /// Starts or continues a verification, and replies with its progress.
+    /// Handles one poll of `kvnode verify`, and replies with the progress. `run` is the same in all polls of one verification.
     pub(crate) fn on_request(&mut self, ctx: &mut Context, id: RequestId, run: u64) {
         self.surveys.begin(ctx, id, run);
     }
 
-    /// Passes an operator's choice to the partition's leader, whichever node that is.
+    /// Broadcasts an operator's choice of the replica to keep in a dispute, so that it reaches the partition's leader.
     pub(crate) fn on_choice(ctx: &mut Context, id: RequestId, partition: PartitionId, node: NodeId) {
         Alarms::announce(ctx, &VerifyMessage::Keep { partition, node });
         ctx.reply(id, Reply::Ok);
@@ -88,6 +98,7 @@ impl Verifier {
             VerifyMessage::Listed { round, listing } => {
                 self.comparisons.on_listed(ctx, from.id, round, listing)
             }
+            // The leader has found copies at this node to be right, so they count as witnesses of their own from now on.
             VerifyMessage::Confirmed(rounds) => member::on_confirmed(ctx, replicas, from.id, &rounds),
             VerifyMessage::Report(report) => self.alarms.on_report(ctx, report),
             VerifyMessage::Verdict(verdict) => self.alarms.on_verdict(ctx, replicas, from.id, verdict),
@@ -103,7 +114,7 @@ impl Verifier {
             // count.
             VerifyMessage::Survey { survey, run } => {
                 let since = self.surveys.start_of(ctx.now, run);
-                // Only a node with a data directory has a journal, and files to check.
+                // Only a node with a data directory has files to check. `journal` is the state of its write-ahead log.
                 if ctx.journal.is_some() {
                     let state = self.disk.demand(ctx, since);
                     ctx.send(from, VerifyMessage::DiskProgress { survey, state }.into());

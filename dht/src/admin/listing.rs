@@ -1,7 +1,9 @@
-//! Lists the collections of a ring. Each member reports those in the partitions that it leads or has just led, and in its
-//! partitions that have no live leader.
+//! Answers a request to list all collections of the cluster (the *ring*).
 //!
-//! A *collection* is a named set of ordered keys in one partition, so no single node has to know all of them.
+//! A *collection* is a named set of ordered keys in one partition, so no single node knows all of them. The node that gets the
+//! request asks every member (`Listings::begin`). Each member reports the collections in the partitions that it leads or has
+//! just led, and in its partitions that have no live leader (`local_listing`). The first node merges the replies into one
+//! *listing*.
 //!
 //! Invariants:
 //! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.
@@ -27,13 +29,14 @@ const MEMBERS_MAX: usize = 256;
 /// The most bytes of collections' names in one member's reply.
 const NAME_BYTES_MAX: usize = 2 << 20;
 
+/// A listing that waits for the members' replies.
 #[derive(Debug)]
 struct PendingListing {
     id: RequestId,
     deadline: Time,
     awaited: BTreeSet<NodeId>,
     listed: CollectionListing,
-    /// The sums of the members' rates.
+    /// The operations per second on each collection. Each member counts those of its own clients, so this is their sum.
     rates: BTreeMap<Key, u64>,
 }
 
@@ -66,10 +69,12 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
     // During an election there is no leader, and a listing that claimed to be complete would miss the partition's
     // collections.
     let is_leaderless = |p: &Partition| p.log.leader().is_none_or(|leader| !ctx.member(leader.id).is_live());
+    // A former leader reports too, because its successor may have replied before it was elected.
     let reported = replicas.iter().filter(|p| {
         p.log.is_leader() || has_just_led(ctx, p) || (p.log.is_member(&ctx.process) && is_leaderless(p))
     });
     let collections = reported.flat_map(|p| summaries(ctx, p));
+    // `former_collections` are those of the partitions that this node led until they moved away a moment ago.
     for collection in collections.chain(replicas.former_collections().cloned()) {
         name_bytes += collection.name.as_bytes().len();
         if listed.collections.len() >= COLLECTIONS_MAX || name_bytes > NAME_BYTES_MAX {
@@ -82,7 +87,8 @@ pub(crate) fn local_listing(ctx: &Context, replicas: &Replicas, rates: &Collecti
 }
 
 impl Listings {
-    /// Starts a listing. Unless all partitions have a quorum, a collection may be known only to members that are down.
+    /// Starts a listing from this node's own part, `local`. `has_quorums` says whether all partitions have a quorum. If not, a
+    /// collection may be known only to members that are down, and the listing counts as incomplete.
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
@@ -128,6 +134,7 @@ impl Listings {
             let sum = pending.rates.entry(name).or_default();
             *sum = sum.saturating_add(rate);
         }
+        // Members that are down are not waited for. The listing then says that it is incomplete.
         if !pending.awaited.iter().any(|id| ctx.member(*id).is_live()) {
             self.finish(ctx, listing);
         }

@@ -1,4 +1,5 @@
-//! Counts the operations of this node's clients for each collection.
+//! Measures how many operations per second this node's clients run on each collection (a named key space). The list of
+//! collections that operators see adds up these rates from all nodes (`admin::listing`).
 //!
 //! Invariant: its memory is bounded, whichever names clients use.
 
@@ -17,8 +18,10 @@ const NAME_BYTES_MAX: usize = 512;
 
 #[derive(Debug, Default)]
 pub(crate) struct CollectionRates {
+    /// The operations in the current window, by the collection's name.
     counts: BTreeMap<Key, u64>,
     window_start: Time,
+    /// The operations per second in the previous window.
     rates: Vec<(Key, u64)>,
 }
 
@@ -48,6 +51,8 @@ impl CollectionRates {
         }
     }
 
+    /// Counts a range read. A count of a single key is left out, because that is how the server reads a collection's revision
+    /// for itself.
     pub(crate) fn count_range(&mut self, name: &Key, range: &RangeQuery) {
         let reads_only_revision =
             range.projection == Projection::Count && range.span.until == RangeEnd::SingleKey;

@@ -1,7 +1,8 @@
-//! Whether a capability can be used with one peer, or in the ring's logs.
+//! Tells whether this node may use a newer message or command, in a cluster (*ring*) whose nodes may run different releases.
 //!
-//! A *capability* is something that a release has added, such as a message or a logged command (`messages::compat`). Two nodes
-//! can use what their negotiated peer protocol has. The ring's *feature level* says what all members support.
+//! A *capability* is something that a release has added (`messages::compat`). Some only need both nodes to have it, which the
+//! protocol version of their handshake shows. Others, such as commands in the replicated logs, need every member. Those wait
+//! until the upgrade is finished, which raises the ring's *feature level*.
 
 use super::Context;
 use messages::compat::Capability;

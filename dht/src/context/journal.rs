@@ -1,10 +1,14 @@
-//! The journal of a durable node: the batch that is being collected, the batch that is being synced, and the
-//! effects that wait for each.
+//! The journal: what a node with a data directory is about to write to its write-ahead log (WAL), and the outputs that must
+//! wait until that is on disk. The protocols add to it, and `crate::durability` turns it into writes. It does no IO itself.
 //!
-//! A *batch* is what one sync adds to the write-ahead log (WAL). An *effect* is an output of the core, such as a message. A
-//! *stream* is a replica's snapshot, written to the WAL in chunks. A *checkpoint* completes it with the state of the replica's
-//! Paxos log, after which the replica needs nothing from before the first chunk. A *pin* keeps the WAL from being deleted from
-//! that position on.
+//! A *batch* is what one sync adds to the WAL. One batch is being collected while the one before it is being synced. An
+//! *effect* is an output of the node, such as a message. For example, a replica accepts an entry while batch 7 is being synced.
+//! The entry goes into batch 8, and the vote waits in `next.held`. That moves to `in_flight` when batch 8 is issued, and to
+//! `released` when it is synced.
+//!
+//! All replicas share the WAL. So that its old part can be deleted, each replica is written again from time to time. A *stream*
+//! is such a snapshot, written in chunks. A *checkpoint* completes it with the state of the replica's Paxos log, after which
+//! the replica needs nothing from before the first chunk. Its *pin* keeps the WAL from being deleted from that position on.
 //!
 //! Invariants:
 //! 1. A promise or vote is released only when the batch with its replica's state at that time is synced.
@@ -54,7 +58,7 @@ impl StreamKind {
         if stream & 1 == 0 { StreamKind::Local } else { StreamKind::Incoming }
     }
 
-    /// A stream id of this kind. `unique` is not 0.
+    /// A stream id of this kind. `unique` must not be 0, because the id 0 marks a replica whose data is damaged.
     pub(crate) fn id(self, unique: u64) -> u64 {
         unique << 1 | u64::from(self == StreamKind::Incoming)
     }
@@ -67,43 +71,54 @@ pub(crate) struct Completion {
     pub(crate) points: Vec<(PartitionId, SyncPoint)>,
     /// The effects that wait for the sync.
     pub(crate) held: Vec<Effect>,
+    /// Whether all effects wait for this batch (invariant 2).
     pub(crate) has_barrier: bool,
 }
 
 /// The write state of a durable node.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
+    // The batch that is being collected, and `next`, which is what waits for it.
     /// The start of the batch that is being collected.
     pub(crate) head: WalPosition,
     pub(crate) records: Vec<WalRecord>,
     pub(crate) next: Completion,
     /// The approximate size of the entries and chunks that the next batch will hold.
     pub(crate) batch_bytes: usize,
-    /// For each replica with expensive commands, the work of applying its log since its last checkpoint.
+    /// For each replica with expensive commands, the cost of applying its log since its last checkpoint. Too much of it would
+    /// slow a restart, and so causes a new checkpoint.
     pub(crate) replay_work: BTreeMap<PartitionId, usize>,
+
+    // The batches that were issued.
     /// The batch that is being synced, and when it was issued.
     pub(crate) in_flight: Option<(Completion, Time)>,
     /// The effects whose batch is synced, and which the driver has yet to take.
     pub(crate) released: VecDeque<Effect>,
     /// How long recent syncs took. It follows a slower sync at once, and faster ones gradually.
     pub(crate) sync_latency: Duration,
+
+    // State that has changed, and is put into records only when the batch is built.
     /// Replicas with unwritten state that a promise or a vote depends on.
     pub(crate) dirty: Vec<PartitionId>,
     /// Replicas of which only the decided index was unwritten. It usually goes into the record of their next entries.
     pub(crate) lazy: Vec<PartitionId>,
     /// Whether the next batch has to include the `lazy` replicas.
     pub(crate) is_lazy_due: bool,
+    /// Whether the next batch has to include the state of the node itself, which belongs to no replica.
     pub(crate) has_node_changed: bool,
     /// Whether the node has stopped for good and issued its last batch.
     pub(crate) is_closed: bool,
-    /// The checkpoint that is being written in steps.
+
+    // Checkpoints and pins.
+    /// The stream of one of this node's replicas that is being written over several batches.
     pub(crate) rewrite: Option<Stream>,
+    /// The pin of each replica. `pins_by_age` has the same pairs, oldest first.
     pins: BTreeMap<PartitionId, WalPosition>,
     pins_by_age: BTreeSet<(WalPosition, PartitionId)>,
 }
 
 impl Journal {
-    /// Stores the node's state, and holds back all effects until it is synced.
+    /// Has the next batch include the node's own state, and holds back all effects until it is synced (invariant 2).
     pub(crate) fn barrier(&mut self) {
         self.has_node_changed = true;
         // A closed journal issues no further batch, so nothing would release the effects.
@@ -130,6 +145,7 @@ impl Journal {
         if self.records.is_empty() { self.head.batch - 1 } else { self.head.batch }
     }
 
+    /// Names a stream that starts in the batch that is being collected. Nothing is written yet.
     pub(crate) fn open_stream(&self, partition: PartitionId, kind: StreamKind, unique: u64) -> Stream {
         Stream { partition, id: kind.id(unique), start: self.head }
     }
@@ -155,6 +171,7 @@ impl Journal {
         log: &mut Replica<Command>,
         records: &mut Records,
     ) {
+        // This stream supersedes an unfinished one of the same replica.
         if let Some(open) = self.rewrite.filter(|s| s.partition == stream.partition) {
             records.end_snapshot(snapshot_id(open));
         }
@@ -165,7 +182,7 @@ impl Journal {
         self.write_checkpoint(stream, log);
     }
 
-    /// Drops a replica. Its removal index is part of the node's state.
+    /// Drops a replica. The node's own state is written too, because it records the log index at which the replica was removed.
     pub(crate) fn write_removal(&mut self, partition: PartitionId) {
         self.records.push(WalRecord::Remove { partition });
         self.has_node_changed = true;
@@ -173,7 +190,8 @@ impl Journal {
         self.pin(partition, None);
     }
 
-    /// Drops all replicas. Ballots start over in the next ring, so the votes in flight must not count there.
+    /// Drops all replicas, because the node gives up its cluster. Ballots start over in the next one, so the votes in flight
+    /// must not count there.
     pub(crate) fn write_clear(&mut self) {
         self.records.push(WalRecord::Clear);
         self.barrier();
@@ -207,7 +225,8 @@ impl Journal {
     }
 }
 
-/// The id under which the records produce a stream's chunks. It differs from those of snapshot transfers.
+/// The id under which `Records` produces a stream's chunks. The bits are inverted, so that it differs from the ids of the
+/// snapshots that are being sent to other nodes.
 pub(crate) fn snapshot_id(stream: Stream) -> u64 {
     !stream.id
 }

@@ -1,4 +1,9 @@
-//! The timeouts that follow from the measured round trips and the failure detector's settings.
+//! The protocols' timeouts, in one table. A caller names what it waits for with a [`Timing`], and gets the duration from
+//! `Context::timeout`.
+//!
+//! Most timeouts are a base that is enough on a local network, plus the measured round trips that the exchange needs. So the
+//! same settings work on slow links. A variant with a `NodeId` uses the round trip to that node, and most others use that to
+//! the farthest member of the cluster (the *ring*).
 
 use super::Context;
 use core::time::Duration;
@@ -17,9 +22,9 @@ pub(crate) enum Timing {
     AdminRound,
     /// A reply that needs a round trip to a leader and one to a quorum. The third is for a lost packet.
     Reply,
-    /// The same three round trips for a gateway's attempt at this node.
+    /// The same three round trips for one try of a client's operation that is forwarded to this node.
     Attempt(NodeId),
-    /// A leadership check for many partitions, before they ask for votes one by one.
+    /// The first few followers' confirmations that this node still leads many partitions, before more are asked.
     LeadershipCheck,
     /// A transfer of leadership, before it is tried again.
     LeaderTransfer(NodeId),
@@ -27,32 +32,35 @@ pub(crate) enum Timing {
     Reconfiguration,
     /// A failover and the gossip of its result, which takes another round whenever a ring doubles beyond six members.
     Failover,
-    /// The use of a relay, before the direct link is reported as broken.
+    /// How long messages travel through a third node, before the direct link is reported as broken.
     BrokenLink,
     /// The silence of a member, before an operator may remove it.
     Death(NodeId),
-    /// The pause between two greetings that other traffic has caused.
+    /// The least pause between two greetings, in which nodes exchange their versions and state, if other traffic causes them.
     Greeting(NodeId),
     /// The next chunk of a snapshot, or its ack.
     SnapshotChunk(NodeId),
-    /// The lookup of a joining node, before it starts its own Chord ring, which merges later.
+    /// The answer to a joining node's lookup in Chord, the routing overlay. Without one, it starts its own overlay, which
+    /// merges later.
     ChordJoin,
-    /// The turn of each node that could bootstrap a lost ring again, in the order of their ids.
+    /// The time that each node gets to found a lost ring again, before the next one in the order of their ids may.
     BootstrapTurn,
-    /// The news that the other members are leaving too.
+    /// At a leaving node, the news that the other members are leaving too. Until then it admits no joining node.
     LeaveNotice,
-    /// The operations that are on their way to a node which has handed its replicas over.
+    /// The operations that are still on their way to a leaving node which has handed its replicas over, before it exits.
     LeaveLinger,
     /// The same for a stopping node, which also has to learn which others are stopping.
     StopLinger,
-    /// The leadership check before an expiry, if the quorum was there all the time.
+    /// The check that this node still leads, before it expires keys or leases. A longer check suggests that the quorum was
+    /// gone.
     ExpiryCheck,
-    /// The repetition of a lost renewal.
+    /// The repetition of a lease renewal that was lost while the quorum was gone. Expiries pause for this long.
     Renewal,
     /// The wait of an older transaction, before it aborts the holder of a lock. Most holders finish sooner.
     /// A deadlock lasts this long, so neither a stall nor one slow member may prolong it.
     Wound,
-    /// A freshness check, with the entries that its replies name. The next check replaces it.
+    /// A check that this node's replicas are current, and the arrival of the entries that they lack. The next check replaces
+    /// it.
     Freshness,
 }
 
@@ -60,12 +68,14 @@ impl Context {
     /// How long to wait: the time that is enough on a local network, and the round trips that are needed.
     pub(crate) fn timeout(&self, timing: Timing) -> Duration {
         let (config, farthest, ms) = (&self.config, self.round_trip_max(), Duration::from_millis);
+        // `for_retries` caps a round trip, since the estimate of a broken link can stay high, and an early retry does no harm.
         let to = |id| self.round_trip(id);
         let gossip_rounds = || (self.members.in_ring().count() / 6).max(1).ilog2();
         match timing {
             Timing::AdminReply => ms(700) + farthest * 4,
             Timing::AdminRound => ms(2000) + farthest * 4,
             Timing::Reply => config.attempt_timeout + for_retries(farthest) * 3,
+            // If this node is the leader itself, it still needs a quorum, which may include the farthest member.
             Timing::Attempt(id) => for_retries(if id == self.me.id { farthest } else { to(id) }) * 3,
             Timing::LeadershipCheck => ms(20) + farthest,
             Timing::LeaderTransfer(id) => ms(500) + to(id) * 2,

@@ -1,8 +1,12 @@
-//! The gateway's side of opening a snapshot or a link: it repeats the request until the coordinator has taken a cut.
+//! Holds clients' requests for a snapshot or a backup at the node that received them (the *gateway*), and repeats each to the
+//! coordinator until it has taken a cut or the deadline has come.
 //!
 //! A *cut* is the states that all partitions had at one instant. One node, the *coordinator*, takes the cuts, so that many
-//! requests can share one. A *snapshot* is a client's view of a cut, and its *reader* is the random number of its request. A
-//! *link* is a full or an incremental backup in a chain of backups.
+//! requests can share one. A *snapshot* is a client's view of a cut. A *link* is a full or an incremental backup in a chain of
+//! backups. Each request gets a random number, which for a snapshot is called its *reader*.
+//!
+//! For example, `begin` sends `Open`, and the coordinator answers that a partition has no leader (`on_waiting`). `Open` is sent
+//! again every 250 ms. Either a cut succeeds (`on_opened`), or the client gets that last obstacle as its reply at the deadline.
 
 use super::{READERS_MAX, send};
 use crate::context::Context;
@@ -21,21 +25,25 @@ pub(super) const REPEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// The most links that wait at one node.
 pub(super) const LINKS_MAX: usize = 8;
 
+/// A request that waits for a cut.
 #[derive(Debug)]
 struct Opening<T> {
     request: RequestId,
     /// A snapshot's TTL and user, or the position from which a link starts.
     terms: T,
     deadline: Time,
+    /// Why no cut was taken yet. It is `NoLeader` until the coordinator names a reason.
     obstacle: CutObstacle,
 }
 
-/// The requests that wait for a cut, by reader or by the number of a link's request.
+/// The requests that wait for a cut, by their random numbers.
 #[derive(Debug, Default)]
 pub(super) struct Openings {
+    /// The requests for snapshots.
     waiting: BTreeMap<u64, Opening<ClientSnapshotTerms>>,
-    /// Each with the position from which its delta starts.
+    /// The requests for links. An incremental one has the position in the chain after which it saves the changes.
     links: BTreeMap<u64, Opening<Option<ChainPosition>>>,
+    /// When all requests are next repeated.
     wake_at: Option<Time>,
 }
 
@@ -45,6 +53,7 @@ fn coordinator(ctx: &Context) -> NodeRef {
     best.filter(|node| ctx.member(node.id).is_responsive()).unwrap_or(ctx.me)
 }
 
+/// The error for a link that this obstacle has held up until its deadline.
 fn link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
     match obstacle {
         CutObstacle::Pause | CutObstacle::Changed => BackupError::NoConsistentCut,
@@ -57,9 +66,10 @@ fn link_error(ctx: &Context, obstacle: CutObstacle) -> BackupError {
 }
 
 impl Openings {
+    /// Starts to open a snapshot, unless too many requests wait.
     pub(super) fn begin(&mut self, ctx: &mut Context, request: RequestId, terms: ClientSnapshotTerms) {
-        // A user may have only a share of the open cuts. If that share is used up, the user's requests must not fill the queue,
-        // so they leave half of it to other users.
+        // A user may have only a share of the open cuts. A user who has used up that share must not fill the queue with
+        // requests that cannot proceed, and so is turned away once the queue is half full.
         let waits_for_share = |o: &Opening<ClientSnapshotTerms>| {
             o.terms.user == terms.user && o.obstacle == CutObstacle::ShareUsed
         };
@@ -76,6 +86,7 @@ impl Openings {
         send(ctx, coordinator(ctx), CutMessage::Open(reader, terms));
     }
 
+    /// Starts to open a link, unless too many wait.
     pub(super) fn begin_link(&mut self, ctx: &mut Context, request: RequestId, since: Option<ChainPosition>) {
         if self.links.len() >= LINKS_MAX {
             return ctx.reply(request, Reply::Backup(Box::new(Err(BackupError::Failed(Failure::Busy)))));
@@ -88,6 +99,7 @@ impl Openings {
     /// Gives a request its number and its deadline, and starts the repetitions.
     fn prepare<T>(&mut self, ctx: &mut Context, request: RequestId, terms: T) -> (u64, Opening<T>) {
         self.wake_at = Some(self.wake_at.unwrap_or(ctx.now + REPEAT_INTERVAL));
+        // `ctx.waited` is how long the request has already been queued in this process.
         let deadline = ctx.now + ctx.config.operation_deadline.saturating_sub(ctx.waited);
         (ctx.rng.next_u64(), Opening { request, terms, deadline, obstacle: CutObstacle::NoLeader })
     }
@@ -98,7 +110,7 @@ impl Openings {
         }
     }
 
-    /// Ends the wait of a link, if it still waits.
+    /// Removes a link's request whose cut was taken, and returns it so that the caller can start the backup.
     pub(super) fn take_link(&mut self, number: u64) -> Option<(RequestId, Option<ChainPosition>)> {
         let opening = self.links.remove(&number)?;
         self.stop_if_idle();
@@ -118,6 +130,7 @@ impl Openings {
         self.links.entry(reader).and_modify(|opening| opening.obstacle = obstacle);
     }
 
+    /// Repeats the requests. One whose deadline comes before the next repetition is answered now, so that no reply is late.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
         if self.wake_at.take_if(|at| *at <= ctx.now).is_none() {
             return;

@@ -1,17 +1,18 @@
-//! Limits the large writes that a gateway has in flight in each partition.
+//! Limits the large writes that a *gateway*, the node that forwards its clients' requests to the leaders, has in flight in each
+//! partition.
 //!
-//! The *window* is the first `window_bytes` of a partition's queue, and the writes that start within it are sent. A write's
-//! *slot* is its place in the gateway's table of pending operations.
+//! A leader turns away what exceeds its limit on undecided entries. Sending megabytes only to have them rejected would crowd
+//! out the entries that it waits for, so large writes queue here instead, in the order of their arrival.
 //!
-//! A leader turns away what exceeds its limit on undecided entries. Sending megabytes only to have them rejected would
-//! crowd out the entries that it waits for, so large writes queue here instead, in the order of their arrival.
+//! The *window* is the first `window_bytes` of a partition's queue, and the writes that start within it are sent. For example,
+//! three writes of 3 MiB enter a window of 4 MiB. The first two are sent at once, and the third when one of those has ended.
 
 use ring::PartitionId;
 use std::collections::{BTreeMap, VecDeque};
 
 #[derive(Debug)]
 struct LargeWrite {
-    /// A write keeps its slot when it gets a new id.
+    /// The write's place in the gateway's table of pending operations. Unlike the operation's id, it never changes.
     slot: usize,
     size_bytes: usize,
 }
@@ -34,7 +35,7 @@ impl Windows {
         count_within(writes, window_bytes) == writes.len()
     }
 
-    /// Removes a write that has ended, and returns those that may be sent in its place.
+    /// Removes a write that has ended, and returns the slots of those that may be sent in its place.
     pub(super) fn leave(&mut self, partition: PartitionId, slot: usize, window_bytes: usize) -> Vec<usize> {
         let Some(writes) = self.0.get_mut(&partition) else { return Vec::new() };
         let Some(position) = writes.iter().position(|write| write.slot == slot) else { return Vec::new() };

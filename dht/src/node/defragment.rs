@@ -1,7 +1,8 @@
-//! Takes a pass of [`store::defragment`] through all replicas of a node.
+//! Defragments the memory of all replicas of a node, one partition after the other (see [`store::defragment`]).
 //!
-//! A *pass* offers the heap blocks of all keys and values to the allocator's `Heap`, which has some of them moved so that
-//! half-empty pages can be freed. It runs in steps, and a cursor keeps its place between them.
+//! Deletions leave the allocator's pages half empty. A *pass* shows the allocation of every key and value to a `Heap`, which
+//! says whether to move it so that its page can be freed. The event loop runs a pass in short steps, and keeps a cursor between
+//! them.
 
 use super::DhtNode;
 use ring::PartitionId;
@@ -16,7 +17,8 @@ pub struct DefragmentCursor {
 }
 
 impl DhtNode {
-    /// Offers blocks to `heap` until it ends the step. Returns whether the pass is complete. It causes no effect.
+    /// Continues the pass until `heap` says that this step has done enough. Returns whether the pass is complete. It sends no
+    /// message and changes no data.
     pub fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool {
         while self.ctx.partitions.contains(cursor.partition) {
             if let Some(p) = self.replicas.get_mut(cursor.partition)

@@ -1,11 +1,12 @@
-//! Defers the `FinishTx` entries of committed transactions, so that they share the messages and syncs of the leader's next
-//! entry.
+//! Lets a partition's leader defer the `FinishTx` entry of a committed transaction, so that it shares the messages and the disk
+//! sync of the leader's next entry.
 //!
-//! A *finish* is the last step of a transaction in a partition. It releases the transaction's key locks, and applies the new
-//! values that are stored in them, the *write intents*.
+//! A transaction locks its keys in each partition, and stores the new values in the locks as *write intents*. After the commit,
+//! the node that coordinates it replies to the client and sends each partition a *finish*, which applies the intents and
+//! releases the locks. So no client waits for a finish.
 //!
-//! No client waits for a `FinishTx`, and the leader treats a deferred one like one that it has proposed. `replication::finishes`
-//! bounds the delay.
+//! For example, a finish arrives at an idle leader and is deferred. When a put arrives, the finish is proposed first, and both
+//! entries travel together. If nothing arrives, `replication::finishes` has it proposed at its due time.
 //!
 //! Invariants:
 //! 1. Only a commit is deferred, so a read of one of its keys is answered at once, from the write intent.
@@ -18,6 +19,7 @@ use messages::message::PartitionOp;
 use ring::Time;
 use store::{Command, TxId};
 
+/// A finish that is not proposed yet. `caller` is the coordinator's request, which is answered once the entry is applied.
 #[derive(Debug)]
 pub(super) struct DeferredFinish {
     pub(super) caller: AttemptCaller,
@@ -35,12 +37,13 @@ impl Partition {
         tx: TxId,
         due: Time,
     ) -> bool {
+        // The finish is urgent if its sender says so, if it is traced, or if requests are queued for locks.
         let is_awaited = caller.waits_for_locks || caller.is_traced || self.pending.locks.len() > 0;
-        // A TTL starts when its intent is applied, and a locked key does not expire.
+        // A delay would prolong TTLs: a TTL starts when its intent is applied, and a locked key does not expire.
         let delays_ttl = !self.records.expiring().is_empty()
             || self.records.locks().any(|(_, lock)| lock.intent.ttl_ms().is_some());
-        // The finish has to be proposed on demand (invariant 2). A backup's hold, a change of members, a restore or a full
-        // queue could prevent that.
+        // It must be possible to propose the finish at any moment (invariant 2). That is not so while a backup holds new
+        // entries back, a change of members has sealed the log, a restore runs, or the queue of requests is full.
         let is_log_open = !self.pending.holds.is_active()
             && !self.log.is_sealed()
             && !self.records.is_restoring()
@@ -50,6 +53,7 @@ impl Partition {
             return false;
         }
         self.pending.finishes.push(DeferredFinish { caller, tx, due });
+        // The reads that have waited for this transaction's outcome now know it (invariant 1).
         self.unblock_reads(ctx, tx);
         true
     }
@@ -75,7 +79,8 @@ impl Partition {
     }
 }
 
-/// Whether an operation that logs nothing would report the locks of a committed transaction, or work around them.
+/// Whether the deferred finishes must be proposed before this operation. These operations log nothing that would trigger that,
+/// and would otherwise report the locks of a committed transaction, or have to work around them.
 pub(crate) fn sees_locks(op: &PartitionOp) -> bool {
     matches!(
         op,

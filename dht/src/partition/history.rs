@@ -1,8 +1,12 @@
-//! A replica's part in the history: the ages of its events and, at the leader, the steps to log and the answers to reads.
+//! Maintains and reads a partition's *history*: the recent changes that it keeps so that clients can list them or resume a
+//! watch. Every replica tracks how old they are. The leader also proposes to discard the old ones, and answers reads.
 //!
-//! The *history* records changes of plain keys and of collections' revisions as *events*. A *rule* selects them by a prefix,
-//! and has one queue of events in each partition. A *step* is a log entry that sets the rules, or *trims* a queue by discarding
-//! old events. A queue's *floor* is the last entry whose events may be missing. See `docs/design/history.md`.
+//! Each change of a key or of a collection's revision is an *event*. An operator's *rule* selects events by a prefix and says
+//! how long they are kept, and has one queue of events in each partition. A *step* is a log entry that sets the rules, or
+//! *trims* a queue by discarding old events. A queue's *floor* is the last log entry whose events may be missing. See
+//! `docs/design/history.md`.
+//!
+//! Events have no timestamps. Instead, each replica notes in `event_ages` when it had applied which log index.
 //!
 //! Invariant: a leader has at most one undecided step of the history, so repeated requests cannot fill its log.
 
@@ -18,9 +22,10 @@ use ring::to_u64;
 use store::Command;
 use store::history::{Event, HistoryStep, Loss, Queue, Scope, Trim};
 
-/// Events may outlive their retention by this fraction of it, which makes trims rare.
+/// Events may outlive their retention by one part in this many, which makes trims rare. With a retention of 80 s, a trim is due
+/// when the oldest event is 90 s old, and discards all that are older than 80 s.
 const OVERDUE_DIVISOR: u32 = 8;
-/// The events that one read steps over.
+/// The most events that one read looks at. A queue mixes the events of all its keys, so few of them may match.
 const SEARCHED_EVENTS_MAX: usize = 16 << 10;
 
 fn milliseconds(duration: Duration) -> u64 {
@@ -50,6 +55,8 @@ impl Partition {
 
     /// The step that this replica has to log now as the leader, if any.
     pub(crate) fn due_history_step(&self, ctx: &Context) -> Option<HistoryStep> {
+        // A new leader may not have applied all earlier entries yet. During a hold, a backup keeps new entries out of the log.
+        // And only one step may be undecided (see the invariant).
         if !self.log.is_serving()
             || self.pending.holds.is_active()
             || self.pending.proposals.contains(&ProposalKey::History)
@@ -64,6 +71,7 @@ impl Partition {
         history.queues().iter().find_map(|queue| self.due_trim(ctx, queue)).map(HistoryStep::Trim)
     }
 
+    /// The trim of the events that have outlived their retention, if the oldest is overdue.
     fn due_trim(&self, ctx: &Context, queue: &Queue) -> Option<Trim> {
         let retention = Duration::from_millis(queue.rule().retention_ms);
         if self.event_age(ctx, queue.oldest()?.index) < retention + retention / OVERDUE_DIVISOR {
@@ -73,12 +81,13 @@ impl Partition {
         Some(Trim { queue: queue.id(), up_to, loss: Loss::Age, hot_keys: Vec::new() })
     }
 
-    /// Logs a step that no gateway has asked for.
+    /// Proposes a step on the leader's own initiative, so there is no client to reply to.
     pub(crate) fn propose_history_step(&mut self, ctx: &mut Context, step: HistoryStep) {
         let caller = AttemptCaller::internal(ctx.me);
         self.propose(ctx, caller, Command::History(step));
     }
 
+    /// Handles a request at the leader. A read is queued until the leadership is confirmed, and `read_history` then answers it.
     pub(super) fn handle_history(
         &mut self,
         ctx: &mut Context,
@@ -117,7 +126,8 @@ impl Partition {
     /// A page of one key's events, newest first, each with its age in milliseconds. `None` if no rule covers the key.
     fn search_history(&self, ctx: &Context, query: &KeyEventsQuery) -> Option<KeyEvents> {
         let queue = self.records.history().queue(Scope::Keys, &query.key)?;
-        // One more entry may follow, whose value can be of any size.
+        // The limit is checked before an entry's events are added, so the page can exceed it by a value of any size. A quarter
+        // of a message leaves room for that.
         let bytes_max = query.bytes_max.min(ctx.config.payload_bytes_max() / 4);
         let mut events: Vec<(Event, u64)> = Vec::new();
         let mut bytes = 0;
@@ -129,7 +139,8 @@ impl Partition {
         let floor = queue.floor_of(&query.key);
         let complete = queue.back_from(query.from).take_while(|event| event.index > floor.index);
         for (searched, event) in complete.enumerate() {
-            // The events of one entry stay together, because they can have the same version.
+            // A page ends only between two log entries, here and below. The events of one entry can have the same version, so
+            // the next page could not resume among them.
             if searched >= SEARCHED_EVENTS_MAX && event.index < reached {
                 end = SearchEnd::Paused(event.index);
                 break;

@@ -1,16 +1,18 @@
-//! The members of a disputed partition. Its replicas differ, and any of them may be the only good one.
+//! Chooses the changes of members for a *disputed* partition: one whose replicas differ, while it is not known which is right.
+//! At the partition's leader, the rebalancer asks `next_step` before it moves such a partition.
 //!
-//! The *targets* are the nodes that the placement chooses for the partition. A *holder* is a node that the placement gives
-//! replicas, so a member that is neither is about to lose its replica.
+//! The *placement* computes which nodes should have each partition, and those are the partition's *targets*. A *holder* is a
+//! node to which the placement gives any replicas. A member that is neither a target nor a holder is *leaving*: it is about to
+//! lose its replica.
 //!
 //! A new member gets a copy of the leader's replica. Let A, B and C be the members, with A as the leader, and let only C be
 //! right. If D replaced C in the usual way, all members would agree on the damage, and the dispute would end unnoticed.
 //! So C stays, whatever the placement says. If C has to leave, it first becomes the leader, and D gets a copy of its replica.
 //!
 //! Invariants:
-//! 1. A member that can keep its replica is not removed, even if the layout has fewer copies.
+//! 1. A member that can keep its replica is not removed, even if the ring is configured for fewer copies.
 //! 2. A member that is down is replaced as usual, and before any other, because the quorum matters more than the dispute.
-//! 3. A member that leaves is replaced in the usual way too, if it has not taken the lead after a failover's time.
+//! 3. A leaving member is replaced in the usual way too, if it has not taken the lead after a failover's time.
 //!
 //! Source: `docs/design/comparison.md`, "Moves during a dispute".
 
@@ -36,10 +38,10 @@ pub(super) enum DisputedStep {
     Change(Vec<NodeRef>),
 }
 
-/// The handovers that this node has asked for as a leader.
+/// Remembers since when this node, as a leader, has been asking leaving members to take the lead.
 #[derive(Debug, Default)]
 pub(super) struct DisputedHandovers {
-    /// The membership in which each partition first asked a leaving member to lead, and when.
+    /// For each partition: the log index of its membership at the first such request, and the time of that request.
     asked: BTreeMap<PartitionId, (Index, Time)>,
 }
 
@@ -48,12 +50,14 @@ impl DisputedHandovers {
     /// lost.
     pub(super) fn next_step(&mut self, ctx: &Context, p: &Partition, targets: &[NodeRef]) -> DisputedStep {
         let (membership, present) = (p.log.members().index, &p.log.members().nodes);
-        // A request to take the lead counts only within its membership, and only while it is repeated below.
+        // The record of the request is dropped if the members have changed since. It is put back below only if this call still
+        // waits for a leaving member.
         let asked = self.asked.remove(&p.id).filter(|(index, _)| *index == membership);
         let stays = |n: &NodeRef| {
             !ctx.process.is_dead(n.id)
                 && (ctx.placement.computed().holder(n.id).is_some() || is_in(targets, n))
         };
+        // Of the members that do not stay, those that can vote now are leaving, and the others are down.
         let (leaving, down): (Vec<NodeRef>, Vec<NodeRef>) =
             present.iter().filter(|n| !stays(n)).partition(|n| ctx.member(n.id).votes(Vote::Now));
         // The quorum matters more than the dispute (invariant 2).
@@ -66,7 +70,7 @@ impl DisputedHandovers {
         };
         let members = replaced(ctx, p, targets, &[*next]);
         if members.len() < present.len() {
-            // No node is left that could take a replica.
+            // No node is left that could take a copy, so passing the lead would save nothing. All leaving members go at once.
             return DisputedStep::Change(replaced(ctx, p, targets, &leaving));
         }
         if next.id == ctx.me.id {
@@ -97,11 +101,12 @@ fn replaced(ctx: &Context, p: &Partition, targets: &[NodeRef], old: &[NodeRef]) 
     let present = &p.log.members().nodes;
     let mut members: Vec<NodeRef> = present.iter().filter(|n| !is_in(old, n)).copied().collect();
     for _ in old {
+        // The fallback is the nodes that follow the partition on the hash ring.
         let nearest = ctx.hash_ring().successors(ctx.partitions.chord_position(p.id)).map(|(_, n)| n);
         let spare =
             targets.iter().copied().chain(nearest).filter(|n| !is_in(present, n) && !is_in(&members, n));
         let overlap_with = |n: &NodeRef| ctx.overlap(&[&members[..], &[*n]].concat());
-        // A node that takes replicas comes first, and then one in other failure domains.
+        // The best node has room for a replica and, after that, shares the fewest failure domains with the other members.
         let best = spare.min_by_key(|n| (!ctx.member(n.id).takes_replicas(), overlap_with(n)));
         members.extend(best);
     }

@@ -1,18 +1,26 @@
-//! The sending side of snapshot transfers: produces chunks while the link and the receiver's window have room.
+//! Sends snapshots of this node's replicas in chunks: to members that lag too far to catch up from the log, and to *learners*,
+//! the nodes that are about to become members of a partition.
 //!
-//! A *lane* is the stream of snapshot messages to one node, and its *window* limits the bytes that are not acknowledged. A
-//! *probe* is an empty chunk that asks for an ack. A *first copy* is a snapshot of a partition that has no copy on a node that
-//! stays in the ring. It is also the *last copy* if the data would be lost without it. Writes *outrun* a transfer if they add
-//! data as fast as it is sent. To *build ahead* is to build the remaining chunks before the link has room for them (`chase`).
+//! A caller asks for a transfer with `request`, and repeats that for as long as it needs it. `flush` starts the waiting
+//! transfers and sends chunks, `on_ack` ends a transfer once the receiver has installed it, and `handle_timeout` finds those
+//! that are stuck. This file schedules the transfers. `transfer` has the protocol of a single one.
 //!
-//! The transfers to one node share a lane, and take turns chunk by chunk. Those of the partitions with the fewest copies start first.
-//! All lanes may share one link, so no further copy starts on any of them while a partition lacks its first.
+//! The transfers to one node share a *lane*, the stream of snapshot messages to it, and take turns chunk by chunk. The lane's
+//! *window* limits the bytes that are not acknowledged. A *probe* is an empty chunk that asks for an ack.
+//!
+//! Partitions with the fewest copies start first. A *first copy* is a snapshot of a partition that has no copy on a node that
+//! stays in the cluster. All lanes may share one network link, so no other learner's transfer starts while a first copy waits
+//! or runs.
+//!
+//! A key that is written after it was sent has to be sent again, so writes can *outrun* a transfer by adding data as fast as it
+//! is sent. The transfer may then *build ahead*: it builds all remaining chunks in memory, before the link has room for them.
+//! That fixes the snapshot at one log index, and the receiver gets the later writes from the log (`chase`).
 //!
 //! Invariants:
 //! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
-//! 2. Time in which a chunk waits in the send queue, or behind others that are being acknowledged, is not silence.
-//! 3. A transfer that writes outrun builds its chunks ahead, if the log can carry those writes. Otherwise it ends and backs off,
-//!    unless it has the last copy. Those writes are throttled.
+//! 2. The time in which a chunk waits in the send queue, or behind others that are being acknowledged, causes no timeout.
+//! 3. A transfer that writes outrun builds its chunks ahead, if the log can carry those writes. Otherwise it ends and backs
+//!    off. If the data would be lost without it (the *last copy*), it continues, and the writes are throttled instead.
 //! 4. Chunks that are built ahead count as memory in use, and never make a node full.
 //!
 //! Source: `docs/design/network.md`, "Flow control".
@@ -33,25 +41,27 @@ use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use transfer::{OutgoingTransfer, SnapshotLane, TransferFault};
 
-/// The number of an empty chunk that only asks for an ack. Receivers of all releases answer a chunk out of sequence so.
+/// The chunk number of a probe. It is out of sequence, and receivers of all releases answer such a chunk with an ack.
 pub(super) const PROBE_NUMBER: u32 = u32::MAX;
 /// How often transfers are checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(300);
-/// The transfers to one node that have further chunks to build. Small snapshots need not wait for a large one.
+/// The most transfers to one node that take turns. With several, small snapshots need not wait for a large one.
 const INTERLEAVED_MAX: usize = 4;
-/// The window grows by its configured size for each such part of the round trip, up to [`WINDOW_FACTOR_MAX`].
+/// The window grows by its configured size for each 50 ms of round trip, up to [`WINDOW_FACTOR_MAX`] times that size, so that a
+/// long link stays busy.
 const WINDOW_ROUND_TRIP_MS: u128 = 50;
 const WINDOW_FACTOR_MAX: usize = 8;
 /// The most doublings of the pause after a transfer that was outrun or timed out.
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// The remaining time is estimated once this much has arrived.
 const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
-/// Both sides abort explicitly, so a transfer outlasts an outage of this many times `snapshot_timeout`.
+/// A transfer survives a silence of this many times `snapshot_timeout`. That can be long, because a side that gives up says so.
 const OUTAGE_TIMEOUTS: u32 = 15;
-/// Chunks are built ahead until they take this many times the memory that they leave for new data. At twice that, they are dropped.
+/// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for new data. If new
+/// data shrinks the headroom so that they take twice as much as that, they are dropped.
 const AHEAD_PER_HEADROOM: usize = 2;
 
-/// How long the other side of a transfer may be silent.
+/// How long the other side of a transfer may be silent. The last of the timeouts includes an allowance for round trips.
 pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
     ctx.config.snapshot_timeout * (OUTAGE_TIMEOUTS - 1) + ctx.timeout(Timing::SnapshotChunk(id))
 }
@@ -104,6 +114,7 @@ struct TransferBackoff {
 #[derive(Debug)]
 struct Destination {
     lane: SnapshotLane,
+    /// The transfers that were asked for and have not started.
     wanted: BTreeMap<PartitionId, WantedSnapshot>,
     /// The partition after the one that started last. The search among those of equal rank begins there, so that none starves.
     next_in_turn: PartitionId,
@@ -111,6 +122,7 @@ struct Destination {
     /// The transfers that may have a chunk to send.
     turns: VecDeque<PartitionId>,
     backoffs: BTreeMap<PartitionId, TransferBackoff>,
+    /// When the first transfer was asked for. The estimate of the remaining time uses the rate since then.
     began: Time,
 }
 
@@ -127,6 +139,7 @@ impl Destination {
         }
     }
 
+    /// Sends one chunk of each transfer in turn, and starts further transfers, until the link or the window is full.
     fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         let to = self.lane.to.id;
         let factor =
@@ -150,7 +163,7 @@ impl Destination {
         }
     }
 
-    /// Lets the transfers that chase writes build chunks of up to `room_bytes`. Returns what is left of those.
+    /// Lets the transfers that writes outrun build up to `room_bytes` of chunks ahead. Returns the bytes that are left.
     fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut room_bytes: usize) -> usize {
         let mut faults = Vec::new();
         for (id, transfer) in &mut self.running {
@@ -173,6 +186,7 @@ impl Destination {
         }
     }
 
+    /// Starts the most urgent waiting transfer that is still needed.
     fn start_next(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         while let Some((id, purpose)) = self.most_wanted(has_first_copies) {
             self.wanted.remove(&id);
@@ -188,6 +202,7 @@ impl Destination {
         }
     }
 
+    /// The waiting transfer with the lowest rank, among those that may start.
     fn most_wanted(&self, has_first_copies: bool) -> Option<(PartitionId, Purpose)> {
         let in_turn = self.wanted.range(self.next_in_turn..).chain(self.wanted.range(..self.next_in_turn));
         // A lagging member is not held back by first copies, because its partition's quorum may depend on it.
@@ -211,6 +226,7 @@ impl Destination {
         }
     }
 
+    /// Ends a transfer and notifies the receiver. Unless it was only interrupted, it may not start again until after a pause.
     fn fail(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, fault: TransferFault) {
         let Some(transfer) = self.running.get(&id).map(|t| t.id) else { return };
         // A receiver that has refused the transfer has dropped it already.
@@ -231,6 +247,8 @@ impl Destination {
         }
     }
 
+    /// The progress to show to operators, or `None` if nothing is pending. An outrun transfer counts as pending during its
+    /// pause.
     fn status(&self, now: Time, replicas: &Replicas) -> Option<TransferStatus> {
         let outrun =
             self.backoffs.iter().filter(|(_, b)| b.fault == Some(TransferFault::Outrun)).map(|(id, _)| id);
@@ -266,6 +284,7 @@ impl Destination {
         })
     }
 
+    /// Checks each running transfer, and drops the requests and backoffs that have expired.
     fn check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let mut faults = Vec::new();
         for (id, transfer) in &mut self.running {
@@ -276,7 +295,8 @@ impl Destination {
         for (id, fault) in faults {
             self.fail(ctx, replicas, id, fault);
         }
-        // The rebalancer asks at every check, and a member at every probe of its leader.
+        // A request expires unless it is repeated. The rebalancer repeats a learner's every `rebalance_interval`, and a lagging
+        // member repeats its own whenever its leader probes it.
         let (now, request_valid_for) = (ctx.now, 2 * ctx.config.snapshot_timeout);
         let valid_for = |w: &WantedSnapshot| {
             if w.purpose == Purpose::CatchUp { request_valid_for } else { 3 * ctx.config.rebalance_interval }
@@ -367,8 +387,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Builds chunks ahead as far as memory allows. History is compacted to make room for them, and they are dropped to make room
-    /// for data. The headroom is the memory for data that is still free.
+    /// Builds chunks ahead as far as memory allows. Old revisions are compacted to make room for the chunks, and the chunks are
+    /// dropped to make room for clients' data.
     fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let ahead_bytes = self.ahead_bytes();
         let mut transfers = self.destinations.values().flat_map(|d| d.running.values());
@@ -379,9 +399,10 @@ impl SnapshotSender {
         if ahead_bytes / 2 > ahead_bytes_max {
             return self.destinations.values_mut().for_each(|d| d.drop_chunks_ahead(ctx, replicas));
         }
-        // Beyond this budget, history is being trimmed, and the rest of the memory is for the writes meanwhile.
+        // The chunks share one budget with old revisions and retained logs. The memory beyond it is for the writes that arrive
+        // while those are being freed.
         let free_bytes = replicas.reclaimable_bytes_max(ctx).saturating_sub(replicas.reclaimable_bytes());
-        // Each byte that is built also lowers the headroom, and so the limit.
+        // Each byte that is built also lowers the headroom by one, and so the limit by `AHEAD_PER_HEADROOM`. Hence the divisor.
         let mut room_bytes =
             free_bytes.min(ahead_bytes_max.saturating_sub(ahead_bytes) / (1 + AHEAD_PER_HEADROOM));
         for destination in self.destinations.values_mut() {
@@ -389,7 +410,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Handles an ack. Returns whether the receiver has installed the snapshot.
+    /// Handles an ack of the first `chunks` chunks. `installed_at` is the snapshot's log index once the receiver has installed
+    /// it. Returns whether it has.
     pub(crate) fn on_ack(
         &mut self,
         ctx: &mut Context,

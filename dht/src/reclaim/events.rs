@@ -1,7 +1,9 @@
-//! Chooses the trims that bring the events of a rule at one node down to a size.
+//! Chooses which recorded changes to discard when they exceed their configured limit at this node, or memory is short.
 //!
-//! A *rule* selects keys whose changes are kept as *events*. Each partition has one *queue* of events for each rule, and a *trim*
-//! discards the oldest events of a queue (`store::history`).
+//! A *rule* selects keys whose changes are kept as *events*. Each partition has one *queue* of events for each rule, and a
+//! *trim* is a log entry that discards the oldest events of a queue (`store::history`). A rule's limit applies to all its
+//! queues at a node together. The callers, `crate::history` and `crate::reclaim`, send the chosen trims to the partitions'
+//! leaders.
 
 use super::fair_share;
 use crate::partition::Partition;
@@ -32,13 +34,18 @@ impl<'a> RuleQueues<'a> {
         rules.into_values().collect()
     }
 
-    /// The rule's limit. While it is being changed, that of its newest form applies.
+    /// The rule's limit in bytes. A change of the limit reaches the partitions one by one, so the most recently changed copy
+    /// counts.
     pub(crate) fn bytes_max(&self) -> usize {
         let newest = self.queues.iter().map(|(_, queue)| queue.rule()).max_by_key(|rule| rule.changed);
         newest.and_then(|rule| usize::try_from(rule.bytes_max).ok()).unwrap_or(usize::MAX)
     }
 
-    /// The trims after which the queues fit into `bytes_max`, largest first: a hot key does not cost other partitions their events.
+    /// The trims after which the queues fit into `bytes_max`, largest queue first. `loss` is the reason that readers will be
+    /// given.
+    ///
+    /// All queues get the same cap, so a hot key does not cost other partitions their events. For example, queues of 10, 50 and
+    /// 90 bytes with a limit of 100 get the cap 45, and the first is not trimmed.
     pub(crate) fn trims(
         mut self,
         bytes_max: usize,

@@ -1,18 +1,22 @@
-//! The coordinator of one run at one call of a transaction.
+//! The state machine that executes one request of a transaction across partitions. `crate::txn` drives it: it carries out each
+//! [`CoordinatorOutput`], and reports the results back.
 //!
 //! A *call* is one request of a transaction. It carries *steps*, which are its operations, and the client's *log* of what
 //! earlier calls have read and written. A *run* is one attempt at a call, and a conflict may lead to another. The commit is a
 //! two-phase commit: the partitions lock their keys and store the new values in the locks, as *write intents*, and then one
 //! entry in the *decision partition*, the *conclusion*, commits.
 //!
-//! A client or a proxy may repeat a commit, and each copy is a *sending*. To *deny* a commit is to report that it was not
-//! applied, which must hold for all sendings. A *fence* is an entry that makes the decision partition refuse later sendings.
-//! `once` explains the *point* that some commits carry.
+//! A client or a proxy may repeat a commit, and each copy is a *sending*. A *repetition* is a sending that the client has
+//! marked as not the first. The decision partition recognises the sendings by the commit's id, but forgets old ids. So some
+//! commits carry a *point*, a position of that partition's log from before the first sending, which shows whether the id can
+//! have been forgotten. To *deny* a commit is to report that it was not applied, which must hold for all sendings. A *fence* is
+//! an entry that makes the decision partition refuse later sendings.
 //!
-//! A run works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing
-//! of nodes or time. `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each
-//! partition, `locking` and `deciding` are the two phases of the commit. `kind` says how a call commits, and `once` and `resolving`
-//! deal with the other sendings of a commit with and without a point.
+//! A run works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing of
+//! nodes or time. This file starts a run, passes each round's results to its `Stage`, and ends the run. The stages are in the
+//! submodules: `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each partition, and
+//! `locking` and `deciding` are the two phases of the commit. `kind` says how a call commits. `once` deals with the other
+//! sendings of a commit with a point, and `resolving` with those of a commit without one.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -68,7 +72,8 @@ use store::{EditResult, Key, ObservedState, TxId};
 pub(super) enum CoordinatorOutput {
     /// Submit this operation, and report its result with the given index.
     Submit(usize, PartitionId, GatewayOp),
-    /// Open the participants' sessions, and allocate a transaction id in the decision partition.
+    /// Open a session, which deduplicates this node's writes, in each partition of the transaction. Also allocate a transaction
+    /// id in the decision partition.
     AllocateId,
     /// Reserve memory, so that the values of this round may have this size in total, and report the result.
     Reserve(usize),
@@ -84,6 +89,7 @@ pub(super) enum CoordinatorOutput {
     ReleaseId(TxId),
 }
 
+/// What the current round of a run is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Reading,
@@ -102,7 +108,7 @@ enum Stage {
     Aborting,
     /// Finding out whether an earlier sending of this commit succeeded.
     Resolving,
-    /// Looking for a key that this commit would have changed.
+    /// Looking for a key that this commit would have changed. If it is unchanged, no earlier sending was applied.
     Rereading,
     /// Releasing the locks, which applies their write intents after a commit.
     Unlocking,
@@ -119,11 +125,13 @@ type Round = SmallVec<[(usize, OperationResult); 2]>;
 #[derive(Clone, Debug)]
 pub(super) struct TxCall {
     pub(super) request: TxRequest,
-    /// When the call arrived, by the coordinators' clock.
+    /// When the call arrived, by the logical clock that orders transactions. The older one wins a conflict over a lock.
     pub(super) started_us: u64,
-    /// Its place in the queues of the keys that it reserves after a conflict, if any. See `txn::reservations`.
+    /// After a conflict, a transaction queues for its keys at their leaders, oldest first. This is its place in those queues
+    /// (`txn::reservations`).
     pub(super) turn: Option<Turn>,
-    /// The round trip to half of the ring at that time. It sets the head start, which must be the same in every run.
+    /// The round trip to half of the nodes when the call arrived. It sets the *head start* by which a transaction over many
+    /// partitions counts as older in conflicts over locks. That must be the same in every run.
     pub(super) round_trip: Duration,
     /// Whether the decision partition must be locked too, because the coordinator has to compute the writes, or there are none.
     pub(super) locks_decider: bool,
@@ -136,8 +144,12 @@ pub(super) struct TxCall {
 /// The state of one run.
 #[derive(Debug)]
 pub(super) struct Coordinator {
+    // What to execute.
     call: TxCall,
     kind: CommitKind,
+
+    // Copies of the node's settings, so that a run needs no `Context`. `ring` identifies the cluster, and `level` is the
+    // feature level that all its nodes support.
     partitions: Partitions,
     ring: Option<RingId>,
     level: Level,
@@ -146,11 +158,14 @@ pub(super) struct Coordinator {
     participant_bytes_max: usize,
     /// From this size on, sending a partition its keys and values may take long.
     large_bytes_min: usize,
+
+    // The progress of the run.
     stage: Stage,
     outputs: VecDeque<CoordinatorOutput>,
     /// The results that the current round has so far, and the number of its operations.
     round: Round,
     round_len: usize,
+    /// The client's log, with what this run has added to it.
     log: TxLog,
     /// The results of the steps. `Some` also serves as the mark that the steps are executed.
     results: Option<Vec<Reply>>,
@@ -158,6 +173,8 @@ pub(super) struct Coordinator {
     fetch: Option<Fetch>,
     /// The keys to report if a repeated commit turns out not to be applied.
     conflict_keys: Vec<Key>,
+
+    // The commit, starting with the partitions that have its keys.
     participants: Vec<Participant>,
     /// The decision partition. A commit's point names it, and otherwise `plan` chooses it.
     decider: PartitionId,
@@ -165,13 +182,17 @@ pub(super) struct Coordinator {
     tx: Option<TxId>,
     /// The version that each key gets if it is written.
     versions: BTreeMap<Key, u64>,
+
+    // The outcome, and what else the reply carries.
     is_committed: bool,
     /// Whether the decision partition has denied a commit with a point, which then needs no fence.
     is_fenced: bool,
-    /// The result in the collection, once that has committed.
+    /// A commit may also edit one collection, a key space with revisions. This is the result of that edit, once it has
+    /// committed.
     edited: Option<EditResult>,
     /// The position of the conclusion, which can be the point of further commits.
     next_position: Option<ReadPoint>,
+    /// How long the client may use such a point.
     point_lifetime: Duration,
 }
 
@@ -209,6 +230,7 @@ impl Coordinator {
         coordinator
     }
 
+    /// Chooses the first stage, or ends the run at once.
     fn start(&mut self) {
         if let Some(point) = self.kind.point() {
             self.decider = point.partition;
@@ -216,7 +238,8 @@ impl Coordinator {
         let request = &self.call.request;
         // Whether the earlier calls have read from another ring.
         let is_foreign = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
-        // A commit without any key only ends the client's reservations, which happens when the reply is sent.
+        // A commit without any key only gives up the client's places in the queues for keys, which happens when the reply is
+        // sent.
         if request.only_releases() {
             self.end(TxOutcome::Committed(Vec::new()));
         } else if is_foreign && self.is_repetition() {
@@ -238,11 +261,13 @@ impl Coordinator {
     /// Whether the run begins with locks, so that the keys which it reads under them cannot conflict.
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
+        // A commit with a point always logs a conclusion. "New keys" are those that the steps name and the log lacks, and
+        // `log.failed` is set if a condition has failed in an earlier call.
         if self.kind.always_concludes() {
             return request.log.failed.is_none() && request.has_new_keys();
         } else if self.needs_consistent_reads() {
-            // Locks are log entries, which pay only where two rounds of reads would hardly agree. A single
-            // read is consistent by itself.
+            // This call only reads, and usually gets consistent results by reading twice. Locks are log entries, which pay only
+            // where two rounds of reads would hardly agree. A single read is consistent by itself.
             return (request.conflicts > 0 || self.call.is_contended) && request.steps.len() > 1;
         }
         let can_commit = request.commit && request.log.failed.is_none();
@@ -313,6 +338,7 @@ impl Coordinator {
         }
     }
 
+    /// Passes the results of a complete round to its stage. Rounds of reads end in `on_fetched` instead.
     fn on_round(&mut self, round: Round) {
         let only_result = |mut round: Round| round.pop().expect("the round has one operation").1;
         let handled = match self.stage {
@@ -376,6 +402,7 @@ impl Coordinator {
         self.on_conflict(keys, sendings);
     }
 
+    /// Reports a conflict on these keys, unless it turns out that another sending has committed.
     fn on_conflict(&mut self, keys: Vec<Key>, sendings: OtherSendings) {
         if self.is_repetition() {
             // The cause may be that the commit has succeeded before.
@@ -429,7 +456,8 @@ impl Coordinator {
         log
     }
 
-    /// The point that the client can use for its next commit, if this one had a point and has reached the log.
+    /// The point that the client can use for its next commit. There is one if this commit had a point, and its conclusion was
+    /// logged.
     fn next_point(&self) -> Option<CommitPoint> {
         let point = self.kind.point()?;
         let position = self.next_position?;
@@ -448,7 +476,8 @@ impl Coordinator {
         // A condition on a key of the log fails in every sending alike. A condition on any other key may have
         // failed only because another sending has written that key, or may hold for a later sending.
         let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
-        // A commit with a point is reported as not applied only after the decision partition has recorded that.
+        // A commit with a point is reported as not applied only after the decision partition has recorded that, which `deny`
+        // sees to.
         let needs_proof = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
         let reply = Reply::from(TxResponse {
             log,

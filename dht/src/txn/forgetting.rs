@@ -25,7 +25,8 @@ use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Command;
 
-/// The approximate size of a slice. It applies to commits with and without a point separately, since each kind has a table.
+/// The approximate number of ids in a slice. A partition has two tables of ids, one for each kind of commit, and a slice may
+/// take this many from each.
 const SLICE_IDS: usize = 4096;
 /// The pause between two slices.
 const SLICE_PAUSE: Duration = Duration::from_millis(10);
@@ -81,7 +82,8 @@ impl Forgetting {
     ) {
         let Some(replica) = replicas.get(partition) else { return };
         // A client that is still sending a large commit has asked to keep the ids after some version (`partition::points`).
-        // Without them, its outcome would be unknown. They get a new timer once the entry below is applied.
+        // Without them, the partition could not tell whether that commit is new. The kept ids get a new timer once the entry
+        // below is applied.
         let up_to = match replica.kept_point(ctx) {
             Some(kept_after) => ids.up_to.min(kept_after),
             None => ids.up_to,

@@ -1,10 +1,12 @@
-//! Keeps the replicas that lag from using up the last space on a disk.
+//! Decides whether the snapshot chunks and log entries that other nodes send still fit on this node's disk.
 //!
-//! One WAL holds all replicas, so a batch that finds no space stops the votes of all. A node therefore turns away data
-//! that does not fit, and only the partitions of that data wait for space.
+//! All replicas of a node share one write-ahead log (WAL), which is synced in *batches*. A batch that finds no space stops the
+//! votes of all replicas. A node therefore turns away data that does not fit, and only the partitions of that data wait for
+//! space.
 //!
-//! When the free space is used up, the WAL still has a preallocated segment, which elections and deletes need. Snapshots and
-//! entries may each take a small *allowance* of it.
+//! When the free space is used up (*exhausted*), the WAL still has one preallocated segment file, which elections and deletes
+//! need. Snapshots and entries may each take a small *allowance* of it. To *charge* bytes is to count them against an
+//! allowance.
 //!
 //! Invariants:
 //! 1. Entries that add no data, such as those of elections and deletes, are never turned away.
@@ -17,7 +19,7 @@ use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::{Command, SnapshotChunk};
 
-/// The allowances are `wal_slack_bytes` divided by this, which is at most a quarter of a segment each.
+/// Each allowance is the setting `wal_slack_bytes` divided by this, which is at most a quarter of a segment.
 const ALLOWANCE_DIVISOR: usize = 16;
 /// What a received chunk adds to the WAL apart from its data: its record, a checkpoint and padding.
 const CHUNK_OVERHEAD_BYTES: usize = 512;
@@ -44,7 +46,7 @@ struct RefusedEntries {
 
 impl SpaceBudget {
     pub(super) fn set(&mut self, space: WalSpace) {
-        // The allowances start again unless the space was already exhausted.
+        // While there is free space, the charged bytes went there and not into the preallocated segment, so the counts restart.
         if !self.space.is_exhausted {
             self.snapshot_bytes = 0;
             self.entry_bytes = 0;
@@ -59,9 +61,11 @@ impl SpaceBudget {
 
 /// Whether `bytes` fit into the free space, or else into an allowance of which `taken_bytes` are used.
 fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
+    // A node without a WAL, or without a known limit on it, refuses nothing.
     let (Some(journal), Some(position_max)) = (&ctx.journal, ctx.disk.budget.space.position_max) else {
         return true;
     };
+    // `head.position` is where the synced WAL ends. The batch being synced and the one being collected come on top of it.
     let unsynced_bytes = ctx.disk.in_flight_bytes + journal.batch_bytes + bytes;
     ring::to_u64(unsynced_bytes) <= position_max.saturating_sub(journal.head.position)
         || taken_bytes + bytes <= ctx.config.wal_slack_bytes / ALLOWANCE_DIVISOR
@@ -71,11 +75,13 @@ fn fits(ctx: &Context, bytes: usize, taken_bytes: usize) -> bool {
 pub(crate) fn may_fit_snapshot(ctx: &Context, id: PartitionId, replica_bytes: usize) -> bool {
     let budget = &ctx.disk.budget;
     let refused_bytes = budget.refused_chunks.get(&id).copied().unwrap_or(0);
+    // With free space, it is enough that the last refused chunk fits now. Without it, the whole replica has to fit.
     let needed_bytes = if budget.is_exhausted() { refused_bytes.max(replica_bytes) } else { refused_bytes };
     fits(ctx, needed_bytes, budget.snapshot_bytes)
 }
 
-/// Charges a snapshot's chunk, and returns whether it fits. Only members get any of the preallocated space.
+/// Charges a snapshot's chunk, and returns whether it fits. Only a node that is already a member of the partition may use the
+/// preallocated space for it.
 pub(crate) fn admit_chunk(
     ctx: &mut Context,
     id: PartitionId,
@@ -95,17 +101,19 @@ pub(crate) fn admit_chunk(
     fits
 }
 
+/// The size of an entry that adds data, and 0 for any other (invariant 1).
 fn added_bytes(entry: &Entry<Command>) -> usize {
     let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command else { return 0 };
     if action.is_allowed_when_full() { 0 } else { entry.size_bytes() }
 }
 
-/// The bytes in a message that the partition can do without at this node: entries that were decided without it, and large
-/// proposals while the members with space are a quorum.
+/// The bytes in a message that this node may turn away without blocking the partition: entries that were decided without it,
+/// and large proposals while the other members with space are a quorum.
 fn optional_bytes(ctx: &Context, log: &Replica<Command>, body: &PaxosBody<Command>) -> usize {
     // This node is spare if the other members with space are a quorum without it (invariant 2).
     let is_spare = || log.has_quorum(&ctx.process, |id| id != ctx.me.id && ctx.member(id).takes_replicas());
     let optional = |index: Index, chosen: Index, entry: &Entry<Command>| {
+        // Only entries beyond the end of this replica's log count as new data.
         let bytes = if index > log.last() { added_bytes(entry) } else { 0 };
         let is_decided = index <= chosen;
         if is_decided || (ctx.config.is_large(bytes) && is_spare()) { bytes } else { 0 }
@@ -140,8 +148,10 @@ pub(crate) fn admit_entries(
     fits
 }
 
-/// Whether a replica has no space for its next entries. It then neither hears from its leader nor could lead.
+/// Whether a replica has no space for its next entries. Its leader's messages are then turned away, so the leader seems silent.
+/// The replica must not start an election for that reason, and could not lead either.
 pub(crate) fn is_starved(ctx: &Context, id: PartitionId, log: &Replica<Command>) -> bool {
     let Some(refused) = ctx.disk.budget.refused_entries.get(&id) else { return false };
+    // A refusal no longer counts once the log has moved on.
     refused.after == log.last() && !fits(ctx, refused.bytes, ctx.disk.budget.entry_bytes)
 }
