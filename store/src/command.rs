@@ -1,15 +1,26 @@
 //! The commands in a partition's log, and their results.
 //!
-//! A *gateway* is the node that has received a client's request. A *conclusion* is the entry that commits a transaction, and a
-//! *fence* records that a commit ID is *denied*, so that a delayed copy of the commit is not applied. A commit with a *point*
-//! carries a log position from before it was first sent (`records::once`). A *feature level* is the version of the command set
-//! that the whole ring may use.
+//! A partition's state machine has *plain keys*, each with one value and a version, and *collections*, which are etcd-style key
+//! spaces with revisions and leases. This file defines every [`Command`] that changes them and every [`CommandResult`], with
+//! the estimates of their sizes. `Records::apply` executes the commands.
 //!
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
 //!
-//! A client's write is an [`Action`], which a [`Command::Execute`] wraps in a client session so that a retry is not applied twice.
-//! The other commands manage those sessions, finish transactions, or come from the leader's timers.
+//! A client's write is an [`Action`]. Its *gateway*, the node that received the request, wraps it in a [`Command::Execute`]
+//! with a session and a sequence number, so that a retry is not applied twice. The other commands manage those sessions, finish
+//! transactions, or come from the leader's timers. A *feature level* is the version of the command set that the whole ring may
+//! use.
+//!
+//! A transaction over several partitions, its *participants*, is a two-phase commit:
+//!
+//! 1. [`Action::Prepare`] locks its keys, and stores each new value in the lock as a *write intent*.
+//! 2. [`Action::Conclude`], the *conclusion*, records the decision in one partition.
+//! 3. [`Command::FinishTx`] applies the intents and releases the locks.
+//!
+//! A client may send a commit several times, under one *commit ID*. A *fence* records that ID as *denied*, so that a delayed
+//! copy is not applied. Partitions forget old IDs. A commit with a *point* therefore carries a log position from before it was
+//! first sent, which shows whether its ID can have been forgotten (`records::once`).
 
 mod locks;
 #[cfg(test)]
@@ -48,7 +59,7 @@ const EXPIRY_FIELDS_BYTES: usize = 16;
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionSeq {
-    /// The session's ID: the index of the entry that opened it, or that in its name.
+    /// The session's ID: the index of the entry that opened it, or the one that the gateway has chosen in a [`SessionName`].
     pub session: Index,
     /// The operation's sequence number in the session, from 1.
     pub seq: u64,
@@ -56,14 +67,14 @@ pub struct SessionSeq {
     pub acked_up_to: u64,
 }
 
-/// What a gateway chooses for a named session. All retries of the opening have the same.
+/// Identifies a *named* session, whose ID the gateway chooses itself. All retries of the opening carry the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionName {
     /// The session's ID. It is random, like a node's.
     pub session: Index,
     /// Higher than the nonces of the gateway's earlier sessions.
     pub nonce: u64,
-    /// From 1, and above every floor that a partition has told the gateway.
+    /// Starts at 1. After a [`CommandResult::NameSpent`], the gateway uses a generation above that result's `generation_floor`.
     pub generation: u64,
 }
 
@@ -129,7 +140,7 @@ pub enum Command {
     },
     /// Records the members that the partition should have instead of its computed ones.
     OverridePlacement {
-        /// The members in slot order. If there are none, the computed placement applies again.
+        /// The members, in the order of the partition's replica slots. If there are none, the computed placement applies again.
         members: Vec<NodeId>,
     },
     /// Records how long the keys with a TTL have lived, in place of an earlier such record.
@@ -144,15 +155,18 @@ pub enum Command {
         /// The leases.
         leases: Vec<LeaseCheckpoint>,
     },
-    /// Discards the staged copy of a restore whose client has gone.
+    /// Discards the half-loaded copy of a collection whose restore its client has abandoned.
     ExpireRestore {
         /// The collection.
         collection: Key,
         /// The restore.
         restore: Index,
     },
-    /// Lets new collections start without a compacted revision, unless one with events was dropped. An edit that leaves
-    /// a new collection empty drops it at revision 1, and that effect is frozen.
+    /// Lets new collections start with nothing compacted, if no collection was dropped at a revision above 1.
+    ///
+    /// A new collection starts at the highest revision of any dropped one, and counts that as compacted. An edit that leaves a
+    /// new collection empty drops it at revision 1, although no history is lost. The effect of that edit must not change, so
+    /// the leader proposes this command to undo it.
     KeepFirstRevision,
     /// Opens a client session whose ID the gateway has chosen, so that its writes need not wait for the result.
     OpenNamedSession {
@@ -161,12 +175,13 @@ pub enum Command {
         /// The session's name.
         name: SessionName,
     },
-    /// Skips versions that a lost part of the log may have issued. Needs feature level 7.
+    /// Skips ahead after a part of the log was lost, so that the versions which it issued are not reused. Needs feature level
+    /// 7.
     RaiseVersions {
         /// All later versions and revisions are at least this.
         first: Index,
     },
-    /// Changes the rules of the history, or trims it. Needs feature level 7.
+    /// Sets the rules that say which changes the partition keeps for watches, or discards old ones. Needs feature level 7.
     History(HistoryStep),
 }
 
@@ -251,17 +266,19 @@ pub enum Action {
     },
     /// Replaces `Commit` and `Decide` from feature level 4 on. It needs no earlier locks in this partition.
     Conclude(Box<Conclusion>),
-    /// `Resolve` for a commit that its client has marked as repeated, from feature level 4 on. It does not mistake a forgotten
-    /// ID for one that never committed.
+    /// Replaces `Resolve` from feature level 4 on, for a commit that its client has marked as repeated. Unlike `Resolve`, it
+    /// does not mistake a forgotten ID for one that never committed.
     Fence {
         /// The commit ID.
         id: CommitId,
         /// Where the transaction read in this partition, before its commit was first sent.
         read: Option<ReadPoint>,
     },
-    /// `Conclude` for a commit with a point, which may include a collection. It also records a denial.
+    /// `Conclude` for a commit with a point, which may include a collection. If it refuses the commit, it records the ID as
+    /// denied.
     ConcludeOnce(Box<OnceConclusion>),
-    /// Denies a commit with a point, unless it has an outcome. A denial is a conflict without keys.
+    /// Denies a commit with a point, unless it has an outcome. A denial is reported as a [`CommandResult::Conflict`] without
+    /// keys.
     FenceOnce(OnceTicket),
 }
 
@@ -296,7 +313,8 @@ pub enum CommandResult {
     Committed,
     /// The session is closed, or the gateway has acknowledged this sequence number. Nothing was applied.
     Closed,
-    /// The result of [`Action::Prepare`] or of a conclusion. It is small, and never truncated.
+    /// The result of [`Action::Prepare`] or of a conclusion: the requested values, and whether the changes apply to them. It is
+    /// small, so [`CommandResult::truncated`] leaves it whole.
     Evaluated(Box<Evaluated>),
     /// The commit was not applied now. It may have been applied earlier, because the partition may have forgotten its ID.
     Forgotten,
@@ -351,6 +369,7 @@ impl CommandResult {
         if matches!(self, CommandResult::Done { value: None, .. }) { 0 } else { self.measure_heap() }
     }
 
+    /// The general case of `heap_bytes`, which is not inlined.
     fn measure_heap(&self) -> usize {
         match self {
             CommandResult::Edited(edited) => {
@@ -455,6 +474,7 @@ impl Command {
         }
     }
 
+    /// The general case of `size_bytes`, which is not inlined.
     fn measure(&self) -> usize {
         let content_bytes = match self {
             Command::Execute { action, .. } => action.size_bytes(),
@@ -540,8 +560,9 @@ impl Action {
         }
     }
 
-    /// Whether a node accepts it even when its memory is full, because it adds no live data. The ring's own collection is bounded,
-    /// and revoking a credential must always work.
+    /// Whether a node accepts it even when its memory is full, because it adds no live data. Edits of the ring's own
+    /// collection, which holds users and settings, are accepted too: its size is bounded, and revoking a credential must always
+    /// work.
     pub fn is_allowed_when_full(&self) -> bool {
         match self {
             // Giving a key a TTL takes memory for its timer, and removing one does not.

@@ -1,7 +1,17 @@
 //! Expiry timers of a partition: for leases, keys with a TTL, abandoned restores, and the history of collections.
 //!
-//! A *checkpoint* is a log entry that records remaining times. A *long* TTL is one above the interval between checkpoints. A
-//! *round* is one bounded batch of commands. To *purge* is to free history that is already compacted.
+//! A *collection* is an etcd-style key space with leases and a history of revisions, and a *plain key* is a key outside the
+//! collections. The partition's leader owns an [`ExpiryTimers`], asks it what is due, and proposes the commands that it
+//! returns:
+//!
+//! - [`ExpiryTimers::expiries`] deletes plain keys, ends leases, and discards the half-loaded (*staged*) copy of a collection
+//!   whose restore has stalled.
+//! - [`ExpiryTimers::checkpoints`] logs the remaining times, in entries called *checkpoints*. The periodic ones cover only the
+//!   *long* TTLs, those above the interval between checkpoints.
+//! - [`ExpiryTimers::compactions`] compacts history that is older than the *retention* period, and *purges* (frees) it batch by
+//!   batch. Revisions have no timestamps, so the leader *samples* each collection's revision as time passes.
+//!
+//! A *round* is one bounded batch of expiries or checkpoints.
 //!
 //! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
 //! every timer from its last logged remaining time, or in full if there is none, so nothing expires early after a
@@ -37,13 +47,16 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PURGE_INTERVAL: Duration = Duration::from_millis(1);
 /// How many times a collection's revision is sampled per history retention period.
 const SAMPLES_PER_RETENTION: u32 = 8;
-/// The timers of overwritten keys and revoked leases are swept once they exceed a quarter of the others by this many.
+/// The timers of overwritten keys and revoked leases are obsolete. `upkeep` removes them early once there are more of them than
+/// a quarter of the live keys and leases with a TTL, plus this number.
 const STALE_TIMERS_MAX: usize = 64;
-/// The steps of upkeep that an election or a write takes at once. A node may win a thousand elections together.
+/// How many timers an election or a write starts or examines at once. [`ExpiryTimers::settle`] does the rest in later calls,
+/// because a node may win a thousand elections together.
 const IMMEDIATE_STEPS: usize = 16;
-/// The checks of renewed or obsolete timers that one call skips.
+/// The most checks of renewed or obsolete timers that one call skips, which bounds its time.
 const SKIPPED_CHECKS_MAX: usize = 2048;
-/// This much work of ending a lease counts as one byte of its round.
+/// Ending a lease is a small command that may delete many keys. So each `WORK_PER_ROUND_BYTE` of its estimated work
+/// (`Records::work_bytes`) count as one more byte towards the size of its round.
 const WORK_PER_ROUND_BYTE: usize = 32;
 
 /// The staged copy of a restore is discarded after this long without a step.
@@ -111,6 +124,7 @@ pub struct EarlierSamples(BTreeMap<Key, VecDeque<RevisionSample>>);
 /// The expiry timers of one partition at its leader.
 #[derive(Debug)]
 pub struct ExpiryTimers {
+    /// The timer of each key, lease and restore.
     timers: BTreeMap<Expiring, ExpiryTimer>,
     /// When to check each timer. A renewal does not update this queue, so the deadline may be later.
     checks: BTreeSet<Check>,
@@ -118,10 +132,13 @@ pub struct ExpiryTimers {
     starting: Option<StartProgress>,
     /// The last check that the search for obsolete timers has examined.
     swept_up_to: Option<Check>,
+    /// Set while a checkpoint of the leases needs further rounds.
     lease_pass: Option<LeasePass>,
+    /// When the TTLs of plain keys began, by version. Checkpoints log this instead of a time for each key.
     key_starts: KeyStarts,
     /// The remaining times of longer TTLs are logged at this interval.
     checkpoint_interval: Duration,
+    /// When the next periodic checkpoint is due. `None` while no long TTL needs one.
     next_checkpoint: Option<Time>,
     /// The last deadline of a key with a long TTL.
     long_keys_until: Time,
@@ -152,7 +169,8 @@ impl ExpiryTimers {
         }
     }
 
-    /// Begins to start a timer for everything in `records`, whose last entry has the version `applied`.
+    /// The timers of a new leader. `applied` is the version of the last entry in `records`. Only the first few timers of keys
+    /// and leases are started here, and [`ExpiryTimers::settle`] starts the others.
     pub fn start(
         now: Time,
         records: &Records,
@@ -183,8 +201,8 @@ impl ExpiryTimers {
         timers
     }
 
-    /// Continues the samples of the collections that still exist. Otherwise history would never become old enough to be
-    /// compacted while terms are shorter than the retention.
+    /// Takes over the samples from this node's earlier terms as the leader, for the collections that still exist. Otherwise
+    /// history would never become old enough to be compacted while terms are shorter than the retention.
     pub fn continue_samples(&mut self, mut earlier: EarlierSamples) {
         for (name, samples) in &mut self.revision_samples {
             if let Some(mut all) = earlier.0.remove(name) {
@@ -244,7 +262,7 @@ impl ExpiryTimers {
         match self.timers.get(expiring) {
             Some(timer) if timer.is_proposed => None,
             Some(timer) => Some(timer.deadline.since(now)),
-            // A new leader starts its timers in slices, and may not have reached this one.
+            // A new leader starts its timers a few at a time, and may not have reached this one.
             None => logged_times(records, expiring).map(|logged| logged.remaining.unwrap_or(logged.ttl)),
         }
     }
@@ -300,7 +318,7 @@ impl ExpiryTimers {
         next_check.into_iter().chain(self.next_checkpoint).min()
     }
 
-    /// The number of timers that have to be checked, as far as one round goes.
+    /// The number of checks that are due, counted up to `SKIPPED_CHECKS_MAX`. The caller uses it to limit its work.
     pub fn due_checks(&self, now: Time) -> usize {
         self.checks.iter().take(SKIPPED_CHECKS_MAX).take_while(|check| check.at <= now).count()
     }
@@ -417,7 +435,7 @@ impl ExpiryTimers {
         commands
     }
 
-    /// Whether the last checkpoint has leases left.
+    /// Whether the last checkpoint still has leases to log, for which [`ExpiryTimers::more_checkpoints`] has to be called.
     pub fn is_checkpointing(&self) -> bool {
         self.lease_pass.is_some()
     }

@@ -1,7 +1,13 @@
-//! The steps and states of a restore. `records::restore` applies them.
+//! The logged steps that load a backup into a partition, and the states that they lead to. `records::restore` applies them.
 //!
 //! `Begin` closes a partition to clients, any number of `Load` steps fill it, and `Finish` opens it again. A restore also raises the
 //! partition's versions above those in the backup, so that no version or fencing token is issued twice.
+//!
+//! A *version* is the index of a log entry plus the partition's offset, so raising the versions means raising that offset.
+//!
+//! A *standby* is a ring that stays closed to clients and keeps applying another ring's backups. It logs that work as restore
+//! steps too. Each attempt to reach a later backup is a numbered *stage* (`crate::standby`). A *feature level* is the version
+//! of the command set that all nodes of the ring support.
 
 use crate::backup::BackupEntry;
 use crate::record::Index;
@@ -10,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 /// The highest version to which a partition can be raised. It leaves space below etcd's limit of 2^63.
 pub const FIRST_VERSION_MAX: Index = 1 << 62;
-/// The highest first version of a restore. A ring that was raised to [`FIRST_VERSION_MAX`] goes on above it, and each
-/// restore of its backups starts one recovery epoch higher.
+/// The highest first version of [`RestoreStep::BeginHigh`]. A ring that was raised to [`FIRST_VERSION_MAX`] goes on to issue
+/// versions above that, so a restore of its backups needs a higher cap.
 pub const RESTORED_VERSION_MAX: Index = 3 << 61;
 
 /// Identifies one run of a restore.
@@ -19,11 +25,11 @@ pub const RESTORED_VERSION_MAX: Index = 3 << 61;
 pub struct RestoreId {
     /// A fingerprint of the backup.
     pub backup: u64,
-    /// A random number.
+    /// A random number, which tells two restores of the same backup apart.
     pub run: u64,
 }
 
-/// The ID with which the steps of a standby's stage are logged.
+/// The ID under which a standby logs the steps of the stage with this number.
 pub fn stage_id(stage: u64) -> RestoreId {
     RestoreId { backup: 0, run: stage }
 }
@@ -107,7 +113,7 @@ impl RestoreStep {
         matches!(self, RestoreStep::Load(_) | RestoreStep::Standby(StandbyStep::Stage(_)))
     }
 
-    /// Whether it may replace keys without reporting each of them.
+    /// Whether it may replace keys without reporting each of them to `Records::take_replaced`. Indexes must then be rebuilt.
     pub fn discards_keys(&self) -> bool {
         let RestoreStep::Standby(step) = self else { return true };
         // A standby applies its other steps key by key.
@@ -118,7 +124,9 @@ impl RestoreStep {
 /// The part of a partition's state that restores change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Versioning {
-    /// What an entry's version adds to its log index, as a signed number in two's complement. It is negative only after a forced recovery at feature level 7.
+    /// What an entry's version adds to its log index, as a signed number in two's complement. It is negative only after a
+    /// forced recovery at feature level 7, which continues a partition without a quorum from one replica at a much higher log
+    /// index.
     pub(crate) version_offset: Index,
     pub(crate) restore: RestoreState,
 }

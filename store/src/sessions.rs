@@ -3,13 +3,20 @@
 //! A *gateway* is the node that has received a client's request and forwards it to the partition's leader. It numbers its
 //! operations within its session, and *acknowledges* the results that it has received, so that the partition can drop them.
 //!
+//! For example, a gateway sends operation 5, and the reply is lost. Its retry gets the cached result. It later sends operation
+//! 6 with `acked_up_to: 5`, which drops that result, and a delayed copy of operation 5 is refused from then on.
+//!
+//! A session's ID is either the index of the log entry that opened it, or chosen by the gateway. The second kind is a *named*
+//! session, whose name is recorded as *spent* when it is closed ([`named`]).
+//!
 //! Invariants:
 //! 1. A sequence number is applied once. Retries get the cached result until the gateway acknowledges it.
 //! 2. No operation at or below the acknowledged sequence number is applied.
 //! 3. A closed session never reopens, because its ID is the index of the entry that opened it, or its [name](named) is spent.
-//! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result that does
-//!    not fit is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no data depends on it.
-//!    A transaction's evaluation counts as small, because it has at most 1 KiB of values.
+//! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result that does not fit
+//!    is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no data depends on it. The result of
+//!    locking or committing a transaction's keys ([`CommandResult::Evaluated`]) is never truncated, because it has at most 1
+//!    KiB of values.
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
 
@@ -28,7 +35,8 @@ use std::collections::BTreeMap;
 pub const RESULTS_BYTES_MAX: usize = 32 << 20;
 /// A result up to this size is always cached whole. It takes little more than the entry that caused it.
 pub const SMALL_RESULT_BYTES: usize = 512;
-/// A refusal is cached without a larger value. Otherwise each one could keep another version of a document alive.
+/// A refused change returns the key's current value. Above this size, the value is not cached. Otherwise each refusal could
+/// keep another version of a large document alive.
 const REFUSED_VALUE_BYTES_MAX: usize = 4 << 10;
 /// The memory of a cached result without keys and values.
 const SLOT_BYTES: usize = 64;
@@ -122,10 +130,12 @@ pub(crate) enum SeqStatus {
 /// The client sessions of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientSessions {
+    /// The open sessions, by ID.
     open: BTreeMap<Index, ClientSession>,
+    /// The memory of all their cached results (invariant 4).
     results_bytes: usize,
-    /// The names that must not be opened again. It is `None` until the first named session, so that closing a session keeps its
-    /// earlier effect below feature level 5.
+    /// The names that must not be opened again. It is `None` until the first named session, so that a log from before named
+    /// sessions existed (feature level 5) still leads to the same state.
     pub(crate) spent_names: Option<Box<SpentNames>>,
 }
 
@@ -139,7 +149,7 @@ impl ClientSessions {
         index
     }
 
-    /// Opens a named session, or finds it open.
+    /// Opens a named session, or finds it open. The result is `Done` with the session's ID as its version, or `NameSpent`.
     pub(crate) fn open_named(&mut self, gateway: NodeId, name: SessionName) -> CommandResult {
         let spent = self.spent_names.get_or_insert_default();
         // A late copy of the opening must not reopen a closed session (invariant 3).

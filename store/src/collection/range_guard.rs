@@ -1,7 +1,13 @@
-//! What a transaction has read of a range, and the check that the range is still so.
+//! Detects at a transaction's commit that a range of keys has changed since the transaction read it.
+//!
+//! A client that lists or counts a range of a collection (an etcd-style key space) sends a [`RangeGuard`] with its commit. The
+//! commit is applied only if [`Collection::is_unchanged`] holds for it.
 //!
 //! Tombstones cannot show that a key was deleted, because replicas free them at different times. The number of keys can: if no key
 //! is newer than the read, each of them existed then, so the same number means the same keys.
+//!
+//! For example, a transaction lists `a` and `b` at revision 10. If `b` is deleted, the range has one key instead of two. If `c`
+//! is also created, it has two again, but `c` is newer than revision 10.
 //!
 //! Invariant: the result of the check depends only on the live keys.
 
@@ -9,10 +15,11 @@ use super::{Collection, KeyRange};
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
-/// A range of a collection, as a transaction has listed or counted it. Needs feature level 7.
+/// A range of a collection, as a transaction has listed or counted it. Needs feature level 7, the version of the command set
+/// that all nodes must support first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeGuard {
-    /// The range. That of a listing with a limit ends at its last key.
+    /// The range. If the read had a limit on the number of keys, the range ends at the last key that it returned.
     pub span: KeyRange,
     /// The number of its keys.
     pub keys: u64,

@@ -1,8 +1,13 @@
 //! What a collection's history costs, and how far to compact it when memory is short.
 //!
+//! A *collection* is an etcd-style key space, whose *history* is the old versions and tombstones of its keys. `changes` lists
+//! the keys that each revision has changed. A node that is short of memory asks [`Collection::history_bytes`] what it can gain,
+//! and proposes a compaction at [`Collection::compaction_point`].
+//!
 //! A compaction makes old revisions unreadable, and a *purge* then frees them (`collection::purge`). A *release* also frees the
-//! values that the latest revision has replaced, which a purge leaves. A collection is *settled* when it has no tombstones left
-//! to store and no purged history left to free.
+//! values that the latest revision has replaced, which a purge leaves. A large deletion takes effect at once, but stores its
+//! tombstones later, a limited number of *steps* (keys) at a time. A collection is *settled* when it has no tombstones left to
+//! store and no purged history left to free.
 //!
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
@@ -29,10 +34,12 @@ impl Collection {
     pub fn compaction_point(&self, bytes: usize) -> Option<Index> {
         let mut freed = 0;
         for (examined, change) in self.changes.since(self.purged).enumerate() {
+            // Stop when enough is freed or examined, or at the latest revision, which has to stay readable.
             if freed >= bytes || examined >= EXAMINED_MAX || change.revision == self.revision {
                 // A revision is compacted as a whole, so one that is partly counted is included.
                 let is_partly_counted = change.sub_revision > 0;
                 let first_uncounted = if is_partly_counted { change.revision + 1 } else { change.revision };
+                // A compaction has an effect only above the present compaction revision.
                 let first_kept = first_uncounted.max(self.compacted + 1);
                 return self.changes.since(first_kept).next().map(|next| next.revision);
             }
@@ -77,7 +84,8 @@ impl Collection {
         self.release_bytes(freed);
     }
 
-    /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision.
+    /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision, so a
+    /// full node accepts a small write that lets it free them.
     pub fn has_pinned_tombstones(&self, bytes: usize) -> bool {
         let mut sum = (KEY_BYTES + CHANGE_BYTES) * self.histories.unstored_at(self.revision);
         for ChangedKey { key, .. } in self.changes.since(self.revision) {

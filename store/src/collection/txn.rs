@@ -1,7 +1,12 @@
 //! Transactions on a collection: evaluate the comparisons, then run the success or the failure branch.
 //!
+//! A *collection* is an ordered key space with revisions and leases, as in etcd. This file defines the transaction that a log
+//! entry carries ([`Txn`]), its result ([`TxnResult`]), and how a replica applies it. Beyond etcd's operations there is the
+//! *update*, which computes a key's new value from its current one, as an increment does.
+//!
 //! A transaction has three phases. The *plan* chooses the branches. The *check* finds every error, and computes the values of
-//! updates. Only the *run* writes.
+//! updates. Only the *run* writes. For example, a branch puts `a`, and then puts `b` with a lease that does not exist. The
+//! check fails at `b`, so `a` is never written and nothing has to be undone.
 //!
 //! Invariants:
 //! 1. All comparisons, including nested ones, see the state before the transaction. Each operation sees the
@@ -286,11 +291,12 @@ pub(super) struct PlannedOp<'a> {
     pub(super) nested: Option<TxnPlan<'a>>,
 }
 
-/// Which keys count towards `KEYS_MAX`. The kind of the logged edit decides that, because the effect of a command never
-/// changes.
+/// Which keys count towards `KEYS_MAX`. A logged entry must keep its effect in every release, so `CollectionEdit::Txn` keeps
+/// the original rule, `StoredKeys`, and the newer kinds of edits use `LiveKeys`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScanLimit {
-    /// Deleted keys count until they are purged. A descending range also counts the bytes of the keys beyond its limit.
+    /// Deleted keys count until they are *purged*, which is when a log entry drops their compacted tombstones. A descending
+    /// range also counts the bytes of the keys beyond its limit.
     StoredKeys,
     /// Only keys that exist at the revision of the read count.
     LiveKeys,
@@ -299,11 +305,14 @@ pub(super) enum ScanLimit {
 /// What is left of a transaction's limits while it is checked, and the values that the check has computed.
 struct TxnCheck<'a> {
     txn: &'a Txn,
+    /// The leases that this transaction grants itself, each with its TTL in seconds.
     new_leases: &'a [(LeaseId, u64)],
     limit: ScanLimit,
+    /// The keys that it may still scan, and the bytes that it may still return.
     left: PageBudget,
-    /// Whether a range had too many keys with its deleted ones.
+    /// Whether a range exceeded the limit under [`ScanLimit::StoredKeys`], which counts deleted keys too.
     has_too_many_stored: bool,
+    /// The new values of the updates, which the run then writes.
     updates: PlannedUpdates,
 }
 
@@ -330,7 +339,8 @@ impl TxnCheck<'_> {
 }
 
 impl Collection {
-    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail (invariant 2).
+    /// Plans, checks and then runs a transaction. Only the last step writes, and it cannot fail (invariant 2). `pending` is the
+    /// new revision, which all its writes share.
     pub(super) fn txn(
         &mut self,
         mut pending: PendingRevision<'_>,
@@ -380,6 +390,7 @@ impl Collection {
 
     /// Chooses the branches, including nested ones, before any operation has run (invariant 1).
     fn plan<'a>(&self, txn: &'a Txn) -> TxnPlan<'a> {
+        // A note says how much of a large range the leader has compared before it proposed the entry.
         let succeeded = txn.noted_compares().all(|(compare, note)| self.holds(compare, note));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let plan_op = |op: &'a Op| {
@@ -439,7 +450,8 @@ impl Collection {
         check.spend(1, result_bytes)
     }
 
-    /// The limits never depend on the steps of a scan, which differ between replicas with the shape of their trees.
+    /// Counts a range's keys and returned bytes towards the limits. It does not count the tree nodes that a scan visits,
+    /// because the trees of two replicas differ in shape, and both must reach the same result.
     fn check_range(&self, range: &RangeQuery, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
         self.check_revision(range.revision)?;
         let scan = self.scan(&range.span, range.read_revision());
@@ -505,6 +517,7 @@ impl Collection {
         Ok(TxnResult { succeeded: plan.succeeded, results })
     }
 
+    /// Writes the value that the check has computed for an update, or deletes the key if there is none.
     fn update(
         &mut self,
         pending: &mut PendingRevision<'_>,
@@ -526,7 +539,7 @@ impl Collection {
         TxnOpResult::Updated { mod_revision: pending.index, value: returned }
     }
 
-    /// Returns the previous item, if there is one and the put asks for it.
+    /// Writes a key. Returns the previous item, if there is one and the put asks for it.
     fn put(&mut self, pending: &mut PendingRevision<'_>, put: &Put) -> Option<CollectionItem> {
         // The first put that names a new lease grants it, so a branch that does not run leaves no lease.
         if let Some(&(id, ttl_s)) = pending.new_leases.iter().find(|(id, _)| put.lease == Some(*id))
@@ -540,7 +553,8 @@ impl Collection {
             if put.include_previous {
                 previous = live.map(|live| live.item(&put.key));
             }
-            // The tombstone only supplies the revision and the sub-revision of this write.
+            // `write` passes in a blank version (a tombstone) with the revision and the sub-revision of this write, and the
+            // key's live version if it has one.
             KeyVersion {
                 create_revision: live.map_or(tombstone.mod_revision, |live| live.create_revision),
                 version: live.map_or(0, |live| live.version).saturating_add(1),

@@ -1,4 +1,7 @@
-//! Reads of a collection's versions in place, for finds and for the history of a key.
+//! Reads single versions of a collection's keys, for queries by a filter and for the pages of one key's history.
+//!
+//! A *collection* is an ordered key space as in etcd: each write gets a *revision*, and adds a *version* to the keys that it
+//! changes. A compaction discards old versions, so only the revisions from the *compaction revision* on are *readable*.
 
 use super::{Collection, CollectionItem, PageBudget, VersionRef};
 use crate::key::Key;
@@ -22,12 +25,14 @@ impl Collection {
         self.histories.get(key)?.live_at(revision)
     }
 
-    /// The keys that have changed after a readable revision. They may repeat, and are incomplete while [`Collection::is_deleting`].
+    /// The keys that have changed after a readable revision. They may repeat. A large deletion stores its tombstones in the
+    /// background, so some of its keys are missing here while [`Collection::is_deleting`] is true.
     pub fn keys_changed_after(&self, revision: Index) -> impl Iterator<Item = &Key> {
         self.changes.since(revision.saturating_add(1)).map(|change| &change.key)
     }
 
-    /// The versions of a key before a revision that are not compacted. The last may exceed the limit on bytes.
+    /// One page of a key's versions that are older than `before` and not compacted, newest first. The page ends once it has
+    /// reached a limit of `budget`, so its last version may exceed the limit on bytes.
     pub fn versions(&self, key: &Key, before: Index, budget: PageBudget) -> VersionPage {
         let mut page = VersionPage { compacted: self.compacted, ..VersionPage::default() };
         let Some(history) = self.histories.get(key) else { return page };
@@ -36,7 +41,7 @@ impl Collection {
         while before > self.compacted
             && let Some(version) = history.up_to(before - 1)
         {
-            // A compacted deletion is only waiting to be purged.
+            // A tombstone from before the compaction revision is no longer part of the history. It only has not been freed yet.
             if version.value.is_none() && version.mod_revision < self.compacted {
                 break;
             }

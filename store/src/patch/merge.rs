@@ -1,4 +1,8 @@
 //! JSON Merge Patch (RFC 7396), as a merge of two sorted lists of members.
+//!
+//! It works on the store's binary encoding of values (`crate::value`), without decoding them. An object is the tag `OBJECT`,
+//! followed by the name and the value of each member in the order of the names. `put_slice` and `take_slice` write and read one
+//! name or value with its length.
 
 use super::{Budget, PatchError};
 use crate::value::{NULL, OBJECT, put_slice, take_slice};
@@ -14,7 +18,8 @@ fn put_member(out: &mut Vec<u8>, (name, value): (&[u8], &[u8])) {
     put_slice(out, value);
 }
 
-/// The encoding of `target` with `patch` merged into it. It recurses as deep as the patch is nested.
+/// The encoding of `target` with `patch` merged into it. It recurses as deep as the patch is nested, and fails if it would
+/// process more bytes than `work` has left.
 pub(super) fn apply(target: Option<&[u8]>, patch: &[u8], work: &mut Budget) -> Result<Vec<u8>, PatchError> {
     // Only objects are merged. Anything else, including a list, replaces the target.
     if patch.first() != Some(&OBJECT) {

@@ -1,11 +1,16 @@
-//! Restores: loading a backup's entries into a partition that is closed to clients.
+//! Restores a backup into a partition, and keeps the offset between the partition's log indexes and its versions.
+//!
+//! A restore is a sequence of log entries. `Begin` closes the partition to clients and clears it, each `Load` adds entries of
+//! the backup, and `Finish` opens it again. `Cancel` opens it empty instead. A partition holds *plain keys* and *collections*,
+//! which are etcd-style key spaces.
 //!
 //! The *ring's own collection* is a hidden one with the cluster's users and settings. A *standby* is a ring that stays closed
 //! to clients while it applies another ring's backups (`records::standby`). A *forced recovery* continues a partition that has
 //! lost its quorum from one replica.
 //!
 //! A version is the index of a log entry plus an offset. The offset puts the versions of a new ring above those of earlier
-//! rings, and those of a restored partition above those of the ring that the backup came from.
+//! rings, and those of a restored partition above those of the ring that the backup came from. For example, if `Begin` is entry
+//! 10 and asks for the first version 5000, the offset becomes 4990, and entry 11 has version 5001.
 //!
 //! Invariants:
 //! 1. Versions rise from entry to entry. The offset decreases only when a forced recovery makes the log's index jump.
@@ -47,7 +52,7 @@ impl Records {
         self.is_restoring() && !collection.is_ring_collection()
     }
 
-    /// Whether it has a client's key, lease or lock.
+    /// Whether it is open and has a client's key, lease or lock. What an unfinished restore has loaded does not count.
     pub fn is_in_use(&self) -> bool {
         !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.has_no_locks())
     }
@@ -97,7 +102,8 @@ impl Records {
             RestoreStep::Standby(step) => {
                 let result = self.step_standby(version, id.run, step);
                 let CommandResult::Done { version: raised, .. } = result else { return result };
-                // A repetition after the promotion must not end the watches of clients.
+                // The standby was promoted to an ordinary ring earlier, and this step is a late repetition. It must not reach
+                // the code below, which would end the watches of clients.
                 if was_open && !self.is_restoring() {
                     return result;
                 }
@@ -136,7 +142,8 @@ impl Records {
                 return CommandResult::Aborted;
             }
         }
-        // A `Finish` that is repeated late must not discard the events of the open partition.
+        // The history, which keeps changes for watches, restarts here. But a `Finish` that is repeated late must not discard
+        // what the open partition has recorded since.
         let stays_open = was_open && !self.is_restoring();
         if !stays_open {
             self.history.restart(self.applied, &mut self.garbage);
@@ -146,7 +153,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Removes all pins, all plain keys, and all collections except the ring's own (invariant 4).
+    /// Removes all plain keys, all collections except the ring's own (invariant 4), and the frozen views (*pins*) that backups
+    /// read.
     pub(super) fn clear(&mut self, version: Index) {
         self.pins.drain(..).for_each(|pin| pin.discard(&mut self.garbage));
         for key in self.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -158,7 +166,8 @@ impl Records {
         }
     }
 
-    /// Makes every earlier read of an absent key, and every earlier commit ID, count as outdated.
+    /// Makes open transactions distrust the state before `version`: a key that they read as absent counts as changed, and their
+    /// commit IDs count as forgotten.
     pub(super) fn forget_past(&mut self, version: Index) {
         self.removed = version;
         if let Some(tx_state) = &mut self.tx_state {
@@ -167,7 +176,7 @@ impl Records {
         }
     }
 
-    /// Loads an entry under the name of this key or collection.
+    /// Stores one entry of a backup. `name` is the plain key, or the collection that the entry belongs to.
     pub(super) fn load(&mut self, name: &Key, entry: &BackupEntry) {
         match entry {
             BackupEntry::Key { value, version, ttl_ms, .. } => {
@@ -191,7 +200,7 @@ impl Records {
         }
     }
 
-    /// Makes outgoing snapshots send a lease again.
+    /// Makes the snapshots that are being sent to other replicas send a lease again.
     pub(super) fn resend_lease(&mut self, name: &Key, id: LeaseId) {
         self.outgoing.iter_mut().for_each(|snapshot| snapshot.mark_lease(name, id));
     }

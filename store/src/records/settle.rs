@@ -1,12 +1,16 @@
-//! The work that commands leave for later, and the local state that follows a collection: snapshots, pins, reports and
-//! the change log.
+//! Changes a replica's collections (its etcd-style key spaces) on behalf of `Records`, and finishes the work that this defers.
 //!
-//! Here a *snapshot* is a copy of the replica that is being sent to another node, and a *pin* is a copy-on-write view that a
-//! backup reads. *Reports* are the replaced values of `records::replaced`, and the *change log* serves watches and incremental
-//! backups.
+//! Every change of a collection has to reach four *dependents*, which are local to the replica. [`Records::change_collection`]
+//! sees to that while a command is applied:
+//!
+//! - An outgoing *snapshot*, a copy of the replica that is being sent to another node, has to send the key again.
+//! - A *pin*, a copy-on-write view that a backup reads, has to save the key's former state.
+//! - The list of *replaced* values tells the indexes which keys to update (`records::replaced`).
+//! - The *change log* records recent changes for watches and incremental backups.
 //!
 //! A command takes its whole effect when it is applied. If it deletes or frees much, the replica is *unsettled* until
-//! [`Records::settle`] has caught up. No result depends on when that happens.
+//! [`Records::settle`] has caught up. For example, the keys of a large deleted range are gone for readers at once, but later
+//! calls of `settle` store their tombstones. No result depends on when that happens.
 
 use super::backup::Pin;
 use super::{Records, Replaced};
@@ -26,9 +30,11 @@ struct Dependents<'a> {
     name: &'a Key,
     outgoing: &'a mut [OutgoingSnapshot],
     pins: &'a mut [Pin],
+    /// `None` unless the replaced values are being collected.
     replaced: Option<&'a mut Vec<Replaced>>,
-    /// Only for a collection of clients.
+    /// `None` for an internal collection, whose changes are not recorded there.
     change_log: Option<&'a mut ChangeLog>,
+    /// The index of the last applied log entry.
     applied: Index,
 }
 
@@ -55,6 +61,7 @@ impl Observer for Dependents<'_> {
     }
 
     fn on_key_purged(&mut self, key: &Key) {
+        // Its old versions were freed. Revision 0 makes the snapshots send all that is left of the key.
         self.resend(key, 0);
     }
 
@@ -80,7 +87,7 @@ impl Records {
         self.for_each_unsettled(|collection, observer| collection.settle(steps, observer));
     }
 
-    /// Settles in one step, for a caller that serves nothing meanwhile.
+    /// Settles completely in one call, for a caller that serves nothing meanwhile.
     pub fn settle_fully(&mut self) {
         let mut steps = usize::MAX;
         self.settle(&mut steps);
@@ -119,7 +126,7 @@ impl Records {
         let (result, dropped) = collections.change(name, &mut dependents, |collection, observer| {
             let revision_before = collection.revision();
             let result = change(collection, observer);
-            // A collection that is only raised to this revision has no events.
+            // Watchers get an event only if this entry has changed keys. An entry can also raise the revision without doing so.
             has_events = revision_before < version && collection.ends_with(version);
             result
         });
@@ -132,13 +139,12 @@ impl Records {
         result
     }
 
-    /// Takes a collection that a log entry has left empty, and that was therefore dropped.
+    /// Disposes of a collection that a log entry has left empty, and that was therefore dropped.
     fn on_dropped(&mut self, name: &Key, dropped: Collection) {
         if is_of_clients(name) {
             self.change_log.record_drop(self.applied, name);
         }
-        // It may still store deleted keys, which outgoing snapshots may have sent and which are freed in
-        // slices.
+        // It may still store deleted keys, which outgoing snapshots may have sent and which are too many to free at once.
         if dropped.item_count() > 0 {
             self.retire(name, dropped);
         } else if !self.pins.is_empty() {
@@ -154,7 +160,7 @@ impl Records {
         }
     }
 
-    /// Takes a collection that was removed. Pins keep it for as long as they need it.
+    /// Disposes of a collection that was removed or replaced as a whole. Pins keep it for as long as they need it.
     pub(super) fn retire(&mut self, name: &Key, former: Collection) {
         self.resend_collection(name, &former);
         let former = Arc::new(former);
@@ -174,7 +180,7 @@ impl Records {
         }
     }
 
-    /// Gives up the whole state, to be freed in slices.
+    /// Moves the whole state to `garbage`, which frees it a little at a time.
     pub fn discard(self, garbage: &mut Garbage) {
         garbage.append(self.garbage);
         garbage.add(self.expiring.into_iter());

@@ -1,10 +1,16 @@
-//! The commit steps that only stored logs still hold: `Commit`, `Lock` and `Decide`. No coordinator proposes them, but replicas
-//! stop at different entries, so translating them would make replicas diverge. Their effects are frozen.
+//! Applies the actions of the former commit protocol, `Commit`, `Lock`, `Decide` and `Resolve`, which logs on disk may still
+//! hold.
 //!
-//! These steps belong to the commit protocol from before feature level 4, which `records::commit` has replaced. A *coordinator*
-//! is the node that runs a transaction. A client's repeated request is recognised by its commit ID.
+//! In that protocol, `Commit` applied a transaction within one partition. One over several partitions sent `Lock` to them,
+//! which stored its writes (*intents*) in the locks, and then `Decide` to the partition that recorded the outcome. A client
+//! could repeat a commit under the same *commit ID*, and `Resolve` settled the outcome of such an ID.
 //!
-//! `Resolve` dates from the same protocol, and is still proposed. So is a `Commit` without keys, which carries acknowledgements.
+//! `records::commit` has replaced the protocol from feature level 4 (a version of the command set) on. The effects here must
+//! never change. After a restart, one replica may replay an entry that another has applied under an older release, and both
+//! must reach the same state.
+//!
+//! Two of the actions are still proposed: `Resolve`, and a `Commit` without keys. The latter is an empty write with which a
+//! node acknowledges the results that its client session has received.
 
 use super::Records;
 use crate::command::{CommandResult, SessionSeq};
@@ -35,6 +41,7 @@ impl Records {
         if changed.is_empty() { None } else { Some(CommandResult::Conflict(changed)) }
     }
 
+    /// Checks and writes the keys of a transaction within one partition. `version` is that of this log entry.
     pub(super) fn commit(
         &mut self,
         version: Index,
@@ -53,6 +60,7 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
+    /// Locks all keys with their write intents, or none if one has changed since the transaction read it.
     pub(super) fn lock(&mut self, version: Index, tx: TxId, keys: &Keys) -> CommandResult {
         if let Some(conflict) = self.find_changed(keys) {
             return conflict;
@@ -63,6 +71,7 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
+    /// Records that a transaction commits, unless it was aborted first. This entry's `seq` is the transaction's ID.
     pub(super) fn decide(
         &mut self,
         version: Index,
@@ -75,7 +84,7 @@ impl Records {
         if self.decisions.contains_key(&decision_key) {
             return CommandResult::Aborted;
         }
-        // Another sending of the commit has an outcome, so this transaction must not apply its writes.
+        // Another copy of the client's request has an outcome, so this transaction must not apply its writes.
         if let Some(outcome) = self.recorded_outcome(commit_id) {
             self.decisions.insert(decision_key, Decision::Aborted);
             return outcome;

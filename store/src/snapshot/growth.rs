@@ -1,7 +1,10 @@
 //! How much a write adds to a snapshot that is being sent. That can be far more than the size of its log entry.
 //!
+//! A leader that has to finish a transfer throttles its writes by this estimate, so that they do not outrun the transfer.
+//!
 //! The *remainder* of a snapshot is what it has yet to send. A write adds to it, because a key that changes after it was sent
-//! is sent again. An *event* is the record of a change that `crate::history` keeps, and a snapshot carries those too.
+//! is sent again. For example, a patch of 20 bytes to a document of 1 MB adds the whole megabyte. An *event* is the record of a
+//! change that `crate::history` keeps for watches, and a snapshot carries those too.
 
 use crate::change::Change;
 use crate::collection::{Collection, Op, Txn};
@@ -14,12 +17,15 @@ use crate::value::ValueRef;
 impl Records {
     /// About how many bytes an action adds at most to the remainder of a snapshot: its new values, and its events.
     pub fn snapshot_growth_bytes(&self, action: &Action) -> usize {
+        // What the action carries, what a patch may add beyond its own size, and the stored values that it modifies.
         let written_bytes = action.size_bytes() + action.amplification_bytes() + self.rewritten_bytes(action);
+        // Only a key or collection whose history is kept has a queue, and gets an event.
         let event_bytes = |scope, name: &Key| match self.history.queue(scope, name) {
             Some(_) => EVENT_BYTES + name.as_bytes().len(),
             None => 0,
         };
         let of_collection = action.collection().map_or(0, |name| event_bytes(Scope::Collections, name));
+        // `locks` yields the plain keys that the action touches, which are those outside collections.
         let of_keys: usize = action.locks().map(|(key, _)| event_bytes(Scope::Keys, key)).sum();
         // The event of a plain key repeats its value.
         let copies = if of_keys > 0 { 2 } else { 1 };
@@ -36,6 +42,7 @@ impl Records {
     }
 }
 
+/// Like `rewritten_bytes`, for a transaction on a collection. Either branch may run, so both count.
 fn rewritten_item_bytes(collection: &Collection, txn: &Txn) -> usize {
     let of_op = |op: &Op| match op {
         Op::Update(update) => kept_bytes(&update.change, collection.value(&update.key)),

@@ -1,8 +1,12 @@
-//! The receiving side of a snapshot.
+//! The receiving side of a snapshot: assembles its chunks into `Records`, the complete state of a partition's replica.
 //!
-//! A snapshot copies a replica in numbered chunks (`crate::snapshot`). The keys come first, and a later chunk may replace them.
-//! The *metadata*, which is all other state, arrives whole in the last chunk, or in *parts* that each change a table of items
-//! (`snapshot_metadata`).
+//! The chunks are numbered (`crate::snapshot`), and the sender keeps applying writes while it sends them. The keys come first,
+//! and a later chunk may replace them. A *plain key* has one value, while a key of a *collection* (an etcd-style key space)
+//! comes with its old versions.
+//!
+//! The *metadata* is all other state, such as sessions, locks and leases. It also has the *events*: the changes that a
+//! partition keeps for watches, under the prefixes that its history *rules* select. The metadata arrives whole in the last
+//! chunk, or in *parts* that each change a table of named items (`snapshot_metadata`).
 
 use super::SnapshotChunk;
 use crate::collection::{IncomingCollection, KeyHistoryChunk, Lease};
@@ -17,8 +21,11 @@ use std::collections::BTreeMap;
 /// A snapshot that is being received. The replica keeps its old state until the snapshot is complete.
 #[derive(Debug, Default)]
 pub struct IncomingSnapshot {
+    /// The new state. It has only the plain keys until the last chunk.
     records: Records,
+    /// The keys and leases of each collection so far.
     collections: BTreeMap<Key, IncomingCollection>,
+    /// The events so far.
     history: IncomingHistory,
     /// The parts of the metadata so far, without the leases and the events.
     table: Table,
@@ -34,7 +41,8 @@ impl IncomingSnapshot {
         self.next
     }
 
-    /// The size of the values, versions and events that later chunks have replaced or discarded since the last call.
+    /// The size of the values, versions and events that later chunks have replaced or discarded since the last call. The caller
+    /// subtracts it from the bytes received, so that a key which is sent many times counts once.
     pub fn take_replaced_bytes(&mut self) -> usize {
         core::mem::take(&mut self.replaced_bytes)
     }
@@ -98,8 +106,8 @@ impl IncomingSnapshot {
         self.collections.entry(name).or_default()
     }
 
-    /// Applies one change of the metadata. Leases and events go to their owners at once, and the rest into
-    /// the table.
+    /// Applies one change of the metadata. A lease goes straight to its collection, events go to `history`, and the rest into
+    /// `table`.
     fn install_item(&mut self, change: ItemChange) {
         // The compaction revision tells the collection which of the versions that arrive later have events.
         if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
@@ -123,7 +131,7 @@ impl IncomingSnapshot {
         }
     }
 
-    /// Gives up what has arrived, to be freed in slices.
+    /// Abandons the snapshot. What has arrived goes to `garbage`, which frees it a little at a time.
     pub fn discard(self, garbage: &mut Garbage) {
         self.records.discard(garbage);
         self.history.discard(garbage);

@@ -1,13 +1,22 @@
-//! The pins of a chain of backups, and the changes that take an earlier cut to such a pin.
+//! Reads one partition's part of an incremental backup: the changes since the previous backup, page by page.
+//!
+//! The caller freezes the state with [`Records::pin_for_link`], and then calls [`Records::read_delta`] until the cursor is at
+//! its end. The pages have the *plain keys* (those outside collections) first. Each collection follows with its quota, its
+//! leases and its keys, which are called *items*. Each such group of entries is a *scope*.
 //!
 //! A *chain* is a full backup, the *base*, and the *deltas* that follow it. Each is a *link*, and is taken at a *cut*: one
 //! instant in all partitions. A *pin* keeps a partition's state at a cut readable (`records::backup`), and a *mark* is the
 //! partition's log position at the earlier cut. If the deletions in some scope are not known, the delta *lists* that scope: it
 //! names all that exists there, and whatever it does not name counts as deleted.
 //!
-//! Writes are found by their versions, and a collection's deletions by their tombstones. Whatever leaves no trace in the state comes
-//! from the change log: before the first change is read, the pin saves the deleted plain keys and the changed leases that the log
-//! names. It has saved the locked keys from the start. Where the log or a history has a gap, the delta lists all that exists.
+//! A pin is copy-on-write: it *saves* an entry's state before the entry first changes, and a reader prefers saved entries to
+//! current ones. The keys that transactions had locked at the cut are saved from the start. The pin's locks are *resolved* once
+//! those keys have the writes of the transactions that had committed.
+//!
+//! Writes are found by their versions, and a collection's deletions by their tombstones. Deleted plain keys and changed leases
+//! leave no trace in the state, so they come from the *change log*, the replica's bounded record of recent changes. `plan`
+//! reads that log before the first change is returned, and saves those entries in the pin too. Where the change log or a
+//! collection's history no longer reaches back to the earlier cut, the delta lists the scope.
 //!
 //! For example, `a`, `b` and `c` existed at the earlier cut. Since then, `a` was overwritten and `b` was deleted. The delta is
 //! `Put(a)`, `Delete(b)`. If the change log no longer reaches back to that cut, it is `List`, `Put(a)`, `Keep(c)`.
@@ -35,18 +44,19 @@ use core::ops::{Bound, ControlFlow};
 use plan::DeltaPlan;
 use ring::PartitionId;
 
-/// What a page counts for each entry that it passes.
+/// A page is also full after enough work, which is counted in bytes. This is the cost of an entry that yields no change.
 const STEP_BYTES: usize = 4;
-/// What it counts for a search in a tree.
+/// The cost of a search in a tree, in the same unit.
 const SEARCH_BYTES: usize = 64;
 
-/// What the pin of a base or a delta has beyond that of a backup.
+/// The additional state of a pin whose backup is a link of a chain.
 #[derive(Debug)]
 pub(super) struct LinkPin {
     /// Whether the keys that were locked at the cut have got the writes of the transactions that had committed.
     pub(super) is_resolved: bool,
     /// The version of the last removal of a plain key.
     removed: Index,
+    /// What the change log says about the time since the earlier cut. The first `read_delta` creates it.
     plan: Option<DeltaPlan>,
 }
 
@@ -66,6 +76,7 @@ impl EntryState {
         entry.map_or(EntryState::Deleted, |entry| EntryState::Written(Box::new(entry)))
     }
 
+    /// The state of a key that the pin has saved. Every write after the earlier cut has a version above `since`.
     fn of_saved_key(entry: Option<&BackupEntry>, since: Index) -> EntryState {
         match entry {
             Some(entry) if entry.version() <= since => EntryState::Unchanged,
@@ -75,7 +86,7 @@ impl EntryState {
 }
 
 impl Records {
-    /// Where the current state stands, whose last log entry is `index`.
+    /// The mark and the size of the current state, whose last log entry is `index`.
     pub fn progress(&self, index: Index) -> PartitionProgress {
         let version = self.version_at(index);
         let writes = self.locks.values().filter(|lock| lock.intent != Intent::Keep);
@@ -127,6 +138,7 @@ impl Records {
         Some(reader.read(partition, cursor).break_value().unwrap_or(DeltaCursor::End))
     }
 
+    /// A collection as the pin sees it: the copy that the pin has kept if it was replaced since, or else the current one.
     fn pinned_collection<'a>(&'a self, pin: &'a Pin, name: &Key) -> Option<&'a Collection> {
         pin.kept.get(name).map(|kept| &**kept).or_else(|| self.collections.all.get(name))
     }
@@ -142,6 +154,7 @@ struct DeltaReader<'a> {
 }
 
 impl<'a> DeltaReader<'a> {
+    /// Fills the page from `cursor` on. Returns `Continue` if the delta is complete.
     fn read(&mut self, partition: PartitionId, cursor: &DeltaCursor) -> ControlFlow<DeltaCursor> {
         let missing = Collection::default();
         let records = self.records;
@@ -186,13 +199,14 @@ impl<'a> DeltaReader<'a> {
         ControlFlow::Continue(())
     }
 
-    /// The next collection that the pin has, or that was removed before it.
+    /// The next collection by name: one that the pin has, or one that was replaced or removed since the earlier cut.
     fn collection_after(&self, last_done: Option<&Key>) -> Option<&'a Key> {
         let from = last_done.map_or(Bound::Unbounded, Bound::Excluded);
         let pinned = self.records.next_pinned_collection(self.pin, from).map(|(name, _)| name);
         pinned.into_iter().chain(self.plan.next_replaced(from)).min()
     }
 
+    /// Adds the changes of the plain keys after `after`.
     fn read_keys(&mut self, after: Option<&Key>) -> ControlFlow<DeltaCursor> {
         let records = self.records;
         let watermark = self.since.watermark;
@@ -205,7 +219,8 @@ impl<'a> DeltaReader<'a> {
             let BackupPosition::Key(key) = position else { return None };
             Some((key, EntryState::of_saved_key(entry.as_ref(), watermark)))
         });
-        // A list has to name the unchanged keys too.
+        // Only keys above the version `floor` have to be visited. A list has to name the unchanged keys too, so it has no
+        // floor.
         let floor = if is_listed { None } else { Some(watermark) };
         let current = records.records.iter_newer(after, floor).map(|stored| {
             let (key, record) = (stored.key, RecordRef::of(stored));
@@ -216,10 +231,12 @@ impl<'a> DeltaReader<'a> {
             .map_break(|key| DeltaCursor::Key(key.clone()))
     }
 
+    /// Adds the changes of one collection from its start: its quota, its leases and its items.
     fn read_collection(&mut self, name: &Key, collection: &Collection) -> ControlFlow<DeltaCursor> {
         if self.plan.lists_collections() {
             self.page.push(BackupChange::KeepCollection(name.clone()));
         }
+        // The collection may have been replaced, or its quota set. So the delta repeats the quota and lists the leases.
         if self.plan.restates(name) {
             let position = BackupPosition::Quota(name.clone());
             let quota = self.pin.saved.get(&position).cloned().flatten();
@@ -257,12 +274,14 @@ impl<'a> DeltaReader<'a> {
 
     /// Whether the history of a collection may lack a deletion since the earlier cut.
     fn lists_items(&self, name: &Key, collection: &Collection) -> bool {
-        // A compaction since the earlier cut may have removed tombstones. And an empty collection may be only the stand-in for
-        // one that was removed as a whole, which leaves no tombstones.
+        // The delta needs the tombstones from revision `since.version + 1` on, which a later compaction revision may have
+        // removed. And an empty collection may be only the stand-in for one that was removed as a whole, which leaves no
+        // tombstones.
         collection.compacted() > self.since.version.saturating_add(1)
             || (self.plan.restates(name) && collection.item_count() == 0)
     }
 
+    /// Adds the changes of a collection's items from the first one, unless it has not changed since the earlier cut.
     fn begin_items(&mut self, name: &Key, collection: &Collection) -> ControlFlow<DeltaCursor> {
         let is_listed = self.lists_items(name, collection);
         if is_listed {
@@ -273,6 +292,7 @@ impl<'a> DeltaReader<'a> {
         self.read_items(name, collection, None, is_listed)
     }
 
+    /// Adds the changes of a collection's items after `after`.
     fn read_items(
         &mut self,
         name: &Key,
@@ -316,6 +336,7 @@ impl<'a> DeltaReader<'a> {
         })
     }
 
+    /// The entries that the pin has saved, in order. An entry of `None` did not exist at the cut.
     fn saved_from(
         &self,
         start: Bound<BackupPosition>,
@@ -349,7 +370,7 @@ impl<'a> DeltaReader<'a> {
     }
 }
 
-/// Merges the states that a pin has saved with the current ones, whose places they take. Both are in order.
+/// Merges two sequences that are sorted by name. If both have a name, the saved state replaces the current one.
 fn overlay<N: Ord>(
     saved: impl Iterator<Item = (N, EntryState)>,
     current: impl Iterator<Item = (N, EntryState)>,
