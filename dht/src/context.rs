@@ -1,8 +1,15 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 //!
-//! A *durable* node has a write-ahead log, and keeps its id through a restart. Each of its starts is a *boot*. It sends a
-//! member nothing until they have exchanged a *greeting*, which shows whether its data directory is outdated. An *effect*
-//! is an output of the core: a message, a reply or an event. Effects that depend on unsynced state wait in the `journal`.
+//! The node's core does no IO. It handles one *input* at a time, such as a message, a request or a timeout, and passes the
+//! [`Context`] to each component. Components queue their *effects* in it: messages, replies and events. This file has the
+//! struct, the sending of messages, and small helpers. The submodules add methods by topic.
+//!
+//! A *durable* node has a write-ahead log (WAL), and keeps its id through a restart, while a *memory-only* node gets a new one.
+//! Each start is a *boot*. A durable node sends a member nothing until they have exchanged a *greeting*, which shows whether
+//! its data directory is outdated. Its `journal` collects changes into numbered *batches*, one for each sync of the WAL, and
+//! holds the effects that depend on a batch until that is synced.
+//!
+//! The *gateway* is the component that forwards the requests of this node's clients to the partitions' leaders.
 
 pub(crate) mod boots;
 mod capabilities;
@@ -54,62 +61,89 @@ use tx_clock::TxClock;
 pub(crate) enum OwnEntry {
     /// The action with this sequence number.
     Execute(SessionSeq),
-    /// The opening of a client session, and the leader that the replica follows.
+    /// The opening of the client session with this nonce. `leader` is the leader that the local replica follows.
     OpenSession { nonce: u64, leader: Option<NodeRef> },
 }
 
 /// The state that all components of one node share.
 #[derive(Debug)]
 pub(crate) struct Context {
+    // Identity, settings and clocks.
     pub(crate) me: NodeRef,
     pub(crate) config: Config,
     pub(crate) now: Time,
     /// The time during which this node was running, without stalls and clock jumps. Expiry is based on it.
     pub(crate) running_time: Time,
+    /// The logical clock that gives transactions their ages.
     pub(crate) tx_clock: TxClock,
+
+    // The ring, and this node's view of its members.
     pub(crate) phase: Phase,
+    /// How keys map to partitions.
     pub(crate) partitions: Partitions,
+    /// `None` until this node has created or joined a ring.
     pub(crate) ring: Option<RingId>,
+    /// Whether the ring is closed to clients until a backup has been restored into it.
     pub(crate) restore_wait: RestoreWait,
+    /// The member table, which gossip and the failure detector maintain.
     pub(crate) members: Members,
-    /// The layout with which the ring was created.
+    /// The number of replicas and the placement rule with which the ring was created.
     pub(crate) founding_layout: Layout,
-    /// The version after which the ring has started.
+    /// The versions of this ring's keys start above this one, so that they exceed those of earlier rings.
     pub(crate) first_version: Index,
+    /// Which nodes should hold each partition.
     pub(crate) placement: PlacementView,
+    /// Keeps the placement unchanged while the nodes of a rebooted machine return.
     pub(crate) reboots: Reboots,
+    /// The members that should not lead partitions.
     ranking: Ranking,
+    /// The Paxos state that all replicas of this node share, such as the nodes that are proved dead.
     pub(crate) process: ProcessState,
+    /// What the members have said in their greetings.
     pub(crate) peers: Peers,
+    /// The send queue and the rate of the connection to each peer.
     pub(crate) links: Links,
+
+    // This node's own state: its boots, disk and memory, and its start.
     pub(crate) boots: Boots,
     /// `None` on a memory-only node.
     pub(crate) journal: Option<Box<Journal>>,
     pub(crate) disk: DiskState,
     pub(crate) memory: MemoryState,
-    /// This node's copy of the history's rules, which can be older than those that a partition has logged.
+    /// This node's copy of the rules that say which changes the partitions keep for watches. It can be older than those that a
+    /// partition has logged.
     pub(crate) history_rules: Rules,
     started_at: Time,
     pub(crate) rng: ChaCha8Rng,
+
+    // Outputs, and work that one component leaves for another.
     pub(crate) effects: VecDeque<Effect>,
     /// Messages from this node to itself, handled before the current input returns.
     pub(crate) loopback: VecDeque<(Message, Option<Trace>)>,
     /// Results of this gateway's operations, as applied by this node's follower replicas.
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
-    /// The partition of each find that waits for a time slice, in the order of their turns.
+    /// The partition of each *find* (a query by a filter) that waits for its next share of CPU time, in the order of their
+    /// turns.
     pub(crate) find_turns: VecDeque<PartitionId>,
     /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
     pub(crate) lock_waits: Vec<PartitionId>,
-    /// What former replicas and terms have left to free.
+    /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a time.
     pub(crate) garbage: Garbage,
-    /// The trace context of the current input.
+
+    // The current input.
+    /// The context for distributed tracing of the current input.
     pub(crate) trace: Option<Trace>,
     /// How much of its deadline the current request has spent before it reached the core.
     pub(crate) waited: Duration,
+
+    // Counters and ids.
+    /// This and `totals` are for metrics.
     pub(crate) rounds: Rounds,
     pub(crate) totals: Totals,
-    /// Identifies the latest repair of any replica that this node has heard of. A repair changes values without their versions.
+    /// Identifies the latest repair of any replica that this node has heard of. A repair changes a replica's values but not
+    /// their versions.
     pub(crate) last_repair: Option<u64>,
+    /// The last result of [`Context::next_id`].
     last_id: u64,
 }
 
@@ -177,7 +211,8 @@ impl Context {
         self.restore_wait.is_closed() && matches!(self.phase, Phase::Member | Phase::Leaving)
     }
 
-    /// Starts a boot of a durable node. Peers still hold its earlier counters, so all of them skip ahead.
+    /// Starts a boot of a durable node. Peers remember the counters of its earlier boots, so each counter jumps ahead by having
+    /// the boot's number in its high bits.
     pub(crate) fn begin_boot(&mut self, boots: Boots) {
         let boot = boots.current().boot;
         self.boots = boots;
@@ -225,9 +260,10 @@ impl Context {
 
     /// Sends a message to another node once the batch with this number is synced.
     pub(crate) fn send_after_sync(&mut self, batch: u64, to: NodeRef, message: Message) {
-        // Routing comes first, because it may queue a greeting.
+        // The route is looked up even if the message is dropped below, because that may queue a greeting.
         let Some(to) = self.route(to, &message) else { return };
-        // The held messages would grow without bound. To the receiver, this one is lost like any other, and it asks again.
+        // The disk has stalled and many messages wait for it already, so this one is dropped. The receiver asks again, as after
+        // any loss.
         if self.is_disk_backlogged() {
             return;
         }
@@ -250,6 +286,7 @@ impl Context {
         if self.placement.has_durable() { self.route_in_durable_ring(to, message) } else { Some(to) }
     }
 
+    /// The part of `route` for a ring with durable members.
     fn route_in_durable_ring(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
         // A node becomes known through these messages, so they cannot wait for a greeting.
         if message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
@@ -266,7 +303,7 @@ impl Context {
             // It may have restarted at another address.
             to = m.info.node;
         }
-        // The greeting comes first, and the sender's retry then gets through.
+        // The message is dropped and a greeting is queued instead. The sender's retry gets through after the greeting.
         if self.is_ungreeted(to.id) {
             if self.peers.to_greet.last() != Some(&to) {
                 self.peers.to_greet.push(to);
@@ -300,7 +337,8 @@ impl Context {
         self.last_id
     }
 
-    /// Whether the process that opened a client session with this nonce will not use it again.
+    /// Whether the process that opened a client session with this nonce will not use it again, because it is dead or has
+    /// restarted.
     pub(crate) fn is_session_abandoned(&self, gateway: NodeId, nonce: u64) -> bool {
         if self.member(gateway).is_gone() {
             return true;
@@ -311,7 +349,8 @@ impl Context {
             // A restart forgets the memory-only nodes that were gone by then. A live one would have been heard of by now.
             None => return self.placement.has_durable() && self.uptime() >= GONE_AFTER,
         };
-        // A durable node keeps its id through a restart. Both numbers have its boot in their high bits.
+        // A durable node keeps its id through a restart. The nonce and the gossiped incarnation both have the boot's number in
+        // their high bits (see `begin_boot`), so this tests whether the nonce is from an earlier boot.
         gateway.is_durable() && nonce >> BOOT_SHIFT < incarnation >> BOOT_SHIFT
     }
 

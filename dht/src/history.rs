@@ -1,11 +1,12 @@
 //! Keeps the histories of a node's replicas in step with the ring's rules, and within their limits.
 //!
-//! A *rule* selects keys by a prefix, and limits the age and the bytes of their *history*: a queue of their changes in each
-//! partition, from which watches read. A *trim* is a log entry that discards the oldest events of a queue. A *step* is an entry
-//! that sets the rules or trims.
+//! An operator's *rule* selects keys by a prefix, and limits the age and the bytes of their *history*: a queue of their changes
+//! (*events*) in each partition, from which watches read. A *trim* is a log entry that discards the oldest events of a queue. A
+//! *step* is an entry that sets the rules or trims.
 //!
-//! A leader logs the rules that its node has been given, and the trims that are due by age. Any replica asks for a trim if a rule
-//! takes too many bytes at its node. [`crate::reclaim`] does the same when memory is short.
+//! A timer runs a *pass* over the node's replicas. In it, each leader logs the rules that its node has been given, and the
+//! trims that are due by age. A rule's limit on bytes applies to all its queues at one node together, so any node that exceeds
+//! it asks the leaders for trims. [`crate::reclaim`] does the same when memory is short.
 //!
 //! Invariants:
 //! 1. A node without rules has no timer here.
@@ -24,20 +25,23 @@ use messages::compat::Capability;
 use ring::Time;
 use store::history::{Loss, Rules};
 
-/// The time between two passes over the replicas, and the least time while there is work.
+/// The usual time between two passes.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two passes while there is work, or while a rule may have exceeded its limit on bytes.
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// The entries that one pass proposes.
 const STEPS_MAX: usize = 64;
-/// A rule that is at its limit is checked again when it may have grown by this fraction of it.
+/// A rule that is near its limit is checked again when it may have grown by the limit divided by this.
 const RECHECK_DIVISOR: usize = 16;
 
 /// When the next pass is due.
 #[derive(Debug, Default)]
 pub(crate) struct HistoryKeeper {
     last_pass: Time,
+    /// Whether the rules have changed or the last pass has started steps, so that the next pass should come soon.
     has_work: bool,
-    /// No rule can have passed its limit by much until all events together take more than this.
+    /// When the events of all rules together exceed this size, the next pass comes soon. Below it, no rule can have passed its
+    /// limit by much.
     unchecked_bytes_max: usize,
 }
 
@@ -60,6 +64,7 @@ impl HistoryKeeper {
         Some((self.last_pass + interval).max(ctx.now))
     }
 
+    /// Runs a pass if one is due: logs the steps that are due, and then trims the rules that take too many bytes.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -71,7 +76,7 @@ impl HistoryKeeper {
             return;
         }
         self.last_pass = ctx.now;
-        // A node that has just started may not have learnt the ring's level yet.
+        // Steps may be logged only if all nodes of the ring support them. A node that has just started may not know that yet.
         let steps_max = if ctx.ring_has(Capability::History) { STEPS_MAX } else { 0 };
         self.has_work = replicas.log_history_steps(ctx, steps_max) > 0;
 
@@ -79,6 +84,7 @@ impl HistoryKeeper {
         // By how much the events may grow before the next check: the least room that any rule has left, but not less than a
         // fraction of its limit.
         let mut growth_max = limits.min().unwrap_or(usize::MAX);
+        // Each `queues` has the queues of one rule in all replicas of this node.
         for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {
             let bytes_max = queues.bytes_max();
             let room = bytes_max.saturating_sub(queues.bytes);

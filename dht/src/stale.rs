@@ -4,9 +4,16 @@
 //! current (`freshness`), and a read may set a limit on it. A read that *prefers a current answer* starts with the linearizable
 //! read alone. *Hedging* means asking the next node before the previous one has answered.
 //!
-//! The local replica answers at once if it can. Otherwise the nodes that should have a replica are asked in turn, with
-//! hedging, and if none of them has one, some other members. A linearizable read runs beside that once a replica has
-//! turned out too old or the candidates are used up. Its answer has the age zero.
+//! A read tries these sources in order:
+//!
+//! 1. The local replica, which answers at once if it is recent enough.
+//! 2. The *candidates*, one after another with hedging. They are the nodes that should have a replica (the *target placement*),
+//!    and the members that the local replica knows of.
+//! 3. If no candidate has a replica, some other members, all at once.
+//!
+//! A linearizable read at the leader starts in parallel once a replica has turned out too old or the candidates are used up.
+//! Its answer has the age zero. For example, a read allows an age of 1 s, and the local replica is 5 s old. The gateway then
+//! asks the nearest candidate and the leader together, and the first answer with data wins.
 //!
 //! Invariants:
 //! 1. Every answer, "not found" included, comes from a replica or from a linearizable read. Otherwise the read fails.
@@ -34,15 +41,17 @@ use std::collections::{BTreeMap, BTreeSet};
 const HEDGE_DELAY: Duration = Duration::from_millis(15);
 /// How long a read that prefers a current answer waits for its linearizable read alone.
 const CURRENT_WAIT: Duration = Duration::from_millis(30);
-/// It does not wait if the local replica has missed this many freshness checks, since there is no quorum then.
+/// Such a read skips that wait if the local replica's age exceeds this many intervals between its freshness checks, because the
+/// partition then seems to have no quorum.
 const MISSED_CHECKS_MAX: u32 = 3;
-/// The most members outside the target placement that are asked. A partition without a quorum cannot follow it.
+/// The most members outside the target placement that are asked. They may have a replica, because a partition without a quorum
+/// cannot move to its target.
 const OTHER_MEMBERS_MAX: usize = 16;
 
 /// Whom a read has started to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Only the leader, by a linearizable read.
+    /// No replica yet. Every read starts here, but only one that prefers a current answer stays, and asks the leader alone.
     Leader,
     /// The local replica, and then the nodes that should have one.
     Replicas,
@@ -50,24 +59,29 @@ enum Stage {
     Others,
 }
 
+/// One stale read in progress.
 #[derive(Debug)]
 struct PendingRead {
     id: u64,
     request: RequestId,
     partition: PartitionId,
     target: StaleTarget,
+    /// The limit on the age, and whether the read prefers a current answer.
     staleness: Staleness,
     stage: Stage,
     /// The nodes that are still to be asked, last first.
     untried: Vec<NodeRef>,
+    /// The nodes that were asked and have not answered.
     awaited: Vec<NodeRef>,
-    /// Whether a replica was too old, and the lowest known age of those that were.
+    /// Whether a replica has answered that it is too old.
     is_behind: bool,
+    /// The lowest known age of the replicas that were too old.
     age_min: Option<Duration>,
     /// The gateway's id for the linearizable read.
     linearizable: Option<u64>,
     began: Time,
     deadline: Time,
+    /// When to ask the next source, or to give up.
     wake_at: Time,
 }
 
@@ -75,6 +89,7 @@ struct PendingRead {
 #[derive(Debug, Default)]
 pub(crate) struct StaleReads {
     pending: BTreeMap<u64, PendingRead>,
+    /// The `wake_at` and the id of each pending read.
     wakeups: BTreeSet<(Time, u64)>,
 }
 
@@ -102,6 +117,8 @@ fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
         }
     }
     all.reverse();
+    // Round trips count in whole hedge delays, so that small differences keep the order from above. The sort puts the
+    // responsive and near nodes last.
     let distance = |id| node.ctx.round_trip(id).as_micros() / HEDGE_DELAY.as_micros();
     all.sort_by_key(|n| (node.ctx.member(n.id).is_responsive(), Reverse(distance(n.id))));
     all
@@ -114,6 +131,7 @@ impl PendingRead {
         self.awaited.push(to);
     }
 
+    /// Starts the linearizable read, unless it has started already or the gateway has too many operations.
     fn start_linearizable(&mut self, node: &mut Components<'_>) {
         if self.linearizable.is_some() || node.gateway.count() >= node.ctx.config.operations_max {
             return;
@@ -127,6 +145,7 @@ impl PendingRead {
             StaleTarget::Leases(collection) => GatewayOp::Query(collection, Query::Leases),
             StaleTarget::Page(collection, range, budget) => {
                 let query = Query::Page(range, budget);
+                // A follower read gets only the commit index from the leader, and the data from the local replica.
                 match node.replicas.get(self.partition).is_some_and(|p| p.prefers_follower_read(&query)) {
                     true => GatewayOp::FollowerRead(collection, query),
                     false => GatewayOp::Query(collection, query),
@@ -150,7 +169,8 @@ impl PendingRead {
         None
     }
 
-    /// Asks the next source, and sets the time of the step after that. Returns the reply of the local replica.
+    /// Asks the next source, and sets the time of the step after that. Returns the client's reply if the local replica has
+    /// answered, and `None` if the read has to wait.
     fn advance(&mut self, node: &mut Components<'_>) -> Option<Reply> {
         if self.stage == Stage::Leader {
             let (partition, age_max) = (self.partition, self.staleness.age_max);
@@ -247,12 +267,14 @@ impl StaleReads {
         self.keep_or_finish(&mut node, read, reply.or(is_full.then_some(Reply::Failed(Failure::Busy))));
     }
 
+    /// Removes a read and its wakeup. `keep_or_finish` puts it back if it has to go on.
     fn take(&mut self, id: u64) -> Option<PendingRead> {
         let read = self.pending.remove(&id)?;
         self.wakeups.remove(&(read.wake_at, id));
         Some(read)
     }
 
+    /// With a `reply`, sends it and cancels the linearizable read. Without one, keeps the read until its next wakeup.
     fn keep_or_finish(&mut self, node: &mut Components<'_>, mut read: PendingRead, reply: Option<Reply>) {
         let Some(reply) = reply else {
             read.wake_at = read.wake_at.min(read.deadline);
@@ -293,6 +315,7 @@ impl StaleReads {
         self.keep_or_finish(&mut node, read, Some(Reply::stale(data, Some(Duration::ZERO))));
     }
 
+    /// Advances the reads whose wakeup is due, and fails those that have reached their deadline.
     pub(crate) fn handle_timeout(&mut self, mut node: Components<'_>) {
         let now = node.ctx.now;
         while let Some((_, id)) = self.wakeups.first().copied().filter(|(at, _)| *at <= now) {

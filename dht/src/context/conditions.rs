@@ -1,4 +1,10 @@
-//! Derives each member's [`MemberCondition`] from the failure detector, gossip and greetings.
+//! Rates the health of each member, and decides from it who can vote in a partition and who should lead it.
+//!
+//! [`Context::member`] derives a [`MemberCondition`] from the failure detector, from gossip, and from *greetings*, in which two
+//! nodes exchange their state directly. The parts that compare members with each other are cached in [`Ranking`].
+//!
+//! A *durable* member has a data directory and keeps its id through a restart, while a *memory-only* one gets a new id. A
+//! member that has restarted does not lead for `restart_delay`, which doubles with each further restart.
 //!
 //! The *condition* is this node's rating of a member's health (`docs/design/health.md`). Each member gossips a *report* with
 //! its *standing*: whether it is slow, outside the zone that should lead, or far from the others. A member is *outranked* if a
@@ -44,11 +50,12 @@ struct Restart {
     delay: HoldDown,
 }
 
-/// The members that would lead worse than others.
+/// The members that would lead worse than others, as of the last `refresh_ranking` and `refresh_faults`.
 #[derive(Debug, Default)]
 pub(super) struct Ranking {
     /// Whether the members' reports are complete (invariant 2).
     is_in_force: bool,
+    /// Each outranked member, with its own standing.
     outranked: BTreeMap<NodeId, Standing>,
     degraded: Vec<(NodeRef, Degradation)>,
     /// The members that were impaired at the last refresh.
@@ -63,7 +70,9 @@ impl Context {
         let is_me = id == self.me.id;
         let other = self.members.get(id);
         let info = if is_me { Some(self.members.me()) } else { other.map(|m| &m.info) };
+        // `fitness` is the member's gossiped report.
         let fitness = info.and_then(MemberInfo::fitness);
+        // If a usual sync takes half of the stall threshold, a stall means that the disk is slow, and not that it has failed.
         let is_usually_slow =
             || u128::from(fitness.map_or(0, |f| f.sync_ms)) * 2 >= self.config.disk_stall_after.as_millis();
         let contact = other.map_or(Contact::Answering, |m| self.members.contact(self.now, m));
@@ -118,7 +127,7 @@ impl Context {
         self.members.in_ring().filter(|m| self.member(m.node.id).is_live())
     }
 
-    /// Whether a partition can decide with the members that vote in this way.
+    /// Whether a partition has a quorum among the members that meet `how`, which says how sure and how prompt a vote must be.
     pub(crate) fn has_quorum(&self, log: &Replica<Command>, how: Vote) -> bool {
         log.has_quorum(&self.process, |id| self.member(id).votes(how))
     }
@@ -136,14 +145,16 @@ impl Context {
         }
     }
 
-    /// Whether a stall keeps this node from accepting, proposing and campaigning in a partition. A disk that is merely slow
-    /// does so only if the quorum can do without it.
+    /// Whether a stall of its disk keeps this node from accepting, proposing and campaigning in a partition. A disk that
+    /// *hangs*, for much longer than its syncs usually take, always does. One that is merely slow does so only if the quorum
+    /// can do without it.
     pub(crate) fn is_sidelined(&self, log: &Replica<Command>) -> bool {
         self.is_disk_stalled() && (self.is_disk_hanging() || self.has_quorum(log, Vote::Reliably))
     }
 
-    /// Whether the other members keep leadership away from this node. A memory-only node knows of its restarts from its
-    /// predecessors in the member table. A durable one does not know when the earlier ones were, and counts only the last.
+    /// Whether this node is still in the delay after a restart, during which the others do not let it lead. A memory-only node
+    /// counts its restarts by the former members at its address. A durable one does not know when its earlier restarts were,
+    /// and counts only the last.
     pub(crate) fn has_just_restarted(&self) -> bool {
         let restarts = if self.me.id.is_durable() {
             usize::from(self.boots.current().boot > 0)
@@ -156,7 +167,8 @@ impl Context {
 
     /// Updates the degraded and the impaired members from the member table, and returns whether they have changed.
     pub(super) fn refresh_faults(&mut self) -> bool {
-        // Absent members count for the median, or each restart of a crashing one could move leadership between the others.
+        // Members are degraded in comparison with the median. Absent members (durable ones that are down) count for that
+        // median, or each restart of a crashing one could move leadership between the others.
         let mut degraded =
             find_degraded(self.members.in_ring().chain(self.members.absent().map(|m| &m.info)));
         degraded.retain(|(node, _)| self.members.absent().all(|m| m.info.node.id != node.id));
@@ -176,15 +188,17 @@ impl Context {
         &self.ranking.degraded
     }
 
+    /// Starts the delay during which a member that has restarted does not lead.
     pub(crate) fn record_restart(&mut self, node: NodeRef) {
         let host = if node.id.is_durable() { Host::Durable(node.id) } else { Host::Memory(node.addr) };
         let restart = self.ranking.restarts.entry(host).or_default();
         restart.node = node.id;
+        // Ending a delay that is still running counts a recurrence, which makes the new one longer.
         restart.delay.release();
         restart.delay.impose(self.now);
     }
 
-    /// Lets the restarted members lead whose delay has passed.
+    /// Ends the restart delays that have passed, and forgets the hosts that have not restarted for long.
     pub(crate) fn end_restart_delays(&mut self) {
         let first_delay = self.config.restart_delay;
         let mut has_ended = false;
@@ -203,7 +217,8 @@ impl Context {
 
     /// Updates the ranking from the member table, and returns whether leaders may have to move.
     pub(super) fn refresh_ranking(&mut self) -> bool {
-        // An entry that was read from disk has no report until its member has been greeted.
+        // The ranking needs every member's report (invariant 2). An entry that was read from disk has none until its member has
+        // been greeted, and is not waited for.
         let is_in_force =
             self.members.in_ring().all(|m| m.leadership.is_some() || self.is_ungreeted(m.node.id));
         let standings = self.members.in_ring().filter_map(|m| Some((m.node.id, m.fitness()?.standing)));

@@ -1,15 +1,19 @@
 //! The ring's layout, as this node knows it.
 //!
 //! The *layout* is the number of replicas of each partition and the rule by which they are placed, with a version that rises at
-//! each change. The *founding* layout is the one with which the ring was created. A *holder* is a node that the placement gives
-//! replicas.
+//! each change. The *founding* layout is the one with which the ring was created. The *placement* assigns replicas to nodes by
+//! the layout, and a *holder* is a node that it gives replicas.
 //!
-//! A change is decided in the ring's own collection (`admin::layout_record`), and spreads by gossip: each member publishes the
-//! layout that it follows, and adopts any higher one in the member table.
+//! A change is decided by a write to the ring's replicated settings (`admin::layout_record`), and spreads by gossip: each
+//! member publishes the layout that it follows, and adopts any higher one in the member table. For example, an operator goes
+//! from 3 to 5 replicas at node A. A follows the new version once that write is decided, and B does when gossip brings it A's
+//! entry.
 //!
 //! Invariants:
-//! 1. Within one ring, a node's layout only rises, and a durable node syncs it before it has any effect.
-//! 2. Initial memberships follow the founding layout, which never changes, so all founders agree on them.
+//! 1. Within one ring, a node's layout only rises, and a durable node (one with a data directory) syncs it to disk before it
+//!    has any effect.
+//! 2. A partition's first members follow the founding layout. That never changes, so all nodes that create the partition agree
+//!    on them.
 
 use super::Context;
 use core::ops::RangeInclusive;
@@ -38,7 +42,7 @@ impl Context {
         Layout::founding(self.partitions.space(), PlacementRule::Successors)
     }
 
-    /// Takes the layouts of a ring that this node enters.
+    /// Sets the founding and the current layout, as when this node enters a ring, and publishes the current one.
     pub(crate) fn enter_layout(&mut self, founding: Layout, current: Layout) {
         self.founding_layout = founding;
         // Every member knows the founding layout, so gossip carries only a later one.
@@ -51,7 +55,9 @@ impl Context {
         let before = self.layout();
         if layout > before {
             self.enter_layout(self.founding_layout, layout);
+            // Holds back all output until the new layout is on disk (invariant 1).
             self.barrier();
+            // A layout that differs only in its version is no news for the operator.
             if !layout.has_settings_of(before) {
                 self.emit(Event::LayoutChanged(layout));
             }
@@ -73,7 +79,8 @@ impl Context {
         }
     }
 
-    /// The numbers of copies that the live holders aim at, if some of them follow another layout than this node.
+    /// The lowest to the highest number of replicas in the layouts of this node and the live holders. `None` if they all agree
+    /// with this node on that number and on the rule.
     pub(super) fn find_disagreement(&self) -> Option<RangeInclusive<usize>> {
         let own = self.layout();
         let others =

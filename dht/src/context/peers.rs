@@ -1,27 +1,32 @@
-//! What this node knows about other members from their greetings, and what it has to tell them.
-//! `membership::greetings` has the protocol.
+//! What this node knows about other members from their greetings, and what it has to tell them. This file has only that state,
+//! and the wire protocol that each peer speaks. `membership::greetings` sends and handles the messages.
 //!
 //! A *greeting* is the message in which two nodes exchange their state. A node's *revision* counts the changes of that state,
 //! and the node greets a member until the member has acknowledged the latest one. A *boot* is one start of a node, and has a
-//! random *token*. A *mark* names a boot and a batch of the write-ahead log, by which a durable node can detect that its data
-//! directory is an old copy.
+//! random *token*. A *mark* names a boot and a batch of the write-ahead log, and each member remembers the latest mark of the
+//! others. A *durable* node, one with a data directory, thereby detects that the directory is an old copy: a member remembers a
+//! mark that the directory does not have.
 
 use messages::compat::{Level, Protocol};
 use messages::greeting::{BootMark, Willingness};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most nodes of an older protocol that are remembered as such.
+/// The most entries in `Peers::older`. A node that is dropped from it is assumed to speak the newest protocol.
 const OLDER_PEERS_MAX: usize = 16_384;
 
 /// The state that a member has reported in its current boot.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerReport {
+    /// The number of that boot.
     pub(crate) boot: u64,
     pub(crate) token: u64,
     pub(crate) revision: u64,
+    /// The release that it runs.
     pub(crate) version: String,
+    /// The highest feature level that its release supports.
     pub(crate) feature_level_max: Level,
+    /// Whether it is willing to lead partitions, or is stopping or has a slow disk.
     pub(crate) willingness: Willingness,
     /// Whether this boot of the member began before this node's last shutdown.
     pub(crate) has_kept_running: bool,
@@ -44,23 +49,27 @@ pub(crate) struct PeerState {
     pub(crate) mark: Option<BootMark>,
     /// The boot token in its latest greeting.
     pub(crate) token: u64,
+    /// What it has acknowledged of this node's state.
     pub(crate) acked: Acknowledgement,
-    /// When this node found the mark that the member remembers of it in its own history, so that the member has no sign of an
-    /// old copy.
+    /// When a greeting showed that this node's directory has the mark that the member remembers of it, and so is no old copy as
+    /// far as that member knows.
     pub(crate) verified_at: Option<Time>,
+    /// When this node last sent it a greeting.
     pub(crate) greeted_at: Option<Time>,
 }
 
-/// A `kvnode remove` that only this node knows of.
+/// An operator's request to remove a member for good (`kvnode remove`), which waits because this node may be the one that is
+/// cut off. No other node knows of it.
 #[derive(Debug)]
 pub(crate) struct PendingRemoval {
     pub(crate) node: NodeRef,
     pub(crate) requested_at: Time,
-    /// The last time at which the unreachable members may have been half of a partition.
+    /// The last time at which this node could not be sure that it reached a majority of every partition. The removal becomes
+    /// final a grace period after that.
     pub(crate) outvoted_at: Time,
 }
 
-/// The state that greetings exchange.
+/// The state of the greetings with all members, and this node's own state that they carry.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     pub(crate) states: BTreeMap<NodeId, PeerState>,
@@ -72,7 +81,9 @@ pub(crate) struct Peers {
     pub(crate) pending_removals: BTreeMap<NodeId, PendingRemoval>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
     pub(crate) to_greet: Vec<NodeRef>,
+    /// The ring's *feature level*: the version of the command set that all its nodes may use.
     pub(crate) feature_level: Level,
+    /// Whether this node's process is about to exit.
     pub(crate) is_stopping: bool,
     /// Whether this node's disk has stalled recently.
     pub(crate) has_slow_disk: bool,
@@ -83,10 +94,11 @@ pub(crate) struct Peers {
 impl Peers {
     /// The state of a node that has greeted no member yet.
     pub(crate) fn new() -> Peers {
+        // A member that has acknowledged nothing has revision 0, and so is not up to date.
         Peers { revision: 1, ..Peers::default() }
     }
 
-    /// The protocol of the last handshake with a node, or the newest if there was none.
+    /// The protocol that the last connection with a node has agreed on in its handshake, or the newest if there was none.
     pub(crate) fn protocol(&self, id: NodeId) -> Protocol {
         self.older.get(&id).copied().unwrap_or(Protocol::NEWEST)
     }
@@ -111,7 +123,7 @@ impl Peers {
         self.states.get(&id)?.verified_at
     }
 
-    /// Whether a member has this node's latest revision.
+    /// Whether a member has acknowledged this node's latest revision, and has not restarted since.
     pub(crate) fn is_up_to_date(&self, id: NodeId) -> bool {
         self.states
             .get(&id)

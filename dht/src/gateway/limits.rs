@@ -1,4 +1,7 @@
-//! Request validation at the gateway, before any message is sent.
+//! Validates a client's request at the gateway, before any message is sent, and adapts it to the ring's feature level.
+//!
+//! The `check*` and `*_too_long` functions return the failure for the client. For those that return an `Option`, `None` means
+//! that the request is accepted, and a `?` accepts it early because there is nothing more to check.
 //!
 //! The gateway is the node that received the request. A *plain key* is hashed to its partition, while a *collection* is a named
 //! set of ordered keys in one partition, as in etcd. A *find* queries documents by a filter, and a *sweep* reads all
@@ -17,13 +20,15 @@ use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
-/// The command for a client's change of a plain key, at the ring's feature level.
+/// The command for a client's change of a plain key. Once the ring has `SafeUpdates`, a change that depends on the key's value
+/// gets a newer form, which keeps the key's TTL and refuses a sum that is not finite.
 #[inline]
 pub(crate) fn adapt_change(ctx: &Context, change: Change) -> Change {
     if ctx.ring_has(Capability::SafeUpdates) { change.into_safe_update() } else { change }
 }
 
-/// Gives a transaction's updates this node's limit, and their form at the ring's feature level.
+/// Prepares the *updates* of a collection's transaction, which compute a key's new value from its current one. Each gets this
+/// node's limit on the size of a value, and the form that [`adapt_change`] chooses.
 pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match op {
@@ -58,7 +63,7 @@ pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId
     known_partition(ctx, partition)
 }
 
-/// Fails if the caller has counted the partitions of a ring that this node is no longer in.
+/// Fails if the ring has no such partition. The caller then took the number of partitions from a ring that this node has left.
 fn known_partition(ctx: &Context, partition: PartitionId) -> Result<PartitionId, Failure> {
     if ctx.partitions.contains(partition) {
         Ok(partition)
@@ -86,7 +91,7 @@ pub(crate) fn check_action_size(size_bytes: usize, limit_bytes: usize) -> Option
     (size_bytes > limit_bytes).then_some(Failure::ValueTooLong { size_bytes, limit_bytes })
 }
 
-/// The reason to reject a request on this collection, if there is one.
+/// The reason to reject a request on this collection, if there is one. Without an `edit`, only the name is checked.
 pub(crate) fn check_edit(
     config: &Config,
     collection: &Key,
@@ -115,6 +120,7 @@ pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Opt
     if let Some(failure) = check(&ctx.config, collection, None) {
         return Some(failure);
     }
+    // Nodes of an older release cannot answer these two queries.
     if matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions) {
         return Some(Failure::UpgradeNotFinished);
     }
@@ -136,13 +142,14 @@ pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option
     if let Some(failure) = check(config, entry.routing_key(), None) {
         return Some(failure);
     }
-    // Such an entry could add users to the ring.
+    // The ring's own collection holds its users, so an entry for it could add one.
     if entry.routing_key().is_ring_collection() {
         return Some(Failure::KeyReserved);
     }
     key_too_long(config, key).or_else(|| value_too_long(config, value?.as_bytes().len()))
 }
 
+/// The reason to reject a key or a value that either branch of a transaction writes, if there is one.
 fn check_ops(config: &Config, txn: &Txn) -> Option<Failure> {
     txn.success.iter().chain(&txn.failure).find_map(|op| match op {
         Op::Put(p) => key_too_long(config, &p.key)
@@ -183,6 +190,7 @@ pub(crate) fn check_feature_level(level: Level, change: &impl LevelMin) -> Optio
 
 /// The partition of a query of plain keys, or the reason to reject it.
 pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<PartitionId, Failure> {
+    // A page names its partition. The other kind of query reads one key, which `prefix` then returns.
     let (partition, after) = query.page_start().unwrap_or_else(|| (ctx.partition(query.prefix()), None));
     if let Some(failure) = check(&ctx.config, query.prefix(), None) {
         return Err(failure);
@@ -193,7 +201,7 @@ pub(crate) fn check_key_query(ctx: &Context, query: &KeyQuery) -> Result<Partiti
     known_partition(ctx, partition)
 }
 
-/// The reason to reject a client's operation on this key, if there is one.
+/// The reason to reject a client's operation on this key, if there is one. Without a `change`, only the key is checked.
 pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Option<Failure> {
     if key.is_reserved() {
         return Some(Failure::KeyReserved);
@@ -222,6 +230,7 @@ pub(crate) fn check(config: &Config, key: &Key, change: Option<&Change>) -> Opti
     if let Some(failure) = check_action_size(action_bytes, config.payload_bytes_max()) {
         return Some(failure);
     }
+    // The number of items that the change removes from a list.
     let items = change.removed_items();
     if items > REMOVED_ITEMS_MAX {
         return Some(Failure::TooManyRemoved { items, items_max: REMOVED_ITEMS_MAX });

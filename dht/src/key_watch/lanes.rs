@@ -1,8 +1,12 @@
-//! What a feed knows of each partition: its leader, the position that the current watchers share, and the latest events.
+//! The state for each partition that lets a node serve many watchers of keys from one subscription.
 //!
-//! A *feed* is a gateway's one subscription for many watchers, and a *lane* is its state for one partition. A position is an
-//! index in that partition's log. A watcher is *current* if it is at the shared position. The latest events are kept because
-//! the shared position may move between two requests of a watcher.
+//! A *watcher* is a client that asks for changes (*events*) in one request after another. Each request has the watcher's
+//! *position*, an index in each partition's log. A *feed* polls the partitions' leaders once for all watchers at this node,
+//! from one *shared position*, and a *lane* is its state for one partition.
+//!
+//! The shared position may move between two requests of a watcher, so a lane keeps the latest events. For example, a watcher
+//! returns with position 40 when the lane has reached 43. If the lane has kept the events after 38, it supplies those of 41 to
+//! 43, and the watcher is at the shared position again.
 //!
 //! Invariants:
 //! 1. A lane has every event with one of the polled prefixes after `kept_after` and up to `reached`. A watcher whose position
@@ -19,23 +23,26 @@ use paxos::Index;
 use ring::{NodeId, PartitionId, Time};
 use std::collections::VecDeque;
 
-/// The latest events of a feed take at most this part of the node's memory, and at most so many bytes.
+/// The events that a feed keeps take at most the node's memory limit divided by this, and at most `RECENT_BYTES_MAX`.
 const MEMORY_DIVISOR: usize = 512;
 const RECENT_BYTES_MAX: usize = 2 << 20;
 
 /// One partition of a feed.
 #[derive(Debug)]
 pub(super) struct Lane {
+    /// The node that is taken to lead the partition.
     pub(super) leader: Option<NodeId>,
     /// When a leader last replied.
     pub(super) heard_at: Time,
     /// Whether a reply has been overdue since then.
     pub(super) is_unreachable: bool,
+    /// How far the lane is behind: a lower bound of the age of the oldest change that it has not received.
     pub(super) lag_ms: u64,
-    /// The shared position, or [`CURSOR_NOW`] until a leader has given one.
+    /// The shared position. Until a leader has given one, it is [`CURSOR_NOW`], the placeholder for "from now on".
     pub(super) reached: Index,
     /// `recent` has all events after this entry (invariant 1).
     kept_after: Index,
+    /// The latest events, oldest first.
     recent: VecDeque<WatchEvent>,
 }
 
@@ -45,7 +52,7 @@ impl Lane {
         (self.reached, self.kept_after, self.recent) = (index, index, VecDeque::new());
     }
 
-    /// The events from an entry to the shared position, if it has all of them.
+    /// The events after the log index `index` up to the shared position, if the lane still has all of them.
     pub(super) fn events_after(&self, index: Index) -> Option<impl Iterator<Item = &WatchEvent>> {
         (self.kept_after..=self.reached)
             .contains(&index)
@@ -83,7 +90,7 @@ impl Overview {
         overview
     }
 
-    /// The unreachable partitions among those of a watcher, in order.
+    /// The unreachable partitions in `share`, the range of partitions that a watcher follows, in order.
     pub(super) fn unreachable_in(&self, share: &Range<usize>) -> Vec<PartitionId> {
         self.unreachable.iter().copied().filter(|partition| share.contains(&partition.index())).collect()
     }
@@ -99,8 +106,10 @@ impl Overview {
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     all: Vec<Lane>,
-    /// The parts in which the latest events have arrived, oldest first, each with its last entry and its size.
-    parts: VecDeque<(PartitionId, Index, usize)>,
+    /// The batches in which the kept events have arrived, oldest first, each with its partition, last log index and size. The
+    /// oldest batch is dropped first, whichever lane has it.
+    batches: VecDeque<(PartitionId, Index, usize)>,
+    /// The total size of those batches.
     bytes: usize,
     /// It is `None` if a lane may have changed since it was last needed (invariant 3).
     overview: Option<Overview>,
@@ -156,10 +165,11 @@ impl Lanes {
     /// Drops the kept events, and leaves the shared positions as they are.
     pub(super) fn forget_events(&mut self) {
         self.iter_mut().for_each(|(_, lane)| lane.restart_at(lane.reached));
-        (self.parts, self.bytes) = (VecDeque::new(), 0);
+        (self.batches, self.bytes) = (VecDeque::new(), 0);
     }
 
-    /// Moves a shared position past these events, and makes room for them.
+    /// Moves a partition's shared position to `up_to`, and keeps the events up to there. Drops the feed's oldest events if it
+    /// then has too many.
     pub(super) fn advance(
         &mut self,
         ctx: &Context,
@@ -173,10 +183,10 @@ impl Lanes {
         }
         let bytes: usize = events.iter().map(|event| size_of::<WatchEvent>() + event.size_bytes()).sum();
         self[partition].recent.extend(events);
-        self.parts.push_back((partition, up_to, bytes));
+        self.batches.push_back((partition, up_to, bytes));
         self.bytes += bytes;
         while self.bytes > RECENT_BYTES_MAX.min(ctx.config.memory_bytes_max / MEMORY_DIVISOR)
-            && let Some((partition, up_to, bytes)) = self.parts.pop_front()
+            && let Some((partition, up_to, bytes)) = self.batches.pop_front()
         {
             self.bytes -= bytes;
             let lane = &mut self[partition];

@@ -1,8 +1,9 @@
 //! Proofs of death. A timeout cannot prove that a member is dead, but a new process at its address does.
 //!
 //! A member that is *proved dead* will never vote again, so its partitions may drop it even if the survivors are no majority.
+//! That holds only for a *memory-only* member, whose state ends with its process. A *durable* member has its state on disk.
 //!
-//! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there:
+//! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there. Member A finds out:
 //!
 //! 1. A sends one probe to 10.0.0.2 and one to its own address, each with a new nonce.
 //! 2. C answers the first with its own id. B no longer listens there, so B and its memory are gone.
@@ -26,7 +27,8 @@ use std::collections::BTreeMap;
 
 /// How long the address of a missing member is probed.
 const PROBE_DURATION: Duration = Duration::from_secs(3600);
-/// In larger rings each node probes less often, so that probes do not overwhelm a member that is only slow.
+/// For each this many nodes in the ring, a node waits one more interval between probes, so that the probes of all nodes do not
+/// overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;
 /// The pause between two rounds of probes is at least this part of the longest time for which a member has been missing.
 const BACKOFF_DIVISOR: u32 = 16;
@@ -36,10 +38,12 @@ fn probe_slowdown(ctx: &Context) -> u32 {
     u32::try_from(ctx.hash_ring().len() / PROBERS_MAX).unwrap_or(u32::MAX)
 }
 
+/// A member whose address is being probed.
 #[derive(Debug)]
 struct MissingMember {
     node: NodeRef,
     since: Time,
+    /// The nonce of the latest probe to its address.
     nonce: u64,
     /// Whether a different process has replied to this nonce.
     is_replaced: bool,
@@ -86,7 +90,8 @@ impl DeathProofs {
         self.next_probe = Some(self.next_probe.map_or(at, |scheduled| scheduled.min(at)));
     }
 
-    /// Resumes probing dead members whose address is in use again: a delayed message may have stopped it.
+    /// Resumes probing the members that are declared dead, but not proved dead, and whose address another member now has. A
+    /// delayed message from the dead process may have stopped the probing (see `on_contact`).
     pub(crate) fn probe_replaced(&mut self, ctx: &mut Context) {
         let is_taken = |n: &NodeRef| ctx.members.iter().any(|m| m.is_in_ring() && m.info.node.addr == n.addr);
         let lost = ctx.members.dead_infos().map(|m| m.node).filter(|n| !self.missing.contains_key(&n.id));
@@ -114,6 +119,7 @@ impl DeathProofs {
         }
         self.own_nonce = ctx.next_id();
         self.owns_address = false;
+        // `NodeId::ANY` addresses whichever process listens there, so the probe goes through the network even to this node.
         let own = NodeRef { id: NodeId::ANY, addr: ctx.me.addr };
         ctx.send(own, Message::IdentityProbe { nonce: self.own_nonce });
         let mut longest_absence = Duration::ZERO;
@@ -129,7 +135,7 @@ impl DeathProofs {
         // Back off over time: a restart usually comes soon, and a late one is not urgent.
         let wait = (ctx.config.rejoin_probe_interval * (1 + probe_slowdown(ctx)))
             .max(longest_absence / BACKOFF_DIVISOR);
-        // The next round invalidates the replies to this one.
+        // The next round replaces the nonces, so it waits at least two round trips for the replies to this one.
         let round_trip = |id: &NodeId| ctx.members.round_trip(*id).unwrap_or(ctx.round_trip_max());
         let reply_time = self.missing.keys().map(round_trip).max().unwrap_or_default() * 2;
         self.next_probe = Some(now + ctx.jitter(wait.max(reply_time)));

@@ -1,7 +1,8 @@
-//! Holds a member whose ring is below [`Level::OLDEST`], and raises the ring to that level.
+//! Keeps an upgraded node from serving while its ring's feature level is too low for this release, and raises that level.
 //!
-//! The *feature level* says which commands the whole ring may use. A *held* node is a member that does not serve until the
-//! level is raised. Members learn each other's releases and the level from *greetings* (`greetings`).
+//! The *feature level* says which commands the whole ring may use, and [`Level::OLDEST`] is the lowest at which this release
+//! serves. A member of a ring below that is *held* (`Phase::Held`), and [`Hold::handle_timeout`] checks regularly whether it
+//! may raise the level. Members learn each other's releases and the level from *greetings*, the messages of `greetings`.
 //!
 //! This release proposes commands that a lower level lacks, so it cannot serve there. It must not simply assume the level either:
 //! members adopt a higher one from any greeting, and those that do not support it stop. A held node therefore greets with the
@@ -14,7 +15,8 @@
 //! 3. C adopts it when it returns. If C had answered with a release that is too old, A would have stopped instead.
 //!
 //! Invariants:
-//! 1. A held node neither votes nor campaigns, and writes no checkpoint. The release that wrote its directory can still open it.
+//! 1. A held node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the release that wrote its
+//!    data directory can still open it.
 //! 2. It raises the level only if a majority and every live member support it. A node that is cut off never does.
 //! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the others.
 //!
@@ -32,14 +34,15 @@ use ring::{NodeRef, Time};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The progress of a hold.
 #[derive(Debug)]
 struct Wait {
     /// The members of which a majority has to answer, with this node if it is one of them.
     voters: Vec<NodeRef>,
-    /// Until then, a member that seems dead may still answer.
+    /// The end of the first round of waiting. Until then, a member that seems dead may still answer.
     round_end: Time,
     next_check: Time,
-    /// The silent members that were last reported.
+    /// The members without a greeting that the last `Event::Held` has named to the operator.
     reported: Option<Vec<NodeRef>>,
 }
 
@@ -62,7 +65,8 @@ pub(crate) fn admits(message: &Message) -> bool {
     )
 }
 
-/// Handles the news that a member does not support [`Level::OLDEST`]. A serving ring has left that member behind already.
+/// Stops a held node on the news that a member does not support [`Level::OLDEST`], unless that member was removed (*retired*).
+/// A node that is not held ignores the news, because its ring is at that level already.
 pub(crate) fn on_old_member(ctx: &mut Context, member: NodeRef) {
     if ctx.phase == Phase::Held && !ctx.peers.retired.contains(&member.id) {
         ctx.halt(Event::MemberTooOld(member));
@@ -77,6 +81,7 @@ impl Hold {
         Some(self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
     }
 
+    /// Raises the level if enough members support it, stops this node if one does not, and otherwise reports whom it waits for.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         if ctx.phase != Phase::Held {
             self.wait = None;
@@ -87,7 +92,7 @@ impl Hold {
             return;
         }
         wait.next_check = ctx.now + CHECK_INTERVAL;
-        // Such a member cannot connect, but another one may have relayed its greeting.
+        // A member that is too old cannot connect to this node, but another one may have relayed its greeting.
         let is_old = |node: &NodeRef| {
             ctx.peers.report(node.id).is_some_and(|report| !report.feature_level_max.includes(Level::OLDEST))
         };
@@ -108,6 +113,7 @@ impl Hold {
         }
         let unanswered = live.into_iter().filter(|node| is_silent(node) && !silent.contains(node));
         let awaited: Vec<NodeRef> = silent.iter().copied().chain(unanswered).collect();
+        // The first report goes out at once. Later ones wait for the end of the round, and need a change.
         if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && is_round_over) {
             wait.reported = Some(awaited.clone());
             ctx.emit(Event::Held { level: ctx.peers.feature_level, silent: awaited });
@@ -117,11 +123,13 @@ impl Hold {
 
 impl Wait {
     fn begin(ctx: &mut Context) -> Wait {
-        // In a large ring, only a new revision makes this node greet every member.
+        // The revision counts the changes of this node's state. In a large ring, only a new one makes this node greet every
+        // member.
         ctx.peers.revision += 1;
         let others = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
         let mut voters: Vec<NodeRef> = others.filter(|node| node.id != ctx.me.id).chain([ctx.me]).collect();
-        // The memory-only members that a directory names are gone if the whole ring has stopped.
+        // If there are durable members, only they count. The others have no disk, so they are gone if the whole ring has
+        // stopped, although the stored member table still names them.
         if voters.iter().any(|node| node.id.is_durable()) {
             voters.retain(|node| node.id.is_durable());
         }
@@ -130,21 +138,24 @@ impl Wait {
     }
 
     /// The voters whose removal no operator has requested. Leaving the others out lets a ring that has lost its majority end
-    /// the hold, and get to a forced recovery.
+    /// the hold, so that the operator can go on to recover it from the survivors.
     fn counted_voters(&self, ctx: &Context) -> impl Iterator<Item = NodeRef> {
         self.voters.iter().copied().filter(|node| !ctx.peers.pending_removals.contains_key(&node.id))
     }
 }
 
+/// Whether a member is proved dead or has left, so that it will never answer.
 fn has_gone(ctx: &Context, node: NodeRef) -> bool {
     ctx.process.is_dead(node.id)
         || ctx.members.get(node.id).is_some_and(|m| m.info.state == MemberState::Left)
 }
 
+/// Raises the ring's feature level, which ends the hold, and moves an old ring to today's default rule for placing replicas.
 fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
     greetings::raise_feature_level(ctx, Level::OLDEST);
-    // While every node holds every partition, the new rule moves nothing. A rule that an operator may have chosen stays.
+    // Below level 5, no operator can have chosen the rule. It is changed only while the ring has no more nodes than copies:
+    // every node then holds every partition, so no data moves.
     if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
         ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
     }

@@ -1,7 +1,12 @@
-//! Drives Chord, which finds the nodes at a partition's position, and whose neighbours are the relays for a broken link.
+//! Runs this node's instance of the Chord protocol (`ring::chord`): feeds it messages and timeouts, and carries out its
+//! outputs.
 //!
-//! A node usually knows all members, and needs no lookups. A gateway looks up a partition whose target members are down
-//! or do not serve it.
+//! A node usually knows all members from gossip, and computes where a partition is. Chord is the fallback. If the computed
+//! nodes are down or do not serve the partition, a request asks for a lookup in `ctx.placement`. [`Routing::sync`] starts it,
+//! and the nodes at the partition's position are then cached there. Chord's neighbours also relay messages around a broken
+//! link.
+//!
+//! To *introduce* a member is to tell Chord that it exists, which merges two Chord rings that have formed apart.
 //!
 //! Invariants:
 //! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.
@@ -24,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const INTRODUCE_INTERVAL: Duration = Duration::from_secs(20);
 /// The number of unanswered queries after which Chord gives up on a neighbour.
 const TRIES_MAX: u32 = 12;
-/// The most members through which a node tries to join.
+/// The most members (*hosts*) through which a node tries to join the Chord ring.
 const HOSTS_MAX: usize = 8;
 
 /// What a pending lookup is for.
@@ -48,10 +53,13 @@ enum Start {
 /// This node's Chord state.
 #[derive(Debug, Default)]
 pub(crate) struct Routing {
+    /// `None` while this node is in no ring.
     chord: Option<Chord>,
     /// The ring and position for which `chord` was started.
     joined_as: Option<(RingId, Position)>,
+    /// When `chord` was started.
     began: Time,
+    /// The pending lookups, by the id that Chord has given them.
     lookups: BTreeMap<u64, Purpose>,
     next_introduction: Time,
 }
@@ -84,14 +92,17 @@ impl Routing {
         }
     }
 
+    /// Starts a new instance of Chord at this position, in place of any earlier one.
     fn begin(&mut self, ctx: &mut Context, position: Position, start: Start) {
         self.fail_lookups(ctx);
-        // The failure detector reports deaths. Under heavy packet loss Chord alone would drop live nodes.
+        // Chord gets many tries, because it would otherwise drop live nodes under heavy packet loss. It learns of real deaths
+        // from the failure detector (`on_node_lost`).
         let config =
             ChordConfig { successors: ctx.config.successors, tries_max: TRIES_MAX, ..ChordConfig::default() };
         let me = Peer { node: ctx.me, position };
         let mut chord = Chord::new(config, me, ctx.rng.next_u64(), ctx.now);
-        // A node that was just admitted may not know it yet. It has incarnation 1 until it updates its own entry.
+        // A member that was just admitted may not know that yet, and is of no use as a host. Its incarnation, the version of
+        // its gossiped entry, is 1 until it first updates that entry itself.
         let is_confirmed = |m: &&Member| m.is_in_ring() && m.info.incarnation > 1;
         let confirmed = ctx.members.iter().filter(is_confirmed).take(HOSTS_MAX);
         match start {
@@ -228,6 +239,7 @@ impl Routing {
     }
 }
 
+/// Ends a lookup without a result. An operator gets an empty path, and the cache stays as it is.
 fn fail(ctx: &mut Context, purpose: Purpose) {
     if let Purpose::Report(request) = purpose {
         ctx.reply(request, Reply::LookedUp(Vec::new()));

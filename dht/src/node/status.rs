@@ -1,8 +1,12 @@
-//! Builds a node's reports: status, statistics and its view of the members.
+//! Builds a node's reports for operators: its status, its statistics and its view of the members. The first half of the file
+//! estimates how many node failures the ring tolerates, from what this node knows and without asking any other.
 //!
-//! A node knows a partition's members from its own replica, or from the leader's gossiped *claim*. Failing both, it *presumes*
-//! that they are the target placement (see `configurations`). A partition is *unclaimed* if it has had no leader for longer
-//! than a failover takes. An *absent* member is a durable one that is down. It keeps its replicas for a *grace period*.
+//! A partition's members are its *configuration*. A node knows them from its own replica, or from the *claim* that the leader
+//! gossips. Failing both, it *presumes* that they are the *target placement*, the nodes that should hold the partition (see
+//! `configurations`). A partition is *unclaimed* if it has had no leader for longer than a failover takes.
+//!
+//! A *durable* member has a data directory, and a *memory-only* one does not. An *absent* member is a durable one that is down.
+//! It keeps its replicas for a *grace period*, after which its partitions replace it.
 
 use crate::admin::{listing, removal};
 use crate::context::Context;
@@ -26,7 +30,9 @@ use store::recovery::recovery_epoch;
 struct FaultTolerance {
     /// Nodes that may fail at once without any partition losing its quorum.
     tolerated: usize,
+    /// The number of partitions with fewer voting members than they should have.
     under_replicated: usize,
+    /// The number of partitions that cannot decide.
     without_quorum: usize,
     /// The part of `without_quorum` that has enough members, but no leader.
     unclaimed: usize,
@@ -35,11 +41,15 @@ struct FaultTolerance {
 impl FaultTolerance {
     /// The fault tolerance of one partition with these members.
     fn of(ctx: &Context, members: &[NodeId]) -> FaultTolerance {
+        // The configured number of replicas, unless the ring has fewer nodes that can hold one.
         let wanted = ctx.copies().min(ctx.hash_ring().len());
+        // A durable member that is down, or whose disk is late with a sync.
         let is_missed = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
         let count = |accepts: fn(MemberCondition) -> bool| {
             members.iter().filter(|id| accepts(ctx.member(**id))).count()
         };
+        // `healthy` members are running and have a working disk with space. `voting` ones are running, but their disk may be
+        // slow or full.
         let healthy = count(|m| m.takes_replicas());
         let voting = count(|m| m.votes(Vote::Eventually));
         let dead = count(|m| m.is_proved_dead);
@@ -76,8 +86,10 @@ struct AbsenceEstimate {
     tolerated: usize,
 }
 
-/// Judges by the numbers of replicas that the live members report, and returns `None` if no partition seems to wait. Each node
-/// has its own grace period, so this node's target placement may be ahead of a leader's.
+/// Estimates how many partitions still have an absent member, for when claims are missing. It compares the replicas that each
+/// live member reports with those that `configurations` gives it, and returns `None` if no partition seems to wait. Presumed
+/// members alone would hide such partitions: each node times the grace period itself, so this node's target placement may have
+/// dropped an absent member that a leader still keeps.
 ///
 /// For example, if the live members report 60 replicas too few and two members are absent, at least 30 partitions wait.
 fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<AbsenceEstimate> {
@@ -113,6 +125,7 @@ impl DhtNode {
     /// The fault tolerance of the whole ring.
     fn ring_fault_tolerance(&self, configurations: &[Configuration]) -> FaultTolerance {
         let ctx = &self.ctx;
+        // After a restart, this node lacks some members' claims until gossip has brought them.
         let has_all_claims = has_all_claims(ctx);
         // Many partitions have the same members, so each set of members is judged once.
         let mut by_members = BTreeMap::new();
@@ -131,7 +144,8 @@ impl DhtNode {
             }
         });
         let mut tolerance = of_partitions.reduce(FaultTolerance::and).unwrap_or_default();
-        // A leader whose claims are missing still reports the partitions that have not reached their target placement.
+        // While claims are missing, two other sources give the number of partitions that are `short` of replicas: the health
+        // report that each leader gossips, and `estimate_absences`.
         let mut short = 0;
         for (_, report) in health::reports(ctx).filter(|(_, h)| !has_all_claims && h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
@@ -157,21 +171,25 @@ impl DhtNode {
         self.ring_fault_tolerance(configurations).without_quorum == 0
     }
 
+    /// Starts to answer a request for the list of all collections (the etcd-style key spaces) in the ring.
     pub(super) fn list_collections(&mut self, id: RequestId) {
         let has_quorums = self.has_all_quorums(&self.configurations());
         let local = self.local_collections();
         self.listings.begin(&mut self.ctx, local, id, has_quorums);
     }
 
+    /// This node's contribution to that list.
     pub(super) fn local_collections(&self) -> LocalCollections {
         listing::local_listing(&self.ctx, &self.replicas, &self.rates)
     }
 
+    /// The state of this node and of its ring, as `kvnode status` shows it.
     pub(crate) fn status(&self) -> NodeStatus {
         let ctx = &self.ctx;
         let alive: Vec<SocketAddr> = ctx.members.in_ring().map(|m| m.node.addr).collect();
         // Do not count a dead member that a newer process at the same address has replaced.
         let is_lost = |m: &&MemberInfo| m.node.id.is_durable() || !alive.contains(&m.node.addr);
+        // Nor an absent member that all partitions have replaced.
         let is_replaced = |m: &&MemberInfo| ctx.members.get(m.node.id).is_some_and(Member::is_replaced);
         let lost = ctx.members.dead_infos().filter(|m| is_lost(m) && !is_replaced(m)).count();
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
@@ -222,6 +240,7 @@ impl DhtNode {
 
     fn durability_status(&self, configurations: &[Configuration]) -> DurabilityStatus {
         let ctx = &self.ctx;
+        // A partition is volatile if most of its members are memory-only.
         let is_volatile = |c: &&Configuration| {
             !ctx.placement.has_durable()
                 || c.members.iter().filter(|id| !id.is_durable()).count() > c.members.len() / 2
@@ -239,6 +258,7 @@ impl DhtNode {
         }
     }
 
+    /// This node's counters and gauges.
     pub(crate) fn stats(&self) -> NodeStats {
         let ctx = &self.ctx;
         let is_member = |p: &&Partition| p.log.is_member(&ctx.process);
@@ -278,6 +298,7 @@ impl DhtNode {
         }
     }
 
+    /// What this node knows of each member, itself included.
     pub(crate) fn member_views(&self) -> Vec<MemberView> {
         // This node's own figures are more current than its last gossip.
         let mut info = self.ctx.members.me().clone();

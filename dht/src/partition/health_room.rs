@@ -1,13 +1,21 @@
 //! Lets the health of services change while the ring's memory is full, so that DNS does not keep naming dead instances.
 //!
-//! Two collections record health. The *registry* has the hosts, instances and checks, and `services` has a key for each healthy
-//! instance. A collection's *room* is the number of bytes by which it may still grow in a full ring. A *registration* adds or
-//! enlarges a host, an instance or a check. A *recovery* writes the key of an instance that is healthy again.
+//! The store also serves as a service catalog: *instances* of services run on hosts, and *checks* report their health. Two
+//! collections (etcd-style key spaces) record this. The *registry* has the hosts, instances and checks, and `services` has a
+//! key for each healthy instance. A *registration* adds or enlarges a host, an instance or a check. A *recovery* writes the key
+//! of an instance that is healthy again.
+//!
+//! A full ring refuses writes that add data, but each of these two collections may still grow by a number of bytes, its *room*.
+//! The leader calls [`Partition::renew_health_room`] for each write that it admits normally, and
+//! [`Partition::check_health_room`] for one that it would refuse.
 //!
 //! A node with a replica of the registry reserves memory for each of its records, which other writes may not use. The leader
 //! keeps a size limit for each of the two collections: its size after the last write that was admitted normally, plus its room.
 //! The leader compares that limit with the collection's size, and not with the node's free memory, because concurrent writes to
 //! other leaders can overfill a node.
+//!
+//! For example, `services` has 1000 KiB when the ring becomes full, and its room is 256 KiB. Recoveries are then admitted until
+//! it has 1256 KiB.
 //!
 //! Invariants:
 //! 1. While the ring is full, one leader lets each of the two collections grow by no more than its room.
@@ -43,6 +51,7 @@ pub(super) struct HealthLimits {
 
 /// The size limit of one of those two collections.
 struct HealthLimit<'a> {
+    /// The limit in force, which is a field of [`HealthLimits`].
     stored: &'a mut Option<usize>,
     /// The limit that would be set now: the collection's present size plus its room.
     fresh_bytes: usize,
@@ -55,7 +64,7 @@ impl Partition {
         if self.records.is_restoring() { 0 } else { records * RECORD_ROOM_BYTES }
     }
 
-    /// Returns `None` for any collection but the registry and `services`.
+    /// The size limit of a collection. Returns `None` for any collection but the registry and `services`.
     fn health_limit(&mut self, name: &Key) -> Option<HealthLimit<'_>> {
         let (reserved_bytes, stored) = match name.as_bytes() {
             SERVICE_REGISTRY => (self.health_room_bytes(), &mut self.pending.health_limits.registry),
@@ -70,6 +79,7 @@ impl Partition {
     /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none of the room.
     #[inline]
     pub(crate) fn renew_health_room(&mut self, action: &Action, size_bytes: usize) {
+        // The collection's size does not include this write yet, nor the others that are proposed but not applied.
         let undecided_bytes = self.proposed_bytes + size_bytes;
         if let Some((collection, edit)) = action.edit() {
             // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit, or each deletion
@@ -80,7 +90,8 @@ impl Partition {
                 *stored = Some(fresh_bytes + undecided_bytes);
             }
         } else if action.admin_step().is_some() || action.restores_partition() {
-            // Such a step can replace a collection's contents, so the next write sets the limits from the new sizes.
+            // An operator's step on a whole collection, or a restore, can replace its contents. The next write sets the limits
+            // from the new sizes.
             self.pending.health_limits = HealthLimits::default();
         }
     }
@@ -89,7 +100,8 @@ impl Partition {
     pub(crate) fn check_health_room(&mut self, action: &Action, size_bytes: usize) -> Option<Rejection> {
         let Some((name, edit)) = action.edit() else { return Some(Rejection::Full) };
         if action.adds_plain_data_to_edit() {
-            // The room is measured by the size of the collection, so plain keys would never use it up.
+            // This commit also adds keys outside the collection. They would never use up the room, which is measured by the
+            // collection's size.
             return Some(Rejection::Full);
         }
         let is_serving = self.log.is_serving();
@@ -108,7 +120,8 @@ impl Partition {
         if size_bytes > free_bytes || name.as_bytes() == SERVICE_REGISTRY && registers(&collection, edit) {
             Some(Rejection::Full)
         } else {
-            // The undecided writes may only replace values and leave the room free, so the gateway should try again.
+            // If the write fits only without the undecided ones, it gets `Busy` and is retried. Those may turn out to replace
+            // values, and so to take none of the room.
             (size_bytes + self.proposed_bytes > free_bytes).then_some(Rejection::Busy)
         }
     }
@@ -139,6 +152,7 @@ fn registers(registry: &Collection, edit: &CollectionEdit) -> bool {
     })
 }
 
+/// Whether this is the ID of the check that marks a host or an instance as under maintenance.
 fn is_maintenance(check_id: &[u8]) -> bool {
     check_id == b"_node_maintenance" || check_id.starts_with(b"_service_maintenance:")
 }

@@ -1,8 +1,16 @@
-//! A replica's indexes. They are derived from its records, and are in no log, snapshot or quota.
+//! A replica's secondary indexes. They are derived from its records, and are in no log, snapshot or quota.
 //!
-//! An index serves finds, which are queries by a filter on JSON values. It maps each *term*, an encoded value of one field, to
-//! the keys that have it. An index is *complete* once it has read all keys that existed when it was defined. Indexing is done
-//! in *slices* between the node's inputs, each with a budget of work or of steps.
+//! An index serves *finds*, which are queries by a filter on JSON values. It covers the keys with one prefix, either in one
+//! collection (an etcd-style key space) or outside the collections. It maps each *term*, an encoded value of one field, to the
+//! keys that have it. For example, an index on `city` lists the key `u1` with the value `{"city": "Oslo"}` under the term for
+//! "Oslo".
+//!
+//! [`Indexes::define`] creates empty indexes, and [`Indexes::build`] fills them. An index is *complete* once it has read all
+//! keys that existed when it was defined. [`Indexes::apply`] keeps it current, and a find asks it for
+//! [`FieldIndex::candidates`].
+//!
+//! Indexing must not stall the node, so each call is a *slice* with a budget. That is counted in bytes of *work*, or in *steps*
+//! of `INSERT_WORK_BYTES` each. [`Indexes::settle`] catches up with the written keys that exceeded the budget.
 //!
 //! Invariant: a complete index lists the current value of each of its keys under all terms of that value, unless the key waits to be
 //! indexed. Keys wait when an input writes more of them than one slice can index.
@@ -19,7 +27,7 @@ use store::{Action, Command, CommandResult, Key, Records, Value, ValueRef};
 
 /// The memory of an entry in a tree whose nodes are half full, as ascending keys leave them.
 const ENTRY_BYTES: usize = 96;
-/// The work of adding one, in the unit of `store::records::work`.
+/// The work of adding an entry, as the number of bytes that take as long to process (`store::records::work`).
 const INSERT_WORK_BYTES: usize = 1 << 10;
 
 /// The keys among which an index has found all matches.
@@ -53,6 +61,7 @@ pub(super) struct FieldIndex {
     entries: BTreeSet<(Key, Key)>,
     /// Oldest first.
     waiting: VecDeque<WaitingKey>,
+    /// The memory of `entries` and `waiting`.
     bytes: usize,
     /// The keys that have yet to be read, until it is complete.
     unread: Option<KeyRange>,
@@ -74,12 +83,13 @@ impl FieldIndex {
             && key.as_bytes().starts_with(self.definition.prefix.as_bytes())
     }
 
-    /// The keys that it may not list under their current values.
+    /// The keys that wait to be indexed, and so may be missing under the terms of their current values.
     pub(super) fn waiting_keys(&self) -> impl Iterator<Item = &Key> {
         self.waiting.iter().map(|waiting| &waiting.key)
     }
 
-    /// Indexes a key that was written. Unless it `was_listed`, the index may lack the terms of its previous value.
+    /// Indexes a key that was written, and subtracts the work from `steps`. `was_listed` says that the index is known to have
+    /// all terms of `previous`, so that the unchanged ones need not be inserted again.
     fn update(
         &mut self,
         records: &Records,
@@ -166,7 +176,8 @@ impl FieldIndex {
         None
     }
 
-    /// The keys of `span` that have a term in one of the ranges, or `None` if that takes more than `visits_max` steps.
+    /// The keys of `span` that have a term in one of the ranges, or `None` if a range of several terms takes the visited
+    /// entries above `visits_max`. A single term never fails. Its keys are cut off at `Candidates::end` instead.
     pub(super) fn candidates(
         &self,
         ranges: &[TermRange],
@@ -266,6 +277,7 @@ impl Indexes {
         if !self.all.is_empty() {
             self.follow(records, steps);
             self.drop_replaced(records, command);
+            // Once the last index is dropped, the records need not collect the written keys any more.
             records.report_replaced(!self.all.is_empty());
         }
         result
@@ -275,7 +287,8 @@ impl Indexes {
         self.all.is_empty()
     }
 
-    /// Takes the keys that the records report as written. Those for which no steps are left wait.
+    /// Indexes the keys that the records report as written. A key waits instead if no steps are left, or if earlier keys are
+    /// waiting.
     pub(super) fn follow(&mut self, records: &mut Records, steps: &mut usize) {
         for change in records.take_replaced() {
             let covering =
@@ -293,7 +306,8 @@ impl Indexes {
         }
     }
 
-    /// Drops the indexes of what a command has replaced or dropped without reporting its keys.
+    /// Drops the indexes whose keys a command has replaced wholesale, as a restore or the deletion of a collection does. The
+    /// records do not report such keys one by one.
     fn drop_replaced(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
         let is_replaced = |index: &mut FieldIndex| {
@@ -308,6 +322,7 @@ impl Indexes {
         self.all.extract_if(.., is_replaced).for_each(|dropped| dropped.discard(&mut self.garbage));
     }
 
+    /// Whether [`Indexes::settle`] has nothing to do.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         self.garbage.is_empty() && self.all.iter().all(|index| index.waiting.is_empty())
@@ -324,6 +339,7 @@ impl Indexes {
                 index.update(records, &waiting.key, waiting.previous.as_ref(), false, steps);
             }
             if index.waiting.is_empty() {
+                // Frees the queue's capacity.
                 index.waiting = VecDeque::new();
             }
         }

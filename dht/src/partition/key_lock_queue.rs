@@ -1,11 +1,19 @@
 //! The writes and lock requests that wait at a leader for key locks.
 //!
-//! A transaction locks plain keys while it commits, and is then their *holder*. Its *age* counts from its start on a logical
-//! clock, so a lower `started_us` is older. A *reservation* lets a retried transaction delay younger writes of a key (see
-//! `reservations`). A *claim* is a lock that is not held yet, but that an undecided entry or an older waiting request asks for.
+//! A client's write passes through [`Partition::execute`], which proposes it at once or queues it. When locks are released,
+//! [`Partition::grant_locks`] proposes the queued requests that can now proceed, the oldest first. A request comes from a
+//! *gateway*, the node that the client has contacted, which repeats it in further *attempts* until it has an answer.
 //!
-//! The queue only provides fairness and saves log entries. Safety rests on the records, which refuse an entry that
-//! meets a lock.
+//! A transaction locks *plain keys* (those outside the etcd-style collections) while it commits, and is then their *holder*.
+//! Its *age* counts from its start on a logical clock, so a lower `started_us` is older. A *reservation* lets a retried
+//! transaction delay younger writes of a key (see `reservations`). A *claim* is a lock that is not held yet, but that an
+//! undecided entry or an older waiting request asks for.
+//!
+//! For example, transaction 20 holds `a`, and 30 and then 10 ask for it. The queue is 10, 30. When the release of 20's locks is
+//! proposed, the request of 10 is proposed right behind it, and its claim keeps 30 waiting.
+//!
+//! The queue only provides fairness and saves log entries. Safety rests on the state machine (`records`), which refuses an
+//! entry that needs a locked key.
 //!
 //! Invariants:
 //! 1. A request waits only for holders, for requests that are in the log, and for older requests and reservations.
@@ -35,14 +43,16 @@ struct Seniority {
     tx: Option<TxId>,
 }
 
+/// An action that needs locks, or that may have to wait for reservations.
 #[derive(Debug)]
 struct LockRequest {
     caller: AttemptCaller,
     seq: SessionSeq,
     action: Action,
-    /// The names under which the keys that it writes in a collection can be reserved.
+    /// The keys that it writes in a collection, as ranges of the names under which reservations are kept.
     written_items: Vec<KeyRange>,
     seniority: Seniority,
+    /// When it first arrived.
     since: Time,
     /// When its gateway last asked for it.
     renewed_at: Time,
@@ -64,7 +74,7 @@ pub(super) struct LockQueue {
     waiting: Vec<LockRequest>,
     /// The undecided entries that will take locks and keep them. The records do not show those locks yet.
     proposed: Vec<(ProposalKey, ProposedLocks)>,
-    /// The latest time of the coordinators' clock in any request.
+    /// The latest time of the logical clock that this leader has seen.
     clock_us: u64,
 }
 
@@ -73,6 +83,7 @@ impl LockQueue {
         self.waiting.len()
     }
 
+    /// The callers of the requests that are still waiting.
     pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
         self.waiting.into_iter().map(|request| request.caller)
     }
@@ -153,9 +164,9 @@ impl Partition {
         let written_items = if may_wait { self.written_names(ctx, &action) } else { Vec::new() };
         let needs_no_turn =
             action.locks().next().is_none() && action.accesses().is_none() && written_items.is_empty();
-        // The queue is skipped by a single write while nothing is locked or reserved, and by an action that touches nothing
-        // that can be. An action with `accesses`, a step of a commit, always passes through it, because its entry has to get
-        // the leader's clock.
+        // Two kinds of actions skip the queue: a write of one key while nothing is locked or reserved, and an action that
+        // touches nothing that can be locked or reserved. A step of a commit (an action with `accesses`) never skips it,
+        // because `grant` has to put the leader's clock into its entry.
         if (is_idle && matches!(action, Action::Change { .. })) || needs_no_turn {
             return self.propose(ctx, caller, Command::Execute { seq, action });
         }
@@ -191,7 +202,7 @@ impl Partition {
         if !self.must_wait(ctx, &request, is_claimed) {
             return self.grant(ctx, request);
         } else if request.action.edit().is_some() && queue.edit_bytes() >= ctx.config.undecided_bytes_max {
-            // The waiting edits may all be proposed at once.
+            // The waiting writes to collections may all be proposed at once, so they share the limit on undecided bytes.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         } else if caller.waits_for_locks {
             self.pending.locks.waiting.insert(position, request);
@@ -230,12 +241,12 @@ impl Partition {
         is_certain
     }
 
-    /// The holders that block a lock. One whose release is in the log, or is deferred, blocks no later entry.
+    /// The holders that block a lock. One that is finishing does not count, because its release precedes any later entry.
     fn lasting_blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> {
         self.records.blockers(key, mode).filter(|tx| !self.is_finishing(*tx))
     }
 
-    /// Whether the entry that releases this transaction's locks is proposed or deferred.
+    /// Whether the entry that releases this transaction's locks is proposed, or is held back to be proposed later.
     pub(crate) fn is_finishing(&self, tx: TxId) -> bool {
         self.pending.proposals.contains(&ProposalKey::FinishTx(tx)) || self.has_deferred_finish(tx)
     }
@@ -245,6 +256,7 @@ impl Partition {
         !self.pending.locks.waiting.is_empty() || !self.pending.blocked.is_empty() || self.has_reservations()
     }
 
+    /// Whether a holder, a claim or an older reservation stands in a request's way. `is_claimed` tests for a claim.
     fn must_wait(
         &self,
         ctx: &Context,
@@ -264,7 +276,8 @@ impl Partition {
         });
         let is_item_reserved =
             |names| self.pending.reservations.has_older_in(names, request.seniority.started_us);
-        // A commit with outdated reads is denied, so it spoils no turn. Its retry should join the queue at once.
+        // A commit whose reads are outdated will be refused and writes nothing, so it cannot harm the transaction that has
+        // reserved the key. It need not wait, which lets its retry queue up sooner.
         let awaits_item = || {
             !request.is_overdue(ctx)
                 && request.written_items.iter().any(is_item_reserved)
@@ -274,6 +287,7 @@ impl Partition {
         (awaits_key || awaits_item()) && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
     }
 
+    /// Proposes a request that need not wait any longer, and records the locks that its entry will take as claims.
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let LockRequest { caller, seq, mut action, .. } = request;
         // The entry carries the present time of the logical clock to the replicas and the coordinator. Otherwise a request from
@@ -316,6 +330,7 @@ impl Partition {
         self.begin_turns(ctx);
     }
 
+    /// Goes through the queue from the oldest request, and proposes or answers each one that need not wait any longer.
     fn propose_unblocked(&mut self, ctx: &mut Context) {
         let (queue, proposals) = (&mut self.pending.locks, &self.pending.proposals);
         queue.proposed.retain(|(name, _)| proposals.contains(name));

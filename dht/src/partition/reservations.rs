@@ -11,9 +11,17 @@
 //!
 //! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its result.
 //!
+//! A read arrives at [`Partition::reserve`], and goes on to [`Partition::read_in_turn`] once the leader has confirmed that it
+//! still leads. [`Partition::end_turn`] and [`Partition::expire_reservations`] end turns. The writes wait in `key_lock_queue`.
+//!
+//! A reservation's *name* is either a plain key, or stands for a key (*item*) or a prefix in a collection, which is an
+//! etcd-style key space (`reserved_prefixes`). A *gateway* is the node that forwards the client's request, and each
+//! transmission is an *attempt*.
+//!
 //! Invariants:
-//! 1. A reservation delays only younger reservations and younger writes of its key, as wound-wait requires.
-//! 2. It delays a write for at most `lock_age_max`, and lasts at most that long once its read is answered.
+//! 1. A reservation delays only younger reservations and younger writes of its key, so there is no deadlock (as in wound-wait
+//!    locking).
+//! 2. It delays a write for at most the setting `lock_age_max`, and lasts at most that long once its read is answered.
 //! 3. A read waits for its turn until its gateway gives up. Answering a whole crowd at once would make all but one conflict.
 //! 4. After a turn that has not written the key, more transactions have their turns together. Readers of a common key, and
 //!    clients that have vanished, therefore delay the others only briefly.
@@ -47,6 +55,7 @@ const TURNS_AFTER_EXPIRY: usize = 32;
 /// A read behind more than this many others will wait for long, so its gateway should not repeat it.
 const LONG_QUEUE_MIN: usize = 32;
 
+/// One transaction's place in the queue of one key.
 #[derive(Debug)]
 struct Reservation {
     /// How long its turn may take.
@@ -70,9 +79,12 @@ struct Queue {
     is_slow: bool,
 }
 
+/// All reservations at the leader of one partition.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
+    /// By the name of the reservation.
     queues: BTreeMap<Key, Queue>,
+    /// Finds the reserved prefixes that cover a key.
     prefixes: ReservedPrefixes,
     /// The number of reservations in all queues.
     len: usize,
@@ -80,6 +92,7 @@ pub(super) struct Reservations {
     waiting: BTreeMap<u64, Vec<(AttemptCaller, TurnRead)>>,
     /// The number of keys in `waiting`.
     awaited_keys: usize,
+    /// The memory of all reservations.
     pub(super) bytes: usize,
 }
 
@@ -97,6 +110,7 @@ impl Queue {
         let has_expired =
             self.expired_us.is_some_and(|(oldest, youngest)| (oldest..=youngest).contains(&started_us));
         let Some(reservation) = self.by_age.remove(&started_us) else {
+            // A commit has arrived after its turn had expired. The clients are slow and not gone, so go back to single turns.
             if has_expired && matches!(end, TurnEnd::Writer) {
                 self.turns_max = 1;
                 self.is_slow = true;
@@ -104,7 +118,8 @@ impl Queue {
             return;
         };
         if reservation.has_turn {
-            // A write returns the key to single turns, and a turn that only read lets more begin (invariant 4).
+            // A write returns the key to single turns, and a turn that only read lets more begin (invariant 4). Its own place
+            // becomes free too, hence the `- 1`.
             self.turns_max = match end {
                 TurnEnd::Writer => 1,
                 TurnEnd::Reader => self.turns_max.saturating_add(TURNS_AFTER_READER - 1),
@@ -162,6 +177,7 @@ impl Reservations {
         inside.map(|(_, queue)| queue).chain(around)
     }
 
+    /// The callers of the reads that are still waiting.
     pub(super) fn into_callers(self) -> impl Iterator<Item = AttemptCaller> {
         self.waiting.into_values().flatten().map(|(caller, _)| caller)
     }
@@ -177,6 +193,7 @@ impl Reservations {
         self.overlapping(&span).any(|queue| queue.has_at_least_older(queue.turns_max, started_us))
     }
 
+    /// Whether more than `LONG_QUEUE_MIN` older transactions have reserved the key.
     fn is_far_behind(&self, key: &Key, started_us: u64) -> bool {
         self.queues.get(key).is_some_and(|queue| queue.has_at_least_older(LONG_QUEUE_MIN + 1, started_us))
     }
@@ -190,7 +207,8 @@ impl Reservations {
         }
         let config = &ctx.config;
         // A gateway of release 0.8 would report a long wait as a missing quorum.
-        let wait_max = if waits_long(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
+        let wait_max =
+            if accepts_long_wait(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
         let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
         let reservation = Reservation { duration, until: ctx.now + wait_max, has_turn: false };
         let queue = self.queues.entry(key.clone()).or_insert_with(Queue::new);
@@ -201,6 +219,7 @@ impl Reservations {
         true
     }
 
+    /// Starts the clock of a transaction's turn at a key, unless the turn has begun already.
     fn begin_turn(&mut self, ctx: &Context, key: &Key, started_us: u64) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         if let Some(own) = queue.by_age.get_mut(&started_us).filter(|own| !own.has_turn) {
@@ -212,7 +231,7 @@ impl Reservations {
         }
     }
 
-    /// The transactions without a turn that no older reservation keeps from one of their keys.
+    /// The transactions that have no turn yet, but are among the first `turns_max` in the queue of some key.
     fn next_in_line(&self) -> impl Iterator<Item = u64> {
         let heads = self.queues.values().flat_map(|queue| queue.by_age.iter().take(queue.turns_max));
         heads.filter(|(_, reservation)| !reservation.has_turn).map(|(started_us, _)| *started_us)
@@ -250,7 +269,7 @@ impl Reservations {
 }
 
 /// Whether the caller's release understands that a read may stay queued until the operation's deadline.
-fn waits_long(ctx: &Context, caller: AttemptCaller) -> bool {
+fn accepts_long_wait(ctx: &Context, caller: AttemptCaller) -> bool {
     caller.node.id == ctx.me.id || ctx.peer_has(caller.node.id, Capability::LongQueues)
 }
 
@@ -289,14 +308,15 @@ impl Partition {
         }
         let is_long = is_repeated
             || read.names().iter().any(|name| self.pending.reservations.is_far_behind(name, started_us));
-        if is_long && waits_long(ctx, caller) && self.awaits_turn(&read) {
+        if is_long && accepts_long_wait(ctx, caller) && self.awaits_turn(&read) {
             // This tells the gateway that the read is queued. It is still answered when its turn comes.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
-        self.wait_for_turn(ctx, caller, read);
+        self.answer_or_enqueue(ctx, caller, read);
     }
 
-    fn wait_for_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
+    /// Begins the transaction's turn and answers the read, or adds it to `waiting` if it is not its turn yet.
+    fn answer_or_enqueue(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
         let awaits_turn = self.awaits_turn(&read);
         let reservations = &mut self.pending.reservations;
         let started_us = read.started_us();
@@ -311,11 +331,13 @@ impl Partition {
         }
         match read {
             TurnRead::Key(read) => self.read_after_writes(ctx, caller, read),
-            // The client reads the keys afterwards, and that read waits for the writes which are undecided now.
+            // In a collection, the answer is only a log position. The client reads the keys afterwards, and that read waits for
+            // the writes which are undecided now.
             TurnRead::Items(turn) => self.answer_point(ctx, caller, turn.extra_retention),
         }
     }
 
+    /// Whether a read has to wait for older transactions.
     fn awaits_turn(&self, read: &TurnRead) -> bool {
         let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
         let (names, started_us) = (read.names(), read.started_us());
@@ -326,6 +348,7 @@ impl Partition {
         } else if names.iter().any(|name| reservations.is_behind(name, started_us)) {
             return true;
         }
+        // Whether this read has reserved a key in `span`, or a prefix that covers it.
         let is_reserved = |span: &KeyRange| {
             // The names are sorted.
             let first_from_start = names.get(names.partition_point(|name| *name < span.from));
@@ -356,15 +379,15 @@ impl Partition {
     pub(super) fn begin_turns(&mut self, ctx: &mut Context) {
         if !self.pending.reservations.waiting.is_empty() {
             let next = self.pending.reservations.next_in_line().collect();
-            self.review_waiting(ctx, next);
+            self.retry_waiting_reads(ctx, next);
         }
     }
 
     /// Answers the reads of these transactions, unless they still have to wait.
-    fn review_waiting(&mut self, ctx: &mut Context, transactions: BTreeSet<u64>) {
+    fn retry_waiting_reads(&mut self, ctx: &mut Context, transactions: BTreeSet<u64>) {
         for started_us in transactions {
             for (caller, read) in self.pending.reservations.take_waiting(started_us) {
-                self.wait_for_turn(ctx, caller, read);
+                self.answer_or_enqueue(ctx, caller, read);
             }
         }
     }
@@ -372,7 +395,7 @@ impl Partition {
     /// Ends the reservations of a transaction that has its outcome, or that no longer waits.
     pub(crate) fn end_turn(&mut self, ctx: &mut Context, started_us: u64, end: TurnEnd) {
         self.pending.reservations.remove_from_queues(|queue| queue.end(started_us, end));
-        self.review_waiting(ctx, [started_us].into());
+        self.retry_waiting_reads(ctx, [started_us].into());
         self.grant_locks(ctx);
     }
 
@@ -381,7 +404,7 @@ impl Partition {
         let mut expired = BTreeSet::new();
         self.pending.reservations.remove_from_queues(|queue| queue.expire(ctx, &mut expired));
         if !expired.is_empty() || self.pending.locks.has_overdue_request(ctx) {
-            self.review_waiting(ctx, expired);
+            self.retry_waiting_reads(ctx, expired);
             self.grant_locks(ctx);
         }
     }

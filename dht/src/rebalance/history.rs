@@ -3,6 +3,10 @@
 //! *History* is the old revisions and events that a replica keeps beside its live data. A node has a *shortage* if it has room
 //! for the live data of a replica, but not for its history as well.
 //!
+//! The rebalancer, which moves replicas between nodes, calls [`HistoryShortages::record`] each time that it finds no room for
+//! one. The node then compacts the partitions that [`HistoryShortages::pop_due`] returns. For example, a replica has 60 MB of
+//! live data and 70 MB of history, and the receiver has room for 100 MB. After 3 s, the history is compacted to 20 MB.
+//!
 //! A compaction cannot be undone, and a node's reported load lags behind the replicas that it drops and receives. So only
 //! one partition for each node is chosen at a time, and only when its shortage has lasted.
 
@@ -17,10 +21,13 @@ const COMPACT_AFTER: Duration = Duration::from_secs(3);
 /// A shortage has ended if no check has found it for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
 
+/// The partition that waits for room at one node.
 #[derive(Debug)]
 struct Shortage {
     partition: PartitionId,
+    /// When the shortage was first found.
     since: Time,
+    /// When it was last found.
     found_at: Time,
 }
 
@@ -59,6 +66,7 @@ impl HistoryShortages {
 /// writes during the transfer. `None` if not even the live data fits.
 fn history_bytes_max(load: Load, p: &Partition) -> Option<usize> {
     let live_bytes = p.records.bytes().saturating_sub(p.records.history_bytes());
+    // A node takes new replicas only up to a share of its memory for data.
     let room_bytes = (load.data_bytes_max / 1000 * REPLICA_ROOM_PER_MILLE).checked_sub(load.data_bytes)?;
     Some(usize::try_from(room_bytes).ok()?.checked_sub(live_bytes)? / 2)
 }

@@ -1,9 +1,16 @@
 //! Checks a transaction's comparisons of many keys in time slices, before the leader proposes or answers it.
 //!
-//! A *comparison* is a condition of an etcd-style transaction, and is *long* if it takes more than one slice. A *note* in the
-//! transaction records how far the leader has checked a range. An *attempt* is one transmission of a client's operation.
+//! A *comparison* is a condition of an etcd-style transaction, and can cover a range of many keys. Checking it at once would
+//! stall the node, so the leader does a bounded amount of work, a *slice*, at a time. A comparison is *long* if it takes more
+//! than one slice. An *attempt* is one transmission of a client's operation by its *gateway*, the node that received the
+//! request.
 //!
-//! The attempt waits in the backlog between the slices, and its transaction has the progress (`store::collection::CompareNote`).
+//! Between the slices, the attempt waits in the *backlog*, the node's queue of expensive inputs. Its progress is kept in the
+//! transaction, as a *note* such as "holds for the keys before `m`, as of revision 90" (`store::collection::CompareNote`). The
+//! notes go into the log entry, so the replicas need not compare the keys that they cover.
+//!
+//! The caller asks [`is_long`], then [`may_wait`] for a new attempt, and calls [`run_slice`] each time that [`is_next`] holds,
+//! until the comparisons are complete.
 //!
 //! Invariant: a partition checks one attempt at a time, the oldest first. If they shared the slices, all could miss their deadlines.
 
@@ -29,7 +36,8 @@ fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
         return match edit {
             CollectionEdit::GrantingTxn(granting) => Some((collection, &mut granting.txn)),
             CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => Some((collection, txn)),
-            // At the feature level of notes, a gateway turns every transaction that may scan a range into a `LiveTxn`.
+            // This older kind of edit gets no notes. In a ring that supports them, a gateway turns every transaction that may
+            // scan a range into a `LiveTxn`.
             CollectionEdit::Txn(_) => None,
             CollectionEdit::Grant { .. }
             | CollectionEdit::GrantForKeys { .. }
@@ -64,7 +72,8 @@ pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) 
     if replica.records.collections().get(name).compare_work_bytes(txn) <= ctx.config.slice_work_bytes {
         return false;
     }
-    // A note has the start of its range, until its comparison has run. It then has a key only if that violates the comparison.
+    // Room for the notes. A new note holds the first key of its range, and the size of the transaction bounds all those keys.
+    // The note in progress holds any one key. A finished note holds a key only if that key violates the comparison.
     let notes_bytes = txn.size_bytes() + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
     name.as_bytes().len() + txn.size_bytes() + notes_bytes <= ctx.config.payload_bytes_max()
 }
@@ -99,12 +108,13 @@ pub(super) fn is_next(backlog: &Backlog, id: PartitionId, op: &PartitionOp, arri
     has_begun(op) || backlog.comparisons(id).all(|(_, other, at)| arrived <= at && !has_begun(other))
 }
 
-/// How long an attempt may stay in the backlog. One that has not begun is refused while its gateway can still report that.
+/// How long an attempt may stay in the backlog. One that has not begun is refused after half of the deadline, so that the
+/// refusal reaches its gateway before the client's request times out.
 pub(super) fn timeout(ctx: &Context, op: &PartitionOp) -> Duration {
     if has_begun(op) { ctx.config.operation_deadline } else { ctx.config.operation_deadline / 2 }
 }
 
-/// Continues the comparisons, unless the node pauses such work. Returns whether they are complete.
+/// Runs one slice of the comparisons, unless the backlog is pausing to let other inputs run. Returns whether they are complete.
 pub(super) fn run_slice(
     ctx: &Context,
     replica: &Partition,

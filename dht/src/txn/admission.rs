@@ -1,9 +1,16 @@
-//! The checks of a transaction's call, before a coordinator starts.
+//! Checks and completes a transaction's request at the node that received it, before that node starts to coordinate it.
 //!
-//! A call carries *steps*, which are its operations, and the client's *log* of what earlier calls have read and written. The
-//! log has a *read point* for each partition: the position of that partition's log at the read. A commit's *point* is such a
-//! position in the partition that decides it, and keeps the *sendings* (copies) of the commit from being applied twice
-//! (`docs/design/commits.md`).
+//! `txn` runs [`check`] and [`complete_commit`], which return the rejection, so `None` (also from a `?`) means *accepted*.
+//! [`overwritten_keys`] and [`is_contended`] then give the coordinator hints from the local replicas.
+//!
+//! A transaction consists of one or more *calls*. A call carries *steps*, which are its operations, and the client's *log* of
+//! what earlier calls have read and written. That log has a *read point* for each partition: the position of the partition's
+//! Paxos log at the read.
+//!
+//! A client may send a commit several times, and each copy is a *sending*. A commit with `request.once` has a *point*: a
+//! position in the partition that decides it, from before the first sending. The partition needs it to apply the commit at most
+//! once (`docs/design/commits.md`). Such a commit may also have a *part* in one collection (an etcd-style key space), with the
+//! keys that it has read there, its conditions (*guards*) and its *edit*.
 
 use crate::context::Context;
 use crate::gateway::limits;
@@ -46,13 +53,15 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     too_new.or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
 }
 
-/// Gives a commit with a point what its client has left to the gateway. Returns the reply that rejects it, if there is one.
+/// Completes a commit that has `request.once`: derives its point from the log if the client has sent none, and adapts its part
+/// in a collection. Returns the reply that rejects it, if there is one.
 pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<Reply> {
     let point = request.once.as_ref()?.point;
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
         return Some(Reply::Failed(Failure::PointUnfit));
     };
-    // A revision is *joint* if its commit also writes plain keys, which the collection's history does not show.
+    // A revision is *joint* if its commit also writes keys outside the collection, which the collection's history does not
+    // show.
     let is_joint = request.may_write() && ctx.ring_has(Capability::JointRevisions);
     let once = request.once.as_mut()?;
     once.point = Some(point);
@@ -74,7 +83,7 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
 /// The read point of the first key of the log that may be written, or else of its first key. All sendings of a commit must get
 /// the same one, at any node of any release.
 fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
-    // The collection's partition decides such a commit, so a point from a plain key would not fit.
+    // A commit with a collection is decided in the collection's partition, so a point from a key of the log would not fit.
     if request.collection().is_some() {
         return None;
     }
@@ -101,8 +110,10 @@ fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply
         return Some(Reply::Failed(failure));
     }
     let edit = part.edit.as_mut()?;
+    // Deleted keys shall not count towards the limit on the keys that the edit may scan.
     edit.ignore_deleted_keys();
-    // This denial depends on the request alone, so every node gives it to every sending, and no log has to record it.
+    // An edit whose ranges may return its own writes too many times is refused. That depends on the request alone, so every
+    // node refuses every sending, and no partition has to record the refusal.
     let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
     edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
 }
@@ -155,7 +166,8 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
     overwritten.map(|(key, _)| key.clone()).collect()
 }
 
-/// Whether a call only reads, and the local replicas show that transactions are about to write several of its keys.
+/// Whether a call only reads, and the local replicas show that transactions are about to write at least two of its keys. The
+/// coordinator then reads under locks, because reads without them would hardly be consistent.
 pub(super) fn is_contended(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
     let has_intent = |key: &&Key| {
         replicas.get(ctx.partition(key)).is_some_and(|replica| replica.records.lookup(key).is_write_locked())

@@ -1,11 +1,19 @@
-//! The first phase of a commit, which ends with a lock and a write intent on each key outside the decision partition.
+//! The first phase of a transaction's two-phase commit, at its coordinator. It ends with a lock and a write intent on each key
+//! outside the decision partition.
 //!
-//! A *write intent* is a key's new value, which its lock stores until the decision. The *decision partition* usually needs no
-//! locks, because one entry there, the *conclusion*, checks and writes its keys and commits. The *steps* are the operations of
-//! the call, and a *participant* is a partition with the transaction's keys in it.
+//! A *participant* is a partition with keys of the transaction. A *write intent* is a key's new value, which its lock stores
+//! until the decision. One participant, the *decision partition* (`decider`), usually needs no locks, because a single entry
+//! there, the *conclusion*, checks and writes its keys and commits. The *steps* are the operations in the client's request, and
+//! `self.log` has the values that the transaction has read and written.
 //!
-//! Locking usually takes one round. If a partition cannot compute its intents, the coordinator also locks the decision
-//! partition, reads the missing values, executes the steps and sends the intents.
+//! The coordinator works in *rounds*: it sends requests, and continues when all have a result. The stages are:
+//!
+//! 1. `AllocatingId`: the decision partition gives the transaction an id.
+//! 2. `Locking`: each partition locks its keys and computes their intents, such as the sum for an increment. Usually the
+//!    decision follows at once.
+//! 3. `ReadingLocked`: if a partition could not compute its intents, the coordinator sets `locks_decider` and locks the
+//!    decision partition too. It then reads the missing values, and executes the steps itself.
+//! 4. `WritingIntents`: it sends the resulting intents, and the decision follows.
 
 use super::plan::Participant;
 use super::{Coordinator, CoordinatorOutput, Fetched, Operations, Round, Stage, applied, not_applied};
@@ -26,7 +34,8 @@ impl Coordinator {
         if !self.participants.iter().any(|participant| self.needs_locks(participant)) {
             self.decide();
         } else if !self.call.overwritten.is_empty() {
-            // The conflict is certain, so locks would only delay others.
+            // A local replica shows that keys have changed since they were read. The conflict is certain, so locks would only
+            // delay others.
             self.on_changed(self.call.overwritten.clone());
         } else {
             self.stage = Stage::AllocatingId;
@@ -50,7 +59,8 @@ impl Coordinator {
         self.decider
     }
 
-    /// Takes the transaction's id, and whether the decision partition has just shown that it has a quorum.
+    /// Continues with the lock requests once the transaction has its id. `has_decider_answered` says whether the decision
+    /// partition has just shown that it has a quorum.
     pub(in crate::txn) fn on_id_allocated(&mut self, tx: TxId, has_decider_answered: bool) {
         self.tx = Some(tx);
         self.request_locks(has_decider_answered);
@@ -67,6 +77,7 @@ impl Coordinator {
         Some((tx, locked.map(|participant| participant.id)))
     }
 
+    /// Sends a round of lock requests to the participants that still need one.
     fn request_locks(&mut self, has_decider_answered: bool) {
         let is_large = |participant: &Participant| participant.size_bytes() >= self.large_bytes_min;
         let has_read_keys = |participant: &Participant| {
@@ -104,6 +115,7 @@ impl Coordinator {
         self.submit(Stage::Locking, requests);
     }
 
+    /// The request that locks a participant's keys, and stores or computes their write intents.
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
         let tx = self.tx.expect("locks are requested with an id");
         let mut keys = participant.keys.clone();
@@ -116,7 +128,7 @@ impl Coordinator {
         GatewayOp::Execute(Action::Prepare { tx, accesses: Box::new(self.accesses(keys)) })
     }
 
-    /// Records what a partition has answered about a participant's keys.
+    /// Records a participant's answer: the version that its written keys will get, and the values that were asked for.
     pub(super) fn record_answer(&mut self, index: usize, version: Index, reads: &[Record]) {
         let keys = &mut self.participants[index].keys;
         let written = keys.iter().filter(|planned| planned.access != Access::Read);
@@ -127,7 +139,8 @@ impl Coordinator {
         }
     }
 
-    /// Handles a round of lock requests or of write intents.
+    /// Handles the results of a round of lock requests or of write intents. A failure takes precedence over a conflict, and
+    /// that over a key which another transaction has locked.
     pub(super) fn on_locked(&mut self, round: Round) -> Result<(), Failure> {
         let mut failure = None;
         let mut changed_keys = None;
@@ -192,21 +205,23 @@ impl Coordinator {
                 .filter(|planned| planned.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|planned| planned.key.clone()).collect());
         } else if self.versions.is_empty() && self.call.locks_decider && !self.kind.always_concludes() {
-            // No key is written, because `versions` has one entry for each that may be. So there is no decision to log.
+            // No key is written, because `versions` has one entry for each that may be. So there is no decision to log, and
+            // `confirm` only checks that the transaction has kept its locks.
             self.confirm();
         } else {
             self.decide();
         }
     }
 
+    /// Executes the steps with the values that were read under the locks, and sends the resulting intents.
     pub(super) fn on_read_locked(&mut self, reads: Fetched) -> Result<(), Failure> {
         for (key, state) in reads {
             self.log.replace_read(&key, state);
         }
         self.execute()?;
-        // Nothing will be written if a step has failed or the call only reads, except that a commit with a point (see `once`)
-        // logs even a read-only success. The reads were consistent only if no lock was taken away meanwhile, which `confirm`
-        // checks.
+        // Nothing will be written if a step has failed or the call only reads, except that a commit which must be applied at
+        // most once (`always_concludes`, see `once`) logs even a read-only success. The reads were consistent only if no lock
+        // was taken away meanwhile, which `confirm` checks.
         let request = &self.call.request;
         if self.log.failed.is_some() || !request.may_write() && !self.kind.always_concludes() {
             self.confirm();
@@ -223,6 +238,7 @@ impl Coordinator {
             let is_decider = participant.id == decider;
             let has_computed_updates = participant.evaluation == Some(Evaluation::Complete);
             participant.keys.retain_mut(|planned| {
+                // Whether the lock request has left the partition with all that it needs for this key.
                 let has_intent = match planned.access {
                     Access::Read | Access::Write(_) | Access::Rewrite(_) => true,
                     Access::Update(_) => has_computed_updates,
