@@ -2,6 +2,8 @@
 //!
 //! A backup first *pins* each partition: the replica then keeps its state of that moment readable, while writes continue. The pinned
 //! state is read in pages of entries.
+//!
+//! A partition has *plain keys*, and *collections*: named key spaces like etcd's, each with its keys (*items*), leases and quota.
 
 use crate::collection::{CollectionItem, CollectionQuota, LeaseId};
 use crate::key::Key;
@@ -50,7 +52,7 @@ pub enum BackupEntry {
         /// The limit on its keys and leases.
         quota_bytes: u64,
     },
-    /// Takes the place of `Quota` for a collection that has a quota in keys. Needs feature level 7.
+    /// Takes the place of `Quota` for a collection that has a quota in keys. Only releases with feature level 7 can read it.
     KeyQuota {
         /// The collection.
         collection: Key,
@@ -175,7 +177,8 @@ pub struct PinId {
     pub round: u32,
 }
 
-/// What a backup's coordinator needs to know of a pinned state.
+/// What the node that runs a backup needs to know of a pinned state. A transaction may have committed in one partition while
+/// its writes are still locks in another, and `locked_by` and `commits` reveal that.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinSummary {
     /// The last applied log entry.

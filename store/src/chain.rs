@@ -1,7 +1,13 @@
-//! Where a partition stood at a cut of a chain of backups, and how far the reading of a delta has come.
+//! The types with which an incremental backup is read: where a partition stood at the last backup, and how far the reading of
+//! its changes has come. `records::backup` produces them.
 //!
-//! A *chain* is a full backup followed by *deltas*. Each delta has the changes between two *cuts*, which are consistent states of
-//! the whole ring. A *probe* only asks whether anything has changed since the last cut.
+//! A *chain* is a full backup followed by *deltas*. Each delta has the changes between two *cuts*, which are consistent states
+//! of the whole ring. At each cut, the backup stores a `PartitionMark` for every partition. The next delta is read from that
+//! mark, one page at a time (`DeltaPageBuilder`), and each page ends with a `DeltaCursor`. A *probe* only asks whether anything
+//! has changed since the last cut.
+//!
+//! *Plain keys* are those outside collections. A key's *version* is that of the log entry which wrote it, and rises with the
+//! index.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 
@@ -19,8 +25,8 @@ pub struct PartitionMark {
     pub index: Index,
     /// The version of that entry.
     pub version: Index,
-    /// Every later write of a plain key has a higher version. A transaction's write has the version of its lock, so this is below
-    /// that of the oldest write lock.
+    /// Every later write of a plain key has a higher version. This is `version`, unless a transaction holds a write lock: its
+    /// write will get the version of the lock. With a lock from version 90 and `version` 100, the watermark is 89.
     pub watermark: Index,
 }
 
@@ -36,11 +42,12 @@ impl PartitionMark {
 pub struct PartitionProgress {
     /// Where it stands.
     pub mark: PartitionMark,
-    /// No later entry has changed a client's key, lease or quota. A replica that came from a snapshot reports at least its index.
+    /// The index after which no entry has changed a client's key, lease or quota. A replica that came from a snapshot does not
+    /// know the earlier changes, and reports at least the snapshot's index.
     pub changed: Index,
     /// About the number of entries in a backup.
     pub entries: u64,
-    /// Its last restore.
+    /// Whether a backup is being restored into it, or was.
     pub restore: RestoreState,
 }
 
@@ -67,7 +74,8 @@ pub enum DeltaCursor {
         collection: Key,
         /// The key.
         key: Key,
-        /// Whether the delta lists all keys of the collection.
+        /// Whether the delta names all keys of the collection, and not only the changed ones. It does if the tombstones of
+        /// deletions may be gone, so that a key which is not named counts as deleted.
         is_listed: bool,
     },
     /// After a whole collection.
@@ -94,7 +102,7 @@ impl DeltaCursor {
 pub struct DeltaPageBuilder {
     /// The changes so far.
     pub changes: Vec<BackupChange>,
-    /// Work counts as bytes too, so a page can be full without any change.
+    /// The room that is left. The work of skipping unchanged keys uses it up too, so a page can be full without any change.
     bytes_left: usize,
 }
 

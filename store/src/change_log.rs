@@ -1,10 +1,15 @@
-//! What a replica has changed lately. Watches of plain keys are served from it, and deltas learn from it what was removed.
+//! The names of the keys that a replica has changed lately, by log index.
 //!
-//! A *delta* is an incremental backup. There is one log for plain keys and one for collections, and the *floor* of each is the
-//! last entry whose changes it may lack. Both are local to the replica: no command depends on them, and no snapshot has them.
+//! Watches of *plain keys* (those outside collections) are served from it. Those keys leave no tombstones, so incremental
+//! backups also learn from it which were removed. A collection keeps the history of its own keys, so a second log has only what
+//! that history does not show, such as leases.
+//!
+//! Both logs are trimmed from their start, and the *floor* of each is the last entry whose changes it may lack. Both are local
+//! to the replica: no command depends on them, and no snapshot has them.
 //!
 //! Invariant: each of the two logs has every change of the entries after its floor, under the index of the entry that applied
-//! the change. A version would not do, because that of a transaction's write is the index of its lock.
+//! the change. The key's version would not do: a transaction that locks a key in entry 5 and writes it in entry 9 gives it the
+//! version of entry 5, and a reader that is at entry 7 would miss the change.
 
 use crate::collection::LeaseId;
 use crate::key::Key;
@@ -45,6 +50,7 @@ impl<T> IndexedLog<T> {
         self.changes.capacity() * size_of::<(Index, T)>() + self.name_bytes
     }
 
+    /// Like `bytes`, without the buffer's unused capacity.
     fn used_bytes(&self) -> usize {
         self.changes.len() * size_of::<(Index, T)>() + self.name_bytes
     }
@@ -62,7 +68,7 @@ impl<T> IndexedLog<T> {
 pub struct ChangeLog {
     keys: IndexedLog<Key>,
     collections: IndexedLog<CollectionChange>,
-    /// No later entry has changed a key, a lease or the quota of a client's collection.
+    /// A log index after which no entry has changed a key, a lease or the quota of a client's collection.
     collection_changed: Index,
 }
 
@@ -113,7 +119,7 @@ impl ChangeLog {
         self.keys.changes.back().map(|(index, _)| *index)
     }
 
-    /// No later entry has changed clients' data.
+    /// A log index after which no entry has changed clients' data.
     pub(crate) fn last_change(&self) -> Index {
         self.latest().unwrap_or(0).max(self.keys.floor).max(self.collection_changed)
     }

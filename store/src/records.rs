@@ -1,14 +1,21 @@
 //! The state machine of one partition: its keys, collections, client sessions and transaction state.
 //!
-//! *Plain keys* are those outside collections. A *gateway* is the node that has received a client's request, and it numbers its
-//! writes in a *client session* so that retries are recognised. A transaction across partitions *locks* its keys, and one
-//! partition records its *decision* to commit or abort (`crate::transaction`). A *pin* is a copy-on-write view that a backup or
-//! a client's snapshot reads (`records::backup`).
+//! A replica passes each decided log entry to `Records::apply`. This file has the state, its read accessors, the dispatch of
+//! all commands, and the writes of *plain keys*, which are those outside collections. The submodules apply the other commands.
+//!
+//! A *gateway* is the node that has received a client's request. It numbers its writes in a *client session*, so that its
+//! retries are recognised. A client's own retry of a commit is recognised by a *commit ID*. A transaction across partitions
+//! *locks* its keys, each with the *intent* to keep, write or delete it, and one partition records its *decision* to commit or
+//! abort (`crate::transaction`). A *pin* is a copy-on-write view that a backup or a client's snapshot reads
+//! (`records::backup`). A *restore* loads a backup, and *closes* the partition to clients meanwhile.
+//!
+//! Only the leader has timers for TTLs. It proposes the expiries, and from time to time logs the *ages* of the TTLs, so that
+//! its successor knows how much of each is left.
 //!
 //! Invariants:
 //! 1. The same commands in the same order give the same state and the same results at every replica.
 //! 2. A record's version is the index of the entry that wrote it, or that locked the key for the write, plus
-//!    the offset of [`crate::restore`].
+//!    an offset, which is raised so that no version is used twice, for example by a restore ([`crate::restore`]).
 //! 3. Each sequence number of a client session is applied at most once; see [`crate::sessions`].
 //! 4. Every command respects transaction locks, even if it takes none itself.
 //! 5. Entries are applied once, in order.
@@ -71,18 +78,20 @@ const TTL_OVERHEAD_BYTES: usize = 150;
 const OUTCOME_BYTES: usize = 64;
 /// What a commit ID takes beyond that, in the list by age.
 const ID_OVERHEAD_BYTES: usize = 32;
-/// An idle partition keeps the last result of each session. This much is part of a replica's fixed overhead.
+/// This much of the state for retries is not counted. Even an idle partition keeps the last result of each session, and that is
+/// part of the fixed overhead of a replica.
 const IDLE_BYTES: usize = 4 << 10;
 
 /// The state of one partition.
 #[derive(Debug, Default)]
 pub struct Records {
+    // The replicated state, which is the same at every replica.
     /// The plain keys, with their versions.
     pub(crate) records: PackedMap<Index>,
     pub(crate) sessions: ClientSessions,
     /// The exclusive locks.
     pub(crate) locks: BTreeMap<Key, Lock>,
-    /// Shared locks and the other state of transactions that exists only from feature level 4 on.
+    /// Shared locks and the other state of transactions that older releases lack (before the ring's feature level 4).
     pub(crate) tx_state: Option<Box<TxState>>,
     /// The transaction decisions recorded here, by session and sequence number.
     pub(crate) decisions: BTreeMap<(Index, u64), Decision>,
@@ -96,19 +105,26 @@ pub struct Records {
     /// The last logged ages of those keys. Empty if there are no such keys.
     pub(crate) key_ages: Vec<KeyAge>,
     pub(crate) collections: Collections,
+    /// The recorded changes of the keys for which an operator has set a history rule.
     pub(crate) history: History,
+    /// The memory of the locks.
     locks_bytes: usize,
+    /// The offset of the versions (invariant 2), and the state of a restore.
     pub(crate) versioning: Versioning,
     pub(crate) placement_override: Vec<NodeId>,
+
+    // The state of this replica alone.
     /// The snapshots that this replica is sending to other nodes.
     pub(crate) outgoing: Vec<OutgoingSnapshot>,
     pub(crate) pins: Vec<Pin>,
+    /// Dropped data that is too large to free in one step.
     pub(crate) garbage: Garbage,
     /// The last entry that was applied to this copy of the state.
     applied: Index,
-    /// The latest changes. Its owner trims it, and starts it again when the state comes from a snapshot.
+    /// The names of the latest changed keys, for watches and incremental backups. The caller trims it, and starts it again when
+    /// the state comes from a snapshot.
     pub change_log: ChangeLog,
-    /// Collects the keys that are written, if they are asked for.
+    /// The written keys with their previous values, while `report_replaced` has switched that on.
     replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,
 }
@@ -202,8 +218,9 @@ impl Records {
         self.records.len() + self.collections.key_count()
     }
 
-    /// Whether there is no client data: no key, no collection (which may hold only leases or history), and no locked key whose
-    /// transaction may have committed. The ring's layout does not count.
+    /// Whether there is no client data: no key, no collection (which may hold only leases or history), no locked key whose
+    /// transaction may have committed, and no restore in progress. The ring's own record of its number of replicas does not
+    /// count.
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
             && !self.collections.has_data()
@@ -323,7 +340,8 @@ impl Records {
         )
     }
 
-    /// Merges records and locks that are in the same order. `later` is how a key compares to those before it.
+    /// Merges records and locks that are sorted in the same direction. `later` is `Greater` if they ascend, and `Less` if they
+    /// descend.
     fn merge_locks<'a>(
         &'a self,
         stored: impl Iterator<Item = (&'a Key, RecordRef<'a>)>,
@@ -368,8 +386,8 @@ impl Records {
         &self.placement_override
     }
 
-    /// The decisions whose coordinator's session is closed, each after its session and sequence number. Transaction recovery
-    /// must deliver them.
+    /// The decisions whose coordinator (the gateway that ran the transaction) has lost its session, each with that session and
+    /// its sequence number. The leader must deliver them to the participants in its place.
     pub fn orphaned_decisions(&self) -> impl Iterator<Item = (Index, u64, &Decision)> {
         let decisions = self.decisions.iter().map(|((session, seq), decision)| (*session, *seq, decision));
         decisions.filter(move |(session, _, _)| self.sessions.get(*session).is_none())
@@ -474,7 +492,8 @@ impl Records {
             SeqStatus::New => {}
         }
         if !self.decisions.is_empty() {
-            // A coordinator acknowledges a decision only after every participant has applied it.
+            // The decisions that the gateway has acknowledged can go: it does that only after every participant has applied
+            // them.
             let acked_up_to = self.sessions.get(seq.session).map_or(0, |session| session.acked_up_to);
             let acknowledged = (seq.session, 0)..=(seq.session, acked_up_to);
             self.decisions.extract_if(acknowledged, |_, _| true).for_each(drop);
@@ -511,8 +530,8 @@ impl Records {
                     self.change_collection(collection, |c, observer| c.edit(version, edit, observer));
                 CommandResult::Edited(Box::new(edited))
             }
-            // Here and in the two kinds of conclusion below, a recorded outcome is answered first. A retry of a finished commit
-            // thus neither waits for a lock nor conflicts with its own writes.
+            // `Commit`, `Conclude` and `ConcludeOnce` all commit a transaction, and first look for a recorded outcome of its
+            // commit ID. A retry of a finished commit thus neither waits for a lock nor conflicts with its own writes.
             Action::Commit { keys, op } => self
                 .recorded_outcome(*op)
                 .or_else(|| self.find_lock(action))
@@ -529,6 +548,7 @@ impl Records {
                 .find_prior_outcome(conclusion)
                 .or_else(|| self.find_lock(action))
                 .unwrap_or_else(|| self.conclude(version, conclusion)),
+            // A fence makes sure that a commit with this ID is not applied from now on, and tells whether it was before.
             Action::Fence { id, read } => self.fence(version, *id, *read),
             Action::ConcludeOnce(conclusion) => self
                 .find_prior_verdict(conclusion)
@@ -610,10 +630,11 @@ impl Records {
 
     /// Writes or deletes a plain key, and keeps pins, outgoing snapshots and the change log in step.
     fn write_keeping_ttl(&mut self, version: Index, key: &Key, value: Option<crate::Value>) {
-        // A pin must save the former state before it is overwritten.
+        // Each pin copies the key's former state before it is overwritten.
         if !self.pins.is_empty() {
             self.save_key(key);
         }
+        // A snapshot that has already sent this key has to send it again.
         for snapshot in &mut self.outgoing {
             snapshot.mark_changed(SnapshotCursor::Key(key.clone()), version);
         }

@@ -1,10 +1,14 @@
-//! The steps and states of a standby's partition. `records::standby` applies them.
+//! The logged steps and the states of a partition in a standby. `records::standby` applies them.
 //!
-//! A *standby* is a ring that stays closed to clients and applies the backups of another ring, its *source*. A *point* is the
-//! source's state in one of those backups.
+//! A *standby* is a ring that stays closed to clients and applies the backups of another ring, its *source*, until it is
+//! *promoted*. A *point* is the source's state in one of those backups.
 //!
-//! A *stage* is one attempt to take the standby to another point of its source. Stages are numbered in ascending order, and each
-//! step names its stage as the `run` of its `RestoreId`. A point is named by the stage that has led to it.
+//! A *stage* is one attempt to take the standby to another point. Stages are numbered in ascending order, and a point has the
+//! number of the stage that has led to it. A step is logged together with its stage's number (in `RestoreId::run`).
+//!
+//! For example, stage 1 loads a full backup with `Reset`, `Stage` and `Apply`, which gives point 1. Stage 2 is `Begin`, then
+//! `Stage` with the changes up to the next backup, which leave the data as it is, and then `Apply` until all are installed.
+//! That gives point 2, at which `Promote` may open the partition.
 
 use crate::backup::{BackupEntry, BackupPosition};
 use crate::record::Index;
@@ -22,7 +26,8 @@ pub struct StandbyState {
     pub stage: u64,
     /// How far that stage has come.
     pub phase: StagePhase,
-    /// The log's recovery ID when the stage began. A forced recovery may have lost some of the changes.
+    /// The log's recovery ID when the stage began. A forced recovery after the loss of a quorum changes that ID, and may lose
+    /// some of the stage's changes, so a stage that is not committed cannot continue after one.
     pub recovery_id: u64,
 }
 
@@ -33,7 +38,7 @@ pub enum StagePhase {
     Loading,
     /// Changes are kept apart from the data.
     Staging,
-    /// The stage is committed, and takes no further changes.
+    /// The first `Apply` has run, so the stage takes no further changes.
     Committed,
 }
 
@@ -67,7 +72,8 @@ impl StagedChange {
     }
 }
 
-/// A step of a standby. Its result is `Done`, or `Aborted` if the partition's state does not allow it. Any step may be repeated.
+/// A step of a standby. Its `CommandResult` is `Done`, or `Aborted` if the partition's state does not allow it. Any step may be
+/// repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyStep {
     /// Begins a stage from nothing, in a standby's partition or in one that was never used.
@@ -84,7 +90,8 @@ pub enum StandbyStep {
     },
     /// Adds changes. Of those that concern the same entry, the first counts.
     Stage(Vec<StagedChange>),
-    /// Applies some changes of a stage that is committed. The result is `Committed` as long as more are left.
+    /// Installs a bounded number of the stage's changes. Its `CommandResult` is `Committed` instead of `Done` while more are
+    /// left.
     Apply,
     /// Opens a partition that holds this stage's point, and discards the changes of a later stage.
     Promote {

@@ -1,7 +1,12 @@
-//! The events of a collection's revisions, from which watches are served.
+//! Reads the events of a collection's revisions, from which watches are served.
 //!
-//! A revision is *large*, and is read in several steps, if it has many events, or if it is a big deletion whose tombstones are
-//! not all stored yet (see `deletion`). A *sub-revision* orders the events within one revision.
+//! As in etcd, each write makes a *revision*, with one *event* for each key that it has changed. Events are not stored. They
+//! are built from `changes`, which lists the keys of each revision in the order of their *sub-revisions*, and `histories`,
+//! which has the versions of each key. Revisions before `compacted` are gone.
+//!
+//! `Collection::changes` returns whole revisions, and stops before a *large* one. That is one with many events, or a big
+//! deletion whose tombstones are not all stored yet (see `deletion`). The caller then uses `large_revision_after`, and calls
+//! `read_events` until it has all events. `revision_part` serves readers that take a revision in several replies.
 
 use super::history::JOINT_BIT;
 use super::revision_log::ChangedKey;
@@ -9,12 +14,13 @@ use super::{Collection, CollectionItem, IMMEDIATE_KEYS_MAX, KeyEvent, RevisionEv
 use crate::key::Key;
 use crate::record::Index;
 
-/// A revision with more events is read in slices.
+/// A revision with more events is large.
 const EVENTS_MAX: usize = 16 * IMMEDIATE_KEYS_MAX;
 
 /// The events of one large revision, as far as they have been read.
 #[derive(Debug)]
 pub struct LargeRevision {
+    /// The first change that has not been read.
     next: ChangedKey,
     /// The revision, with its first events.
     pub read: RevisionEvents,
@@ -26,12 +32,12 @@ pub struct LargeRevision {
 type EventPlace = (u32, Key);
 
 impl Collection {
-    /// The keys that one revision has changed, from a place on, and the place at which the next part begins.
+    /// One part of the keys that a revision has changed, from a place on, and the place at which the next part begins, if any.
     ///
     /// A part ends before it exceeds `bytes_max` or `EVENTS_MAX` keys. It is empty while some of the revision's tombstones are
-    /// not stored.
+    /// not stored, and the caller has to ask again.
     ///
-    /// Returns `None` if the history lacks the revision.
+    /// Returns `None` if the revision is compacted or has changed nothing.
     pub fn revision_part(
         &self,
         revision: Index,
@@ -67,6 +73,7 @@ impl Collection {
         include_previous: bool,
         bytes_max: usize,
     ) -> Result<Vec<RevisionEvents>, StoreError> {
+        // The first wanted revision is `after + 1`, and `compacted` itself is still readable.
         if after.saturating_add(1) < self.compacted {
             return Err(StoreError::Compacted(self.compacted));
         }
@@ -93,7 +100,7 @@ impl Collection {
         Ok(revisions)
     }
 
-    /// The *joint* revisions among these: those whose commits also wrote plain keys.
+    /// The *joint* revisions among these: those of transactions that also wrote keys outside the collection.
     pub fn joint_revisions(&self, among: &[Index]) -> Result<Vec<Index>, StoreError> {
         if among.iter().any(|revision| *revision < self.compacted) {
             return Err(StoreError::Compacted(self.compacted));
@@ -101,7 +108,7 @@ impl Collection {
         Ok(among.iter().copied().filter(|revision| self.is_joint(*revision)).collect())
     }
 
-    /// All versions of a joint revision are marked, so the first one tells.
+    /// All versions of a joint revision have `JOINT_BIT` set, so it is enough to look at the first.
     fn is_joint(&self, revision: Index) -> bool {
         let Some(first) = self.changes.since(revision).next() else { return false };
         let Some(history) = self.histories.get(&first.key) else { return false };
@@ -118,6 +125,7 @@ impl Collection {
         self.histories.unstored_at(revision) > 0 || self.changes.count(revision) > EVENTS_MAX
     }
 
+    /// The event of a change. `include_previous` adds the key's version before it, unless that is a tombstone.
     fn event(&self, change: &ChangedKey, include_previous: bool) -> Option<KeyEvent> {
         let (version, before) = self.histories.get(&change.key)?.at(change.revision)?;
         let previous = before.filter(|v| include_previous && v.value.is_some());
@@ -138,7 +146,8 @@ impl Collection {
         })
     }
 
-    /// Reads further events until the steps are used up, once all of them are stored. Returns whether the revision is complete.
+    /// Reads further events of a large revision, one for each of `steps`. It reads none until all its tombstones are stored.
+    /// Returns whether the revision is complete.
     pub fn read_events(
         &self,
         large: &mut LargeRevision,

@@ -1,8 +1,12 @@
-//! A collection that arrives in a snapshot. What is derived from its keys is built as they arrive, so the last chunk takes no longer
-//! than the others.
+//! Builds a collection from the chunks of a snapshot, for `snapshot::incoming`.
 //!
-//! The derived state is the size counters, the keys of each lease, and the *log of revisions* (`changes`). That log lists the
-//! keys that each revision has changed, for watches and for *purges*, which free compacted versions.
+//! The versions of the keys arrive first, then the leases, and `finish` gets the metadata. The sender keeps taking writes, so a
+//! key or a lease that changes meanwhile arrives again, and replaces what was installed.
+//!
+//! A snapshot lacks the state that can be derived from the keys. That state is built as they arrive, so that the last chunk
+//! takes no longer than the others. It is the size counters, the keys of each lease, and the *log of revisions* (`changes`),
+//! which lists the keys that each revision has changed. Watches read that log from the *compaction revision* on, the oldest
+//! readable one. *Purges* use its earlier part to find the replaced versions and tombstones that they have to free.
 
 use super::history::KeyTotals;
 use super::revision_log::ChangedKey;
@@ -16,15 +20,18 @@ use std::collections::BTreeMap;
 
 const OUT_OF_ORDER: &str = "a snapshot has a key whose revisions are out of order";
 
+/// A collection whose snapshot is not complete yet.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingCollection {
     collection: Collection,
-    /// The log of revisions is complete from this one on. Of earlier versions, it has those that leave something to purge.
+    /// The compaction revision, once the sender has announced it. The log of revisions has every version from there on. Of the
+    /// other versions, it has only tombstones and those that replace an earlier version.
     logged_from: Option<Index>,
     /// The totals of the keys whose leases have not arrived yet, by lease.
     unclaimed: BTreeMap<LeaseId, KeyTotals>,
 }
 
+/// The entry for a version in the log of revisions.
 fn change_of(key: &Key, version: VersionRef<'_>) -> ChangedKey {
     ChangedKey { revision: version.mod_revision, sub_revision: version.place(), key: key.clone() }
 }
@@ -57,6 +64,7 @@ impl IncomingCollection {
         removed_bytes
     }
 
+    /// Adds a key's next version, and logs it if a watch or a purge will need it.
     fn append_version(&mut self, key: &Key, version: KeyVersion) {
         let is_event_readable = self.logged_from.is_some_and(|first| version.mod_revision >= first);
         let collection = &mut self.collection;
@@ -141,6 +149,7 @@ impl IncomingCollection {
         }
         self.logged_from = Some(compacted);
         for (key, history) in self.collection.histories.iter_from(Bound::Unbounded) {
+            // Any later version replaces an earlier one, so `append_version` has logged it already.
             if let Some(first) = history.since(compacted).next() {
                 self.collection.changes.insert(change_of(key, first));
             }
@@ -161,6 +170,7 @@ impl IncomingCollection {
         } else if !self.unclaimed.is_empty() {
             collection.violate("a snapshot has a key whose lease does not exist");
         }
+        // The sender may not have freed all compacted versions before it sent them.
         collection.purge_before(compacted, &mut Unobserved);
         collection
     }

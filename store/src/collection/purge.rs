@@ -1,14 +1,19 @@
-//! Frees compacted history.
+//! Compacts the old revisions of a collection, and frees their memory in bounded steps.
 //!
-//! A deletion is *deferred* if it has taken effect, but its tombstones are not all stored yet. A collection is *settled* when
-//! it has no tombstones left to store and no purged history left to free. The *log of revisions*, `changes`, lists the keys
-//! that each revision has changed.
+//! A collection keeps the earlier versions of its keys, as etcd does. Its *log of revisions*, `changes`, lists the keys that
+//! each revision has changed. An old revision passes three stages:
 //!
-//! Each log entry of a collection *purges* one batch of compacted revisions. The batches are part of the entry's frozen effect,
-//! because they decide when an empty collection is dropped. A replica frees a large batch later, in slices.
+//! 1. It is *compacted* when reads no longer reach it. `compact` only moves a number.
+//! 2. It is *purged* when a log entry has taken it into a batch. Every entry that touches the collection purges one batch. An
+//!    empty collection is dropped only when all is purged, so the batches must be the same at every replica and in every
+//!    release.
+//! 3. It is *freed* when this replica has dropped its versions. That is local work, which a large batch leaves for later.
 //!
-//! So a revision passes three stages. It is *compacted* when reads no longer reach it, *purged* when a log entry has taken it
-//! into a batch, and *freed* when this replica has dropped its versions.
+//! For example, a compaction covers 5,000 changes. Its own entry purges about 2,000 of them, and two further entries purge the
+//! rest.
+//!
+//! A large deletion is *deferred* while it has taken effect, but its tombstones are not all stored yet. A collection is
+//! *settled* when it has no tombstones left to store and no purged history left to free.
 //!
 //! Invariant: nothing is freed while a deletion is deferred, so the log of revisions names every key that has something to free.
 
@@ -19,7 +24,8 @@ use crate::record::Index;
 /// Key changes that one log entry purges, rounded up to a whole revision.
 pub(super) const PURGE_BATCH_MAX: usize = 2000;
 
-/// A history with this many changes in so few revisions may end with a deletion that took several of them.
+/// A history with at least this many changes in at most `BULK_REVISIONS_MAX` revisions may end with a bulk deletion that was
+/// spread over several revisions.
 const BULK_CHANGES_MIN: usize = 10_000;
 const BULK_REVISIONS_MAX: usize = 64;
 
@@ -28,7 +34,7 @@ const BULK_REVISIONS_MAX: usize = 64;
 pub(super) struct Purge {
     /// The revisions before this one are purged.
     before: Index,
-    /// The compaction revision at the time.
+    /// The compaction revision at the time of the purge. The versions that are visible at it stay.
     compacted: Index,
 }
 
@@ -78,7 +84,7 @@ impl Collection {
             && self.changes.since(self.purged).next().is_some_and(|first| first.revision < self.compacted)
     }
 
-    /// Purges one batch of compacted history.
+    /// Purges one batch of compacted history. `observer` learns of each key whose last version is freed.
     pub(crate) fn purge(&mut self, observer: &mut dyn Observer) {
         if self.needs_purge() {
             self.purge_before(self.end_of_batch(), observer);
@@ -104,7 +110,8 @@ impl Collection {
         self.compacted
     }
 
-    /// Purges the revisions before `before`. A settled collection frees the first of their changes at once.
+    /// Purges the revisions before `before`. A settled collection frees up to `IMMEDIATE_KEYS_MAX` of their changes at once.
+    /// Any other frees nothing now, because of the invariant or because earlier purges are waiting.
     pub(super) fn purge_before(&mut self, before: Index, observer: &mut dyn Observer) {
         let mut steps = if self.is_settled() { IMMEDIATE_KEYS_MAX } else { 0 };
         self.purged = before;
@@ -114,7 +121,7 @@ impl Collection {
         self.continue_purges(&mut steps, observer);
     }
 
-    /// Frees purged changes, the oldest first, until the steps are used up.
+    /// Frees purged changes, the oldest first, one for each of `steps`.
     pub(super) fn continue_purges(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
         while *steps > 0
             && let Some(purge) = self.purges.front()

@@ -1,10 +1,12 @@
-//! Updates: writes that compute a key's new value from its current one, as those of plain keys do.
+//! Computes the *updates* in a collection's transaction: writes such as an increment or a patch, whose new value depends on the
+//! key's current one.
 //!
-//! *Plain keys* are the keys outside collections, and `crate::change` defines their changes, such as an increment or a patch.
+//! `txn` calls `Collection::plan_update` for each update while it checks the transaction, and writes the planned values
+//! afterwards. The changes are those that `crate::change` defines for *plain keys*, the keys outside collections.
 //!
 //! Invariants:
 //! 1. All new values of a transaction are computed before it writes anything, so a refusal changes nothing.
-//! 2. The limits on that work depend only on the entry and on the keys that it names.
+//! 2. The limit on that work depends only on the log entry and on the keys that it names, so all replicas refuse alike.
 
 use super::{Collection, StoreError, VersionRef};
 use crate::change::{Change, ChangeOutcome};
@@ -21,7 +23,8 @@ pub struct Update {
     pub key: Key,
     /// The change.
     pub change: Change,
-    /// The transaction is refused if the new value would be larger than this. The gateway lowers it to its own limit.
+    /// The transaction is refused if the new value would be larger than this. The *gateway*, the node that receives the
+    /// request, lowers it to its configured limit before the update is logged.
     pub value_bytes_max: u64,
 }
 
@@ -31,7 +34,8 @@ impl Update {
         Update { key, change, value_bytes_max: u64::MAX }
     }
 
-    /// The bytes that it counts towards the limit of its transaction. This is part of a logged command's effect, so it never changes.
+    /// An estimate of the bytes that the update processes. The sum for a transaction is limited to `WORK_BYTES_MAX`. The
+    /// formula must never change, because a replayed log entry has to be refused or applied as it was the first time.
     fn counted_bytes(&self, current: Option<&Value>) -> usize {
         let current_bytes = current.map_or(0, |value| value.as_bytes().len());
         let Change::Patch { patch, .. } = &self.change else {
@@ -74,7 +78,8 @@ impl Collection {
         self.histories.get(key)?.live()
     }
 
-    /// Computes an update. `position` gives its place among those of its transaction, for the error.
+    /// Computes an update without writing it, and adds it to `planned`. `position` gives its place among the updates of its
+    /// transaction, for the error.
     pub(super) fn plan_update<'a>(
         &self,
         update: &Update,
@@ -87,7 +92,7 @@ impl Collection {
         };
         planned.counted_bytes =
             planned.counted_bytes.saturating_add(update.counted_bytes(record.value.as_ref()));
-        // A single update may do whatever it may do to a plain key.
+        // The first update is exempt, so that any change that works on a plain key also works in a collection.
         if planned.counted_bytes > WORK_BYTES_MAX && !planned.all.is_empty() {
             return Err(StoreError::TooMuchUpdated);
         }

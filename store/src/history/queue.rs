@@ -1,10 +1,11 @@
-//! The events of one rule in one partition.
+//! The queue of recorded changes that one rule keeps in one partition, and the reads that watchers make of it.
 //!
-//! A *rule* selects the keys whose changes, the *events*, are kept (`crate::history`). A *floor* is the log index after which
-//! no event is missing. A *hot* key is one of a few that take most of the queue's bytes.
+//! A *rule* selects the keys whose changes, the *events*, are kept (`crate::history`). Each event has the index of its log
+//! entry. A *floor* is the log index after which no event is missing.
 //!
-//! A trim discards the oldest events of all keys, or only those of some hot keys. In the second case, the events that it passes over
-//! move to a second list, and a *gap* remembers what each hot key has lost. After a trim of `hot` up to entry 14:
+//! A *trim* frees memory by discarding the oldest events of all keys, or only those of a few *hot* keys that take most of the
+//! bytes. In the second case, the old events of other keys are *spared*: they move to a second list. A *gap* remembers what
+//! each hot key has lost. After a trim of `hot` up to entry 14:
 //!
 //! ```text
 //! before  floor 10                  events: 11 hot, 12 quiet, 13 hot, 14 hot, 15 hot
@@ -43,7 +44,7 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
-    /// Whether a key with this prefix may have lost events in it.
+    /// Whether the gap's key may have this prefix. Both are compared only as far as a gap names them.
     fn concerns(&self, prefix: &Key) -> bool {
         self.key.as_bytes().starts_with(gap_name(prefix))
     }
@@ -52,7 +53,7 @@ impl Gap {
 /// The history of one rule in one partition.
 #[derive(Debug)]
 pub struct Queue {
-    /// No other queue of the partition has had it.
+    /// An ID that no other queue of the partition has ever had.
     pub(crate) id: u64,
     pub(crate) rule: Rule,
     /// The floor of all keys without a gap.
@@ -80,16 +81,17 @@ impl Queue {
         &self.rule
     }
 
-    /// Where it begins to have the events of all keys.
+    /// The floor after which the events of all keys are complete.
     pub fn floor(&self) -> Floor {
         self.highest_floor(|_| true)
     }
 
-    /// Where it begins to have the events of this key.
+    /// The floor after which the events of this key are complete.
     pub fn floor_of(&self, key: &Key) -> Floor {
         self.highest_floor(|gap| gap.key.as_bytes() == gap_name(key))
     }
 
+    /// The highest floor among the gaps that `counts` selects, or the queue's own floor if there is none (invariant 2).
     fn highest_floor(&self, counts: impl Fn(&Gap) -> bool) -> Floor {
         let floors = self.gaps.iter().filter(|gap| counts(gap)).map(|gap| gap.floor);
         floors.max_by_key(|floor| floor.index).unwrap_or(self.floor)
@@ -120,8 +122,8 @@ impl Queue {
         self.after_for(index, &[Key::new(b"")])
     }
 
-    /// The same for a reader that wants only the keys with these prefixes. It gets all events that are kept, and fails only if
-    /// some of its own may be missing.
+    /// Like [`Queue::after`], but it fails only if events of keys with these prefixes may be missing. It does not filter the
+    /// events.
     pub fn after_for<'a>(
         &'a self,
         index: Index,
@@ -152,7 +154,7 @@ impl Queue {
         self.floor = floor;
     }
 
-    /// Gives up the events, to be freed in slices.
+    /// Drops the events and the gaps. `garbage` frees the events later, a few at a time.
     pub(crate) fn clear(&mut self, garbage: &mut Garbage) {
         self.spared.clear(garbage);
         self.events.clear(garbage);

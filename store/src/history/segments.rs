@@ -1,5 +1,6 @@
-//! A list of events that grows at its end and is discarded from its start.
+//! A list of events that grows at its end and is discarded from its start. `history::queue` keeps its events in two of them.
 //!
+//! An *event* is a recorded change of a key. Its `index` is that of the log entry which made it, and several events can share one.
 //! Events are numbered from the start of their list, and stored in segments, so that no step copies or frees all of them.
 //!
 //! For example, of 300 events the first 100 were discarded. The segments then hold the numbers 100 to 127, 128 to 255, and 256
@@ -62,7 +63,7 @@ impl Events {
         }
         let Some(last) = self.segments.back_mut() else { return };
         if last.events.len() == last.events.capacity() {
-            // Doubling would leave more unused than an event is counted for.
+            // It grows by a quarter. Doubling would leave more unused capacity than `Event::size_bytes` allows for.
             let growth = 1 + last.events.len() / 4;
             let room = SEGMENT_EVENTS - last.events.len();
             last.events.reserve_exact(growth.min(room));
@@ -113,7 +114,7 @@ impl Events {
         (self.first..self.number_after(index)).rev().filter_map(|number| self.get(number))
     }
 
-    /// The event with which the sizes from the start on add up to `bytes`, or the last one if they never do.
+    /// The first event at which the sizes, summed from the oldest on, reach `bytes`. The newest event if they never do.
     pub(crate) fn at_bytes(&self, bytes: usize) -> Option<&Event> {
         let mut left = bytes;
         for segment in &self.segments {
@@ -152,7 +153,8 @@ impl Events {
         whole.sum::<usize>() - skipped.map(Event::size_bytes).sum::<usize>()
     }
 
-    /// Discards the events before this number. If that is beyond the end, the next event has this number.
+    /// Discards the events before this number. If that is beyond the end, the next event has this number. Whole segments go to
+    /// `garbage`, which frees them later, a few at a time.
     pub(crate) fn discard_before(&mut self, number: u64, garbage: &mut Garbage) {
         let (segment, place) = self.locate(number);
         let discarded: Vec<Segment> = self.segments.drain(..segment.min(self.segments.len())).collect();
@@ -166,6 +168,7 @@ impl Events {
             first.bytes -= freed;
             self.len -= place;
             self.bytes -= freed;
+            // Memory is given back once about a third of the capacity is unused, so that not every discard copies the segment.
             let is_oversized = first.events.capacity() > first.events.len() / 2 * 3 + 1;
             if first.events.is_empty() {
                 self.segments.pop_front();
@@ -179,7 +182,7 @@ impl Events {
         self.first = self.first.max(number);
     }
 
-    /// Discards the events of the entries up to `index`. Returns the last of those entries that had any.
+    /// Discards the events of the entries up to `index`. Returns the log index of the last discarded event, if there was one.
     pub(crate) fn discard_up_to(&mut self, index: Index, garbage: &mut Garbage) -> Option<Index> {
         let last = self.back_from(index).next()?.index;
         self.discard_before(self.number_after(index), garbage);

@@ -1,10 +1,14 @@
-//! A history in a snapshot.
+//! Sends and receives a partition's history as part of a snapshot, which copies a replica to another node.
 //!
-//! A snapshot copies a replica to another node. Each history *rule* has a *queue* of events in two lists, whose events are
-//! numbered consecutively. *Floors* and *gaps* say up to which log index events were discarded (`history::queue`).
+//! The *history* records the changes, or *events*, of the keys that a *rule* selects. Each rule has a *queue* with two *lists*
+//! of consecutively numbered events: `spared` has the older ones that stayed when those of a few busy keys were discarded, and
+//! `events` has the rest. The queue's *floor* is the log index up to which events may be missing, and a *gap* is a higher floor
+//! for one key (`history::queue`).
 //!
-//! Events never change, so the sender streams each list of them from a cursor, however long it is. The rules and the floors follow with the
-//! other metadata, and tell the receiver which of the events that it has got are still kept.
+//! Events never change, so the sender streams each list from a cursor (`SentEvents`), while writes go on. The `Outline`, with
+//! the rules and the floors, follows at the end. For example, the receiver (`IncomingHistory`) has got the events 0 to 99 of a
+//! list, and the sender has discarded the first 30 meanwhile. The outline then has the bounds (30, 100), and the receiver drops
+//! those 30 too.
 
 use super::queue::{Gap, list_ids};
 use super::segments::Events;
@@ -21,7 +25,9 @@ const GAP_BYTES: usize = 16;
 /// A history without its events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Outline {
+    /// The revision of the rules.
     revision: Index,
+    /// How many queues the partition has ever had.
     started: u64,
     queues: Vec<QueueOutline>,
 }
@@ -65,7 +71,7 @@ impl EventRun {
     }
 }
 
-/// The progress of an outgoing snapshot, by the numbers of [`Queue::lists`].
+/// The progress of an outgoing snapshot. Both maps are keyed by the lists' numbers from [`Queue::lists`].
 #[derive(Debug)]
 pub(crate) struct SentEvents {
     /// The number of the next event to send.
@@ -81,11 +87,13 @@ impl SentEvents {
         SentEvents { next: BTreeMap::new(), uncounted }
     }
 
+    /// The next event of a list to send. Those that were discarded meanwhile are skipped.
     fn next(&self, id: u64, list: &Events) -> u64 {
         self.next.get(&id).copied().unwrap_or(0).max(list.first())
     }
 
-    /// The size of the kept events that were recorded since the last call, or since the snapshot began.
+    /// The size of the kept events that were recorded since the last call, or since the snapshot began. A snapshot that is
+    /// written to disk uses it to keep pace with new events.
     pub(crate) fn take_new_bytes(&mut self, history: &History) -> usize {
         let mut bytes = 0;
         for (id, list) in history.lists() {
@@ -102,7 +110,7 @@ impl History {
         self.queues.iter().flat_map(Queue::lists)
     }
 
-    /// `None` if no rules were ever logged, so that such a partition has the snapshots of earlier releases.
+    /// The history without its events. `None` if no rules were ever logged, so that earlier releases can read such a snapshot.
     pub(crate) fn outline(&self) -> Option<Box<Outline>> {
         if self.revision == 0 {
             return None;

@@ -1,10 +1,12 @@
 //! What a transaction asks of one partition, and what the partition answers.
 //!
-//! The *coordinator* is the node that runs the transaction. It sends each partition the `Accesses` of the keys there. One
-//! partition, the *decision partition*, gets them in the `Conclusion`: the entry that also records the commit.
+//! The *coordinator* is the node that runs the transaction. It sends each partition the `Accesses` of the keys there, in a log
+//! entry that checks and locks them, and gets `Evaluated` back. One partition, the *decision partition*, gets its accesses in
+//! the `Conclusion`: the entry that also records the commit.
 //!
-//! Each operation of a transaction depends on one key only. A partition can therefore evaluate small operations in
-//! the entry that locks their keys, which saves the coordinator a round of reads and a round of writes.
+//! Each operation of a transaction depends on one key only. A partition can therefore *evaluate* small operations in the entry
+//! that locks their keys, which saves the coordinator a round of reads and a round of writes. For example, an increment is sent
+//! as `Access::Update`, and the partition computes the new value itself.
 
 use super::commit_id::{CommitTicket, ReadPoint};
 use super::{Intent, ObservedState, TxId};
@@ -15,7 +17,8 @@ use crate::value::Value;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-/// The most bytes of stored values that one entry evaluates and returns. Sessions cache the result.
+/// The most bytes of stored values that one entry evaluates and returns. It is small because every replica caches the result,
+/// in case the entry is repeated.
 pub const EVALUATED_BYTES_MAX: usize = 1 << 10;
 /// The most bytes that a key's access, or its state in a result, encodes to without keys and values.
 const KEY_OVERHEAD_BYTES: usize = 48;
@@ -43,11 +46,11 @@ pub enum Access {
     Read,
     /// It may write the key, and says what in a later entry.
     Reserve,
-    /// It has this write intent.
+    /// It writes or deletes the key as the `Intent` says, once it commits.
     Write(Intent),
     /// It writes this value, and restarts the key's TTL if it has one.
     Rewrite(Value),
-    /// The partition computes the write from the key's value, which must be requested too.
+    /// The partition computes the write from the key's value. `KeyAccess::wants_value` must be set too.
     Update(Change),
 }
 
@@ -73,7 +76,7 @@ impl Access {
 pub struct KeyAccess {
     /// The key.
     pub key: Key,
-    /// The state that it must be in.
+    /// The state in which the transaction has read it, if it has. Any other state is a conflict.
     pub seen: ObservedState,
     /// What happens to it.
     pub access: Access,
@@ -116,7 +119,7 @@ impl Accesses {
 /// The entry that commits a transaction, in its decision partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conclusion {
-    /// The transaction, unless it has taken no locks.
+    /// The transaction's ID, or `None` if it holds no locks.
     pub tx: Option<TxId>,
     /// The partitions of its keys.
     pub participants: Vec<PartitionId>,
@@ -140,13 +143,13 @@ pub enum Evaluation {
 /// The answer to [`Accesses`] whose keys were free, and in the expected states.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evaluated {
-    /// The position of the entry. The writes get its version.
+    /// The position of the entry in the partition's log. The transaction's writes get the version of this entry.
     pub point: ReadPoint,
     /// The latest time of the coordinators' clock that the partition has seen.
     pub clock_us: u64,
-    /// A conclusion has committed only if this is complete.
+    /// Whether the updates apply. A `Conclusion` has committed only if this is `Complete`.
     pub evaluation: Evaluation,
-    /// The requested states, in order. A missing key has the version of the partition's last deletion.
+    /// The states of the keys with `wants_value`, in order. A missing key has the version of the partition's last deletion.
     pub reads: Vec<Record>,
 }
 
