@@ -1,17 +1,27 @@
-//! Rebalancing: the leader of a partition reconfigures its membership towards the target placement.
+//! Rebalancing: the leader of a partition moves its replicas to the nodes that should hold them.
 //!
-//! The *targets* are the nodes that should hold a partition, and `present` lists those that do. A *holder* is a node that the
-//! placement gives replicas. An *override* is a logged list of targets that replaces the computed ones (`overrides`). A *learner*
-//! receives a snapshot before it becomes a member. A partition is *disputed* if its replicas differ and no majority shows which
-//! is right (`disputes`). The *overlap* of some nodes counts their pairs that share a zone or a process, and so would fail
-//! together.
+//! The *placement* computes those nodes, the *targets*, from the ring's members, and has a new version whenever it changes. An
+//! *override* is a list of targets in the partition's log that replaces the computed ones (`overrides`). A *holder* is any node
+//! that the placement gives replicas. `present` always lists the partition's current members.
 //!
-//! The ring only proposes a placement, and Paxos decides it. A wrong view of the ring therefore costs a
-//! needless move, but never data. This one mechanism handles joins, leaves, moves, the replacement of dead
-//! nodes and the reversal of false suspicions.
+//! The node's timer runs `Rebalancer::handle_timeout`, which takes one step in each queued partition. For example, {A, B, C} is
+//! to become {A, B, D}. The leader first sends D a snapshot, which makes D a *learner*: it has a copy, but no vote. A later
+//! step proposes the new membership, and a last one passes the leadership to the member that should have it.
+//!
+//! The ring only proposes a placement, and Paxos decides it. A wrong view of the ring therefore costs a needless move, but
+//! never data. This one mechanism handles joins, leaves, moves, the replacement of dead nodes and the reversal of false
+//! suspicions.
+//!
+//! Three things complicate a move:
+//!
+//! - Memory. A target may lack *room* for the replica (`room`), and a nearly full node *sheds* replicas to emptier ones
+//!   (`shedding`).
+//! - Failure domains. The *overlap* of some nodes counts their pairs that share a zone or a process, and so would fail
+//!   together.
+//! - Disputes. A partition is *disputed* if its replicas differ and no majority shows which is right (`disputes`).
 //!
 //! Invariants:
-//! 1. A member that is proved dead is removed at once, without waiting for a snapshot transfer.
+//! 1. A member that is *proved dead* (it can never vote again) is removed at once, without waiting for a snapshot transfer.
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
 //! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to lead.
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
@@ -54,15 +64,17 @@ use ring::members::{Member, MemberState, Vote};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often leader hints are repeated, since a hint can be lost and the leader can change.
+/// How often a leader tells future members that it leads (a *hint*), since a hint can be lost and the leader can change.
 const LEADER_HINT_INTERVAL: Duration = Duration::from_secs(1);
-/// A periodic sweep checks this many partitions at a time. All at once would take longer than a write on a LAN.
+/// A periodic *sweep* checks all pending partitions again, this many at a time. All at once would take longer than a write on a
+/// LAN.
 const SWEEP_SLICE_PARTITIONS: usize = 64;
 const SWEEP_SLICE_PAUSE: Duration = Duration::from_millis(2);
 
 /// Tracks the partitions led by this node that may need rebalancing.
 #[derive(Debug, Default)]
 pub(crate) struct Rebalancer {
+    // Which partitions to check, and when.
     /// The partitions that are not known to be at their target placement.
     pending: BTreeSet<PartitionId>,
     /// The pending partitions that have changed since their last check. The others wait for `next_sweep`.
@@ -75,18 +87,29 @@ pub(crate) struct Rebalancer {
     notified_version: u64,
     /// The latest placement version for which all partitions were queued.
     checked_version: u64,
+
+    // The policies that pace or redirect moves.
+    /// Chooses the leader among the members.
     leadership: LeaderBalancer,
+    /// Limits the transfers after a change of the ring's number of copies or placement rule.
     throttle: Throttle,
+    /// Holds back moves while nodes keep joining.
     arrivals: Arrivals,
     disputed_handovers: DisputedHandovers,
+
+    // Moves that are waiting, and what other nodes have to learn of them.
+    /// When the next leader hints are due.
     next_hint: Time,
     /// The pending partitions with target members that have no room for them.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
-    /// Since when the move of a complete partition has been waiting for a target to get room.
+    /// Since when the move of a partition that lacks no member has been waiting for a target to get room.
     blocked_since: BTreeMap<PartitionId, Time>,
+    /// The targets that would have room for a replica if its old revisions and events were compacted.
     pub(crate) shortages: HistoryShortages,
-    /// Whether an override has changed since they were last announced.
+    /// Whether the overrides have to be announced to the other nodes again.
     has_new_override: bool,
+
+    // Replicas that this node should no longer have.
     /// When to check strays, which are local replicas of partitions whose target placement excludes this
     /// node.
     next_stray_check: Option<Time>,
@@ -150,6 +173,7 @@ impl Rebalancer {
         self.pending.iter().copied()
     }
 
+    /// Checks the strays and the queued partitions, if that is due.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -252,7 +276,9 @@ impl Rebalancer {
         }
     }
 
-    /// Takes the next step towards a partition's target members.
+    /// Takes the next step towards a partition's target members. It first settles who the targets are, and then returns early
+    /// if the move has to wait or only the leadership has to move. Otherwise it sends snapshots and proposes the next
+    /// membership.
     fn rebalance(
         &mut self,
         ctx: &mut Context,
@@ -261,6 +287,7 @@ impl Rebalancer {
         id: PartitionId,
         is_disputed: bool,
     ) -> RebalanceProgress {
+        // `call_off_if_stuck` puts this back if the move is still blocked.
         let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         if !p.log.is_leader() {
@@ -274,6 +301,8 @@ impl Rebalancer {
         self.has_new_override |= has_new_override;
         let present = p.log.members().nodes.clone();
         let mut targets = targets_with_absent(ctx, id, &present);
+        // In a disputed partition, a new member may have to get a copy of this particular replica. This node then must keep the
+        // lead.
         let mut must_lead = false;
         if is_disputed && !targets.is_empty() {
             match self.disputed_handovers.next_step(ctx, p, &targets) {
@@ -289,6 +318,7 @@ impl Rebalancer {
                 DisputedStep::Change(members) => targets = members,
             }
         }
+        // If the partition lacks a member, another node stands in for a target that cannot store the replica.
         blocked::substitute(ctx, p, transfers, &mut targets);
         // A backup needs a moment without moves to capture all partitions at one instant (its cut). The removal of a dead member
         // does not wait for that (invariant 1), and neither does a leader that is about to exit, which has a deadline.
@@ -318,7 +348,7 @@ impl Rebalancer {
         }
         // A leaving leader keeps a partition that has learners, because a successor would send their snapshots again.
         let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
-        // It still hands over if its disk has stalled. With `must_lead`, new members have to get a copy of this node's replica.
+        // It still hands over if its disk has stalled.
         let finishes_move = has_learners && is_leaving(ctx, ctx.me.id) && !ctx.is_disk_stalled();
         if !must_lead && !finishes_move {
             self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
@@ -329,7 +359,8 @@ impl Rebalancer {
             return RebalanceProgress::Pending;
         }
         self.send_snapshots(ctx, replicas, transfers, id, &targets);
-        // The next membership may have another leader, which needs the remaining times of the TTLs.
+        // Only the leader knows how much of each TTL is left. It logs that now, because the next membership may have another
+        // leader.
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         let is_proposed = self.propose_step(ctx, p, transfers, &present, &targets);
@@ -369,7 +400,8 @@ impl Rebalancer {
         }
     }
 
-    /// Keeps the members of a disputed partition, and lets no other node wait for its replica.
+    /// Keeps the members of a disputed partition. Calls off the moves to other targets, so that those do not wait for a
+    /// replica.
     fn keep_members(
         &mut self,
         ctx: &mut Context,
@@ -393,7 +425,8 @@ impl Rebalancer {
         if let Some(next) = overrides::without_moves(ctx, id, present, targets, &missing) {
             overrides::call_off(ctx, replicas, id, &next, OverrideReason::Disputed);
         } else {
-            // No override can weaken the spread over zones. A target that hears nothing would stay unready.
+            // An override must not weaken the spread over zones, so the move cannot be called off. The targets get `NoRoom`
+            // instead, or they would wait for a snapshot and stay unready.
             self.unplaced.insert(id, missing);
             self.leadership.balance(ctx, replicas, id, present);
         }
@@ -517,7 +550,8 @@ impl Rebalancer {
                 continue;
             }
             if may_be_shed_to(ctx, p, targets, to.id) {
-                // Only the receiver knows whether it has promised its reserve for this replica. If it has not, it refuses.
+                // A node that has agreed to take a shed replica may exceed its usual limit. Only that node knows whether it
+                // has agreed, and it refuses if not.
                 transfers.request(ctx, id, *to, purpose);
             } else {
                 self.unplaced.entry(id).or_default().push(*to);
@@ -559,7 +593,9 @@ fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId)
     p.records.placement_override().contains(&to) && is_complete(ctx, &p.log.members().nodes, targets)
 }
 
-/// Whether a move restores no missing replica, so that it can be delayed safely. A leader that is about to stop cannot delay it.
+/// Whether a move restores no missing replica, so that it can be delayed safely. A leader that is about to stop cannot delay
+/// it. The number of members may also differ from the target while the holders disagree on the number of copies
+/// (`is_disputed_size`).
 fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
     !has_dead(ctx, present)
         && (present.len() == targets.len() || ctx.is_disputed_size(present.len()))
@@ -567,14 +603,15 @@ fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
         && !ctx.member(ctx.me.id).avoids_leading
 }
 
-/// The order in which partitions move. Adjacent partitions have the same members, so their own order would fill one node before
-/// it has given anything away.
+/// The order in which partitions move, which scatters them. Adjacent partitions have the same members, so in the order of their
+/// IDs, one node would get all its new replicas before it has given any away.
 fn move_order(id: PartitionId) -> u32 {
     id.0.reverse_bits()
 }
 
-/// Whether a member has been in contact since this node declared others of the partition dead. A leader that cannot
-/// receive loses the near members first, and must not drop them while it still waits for a far one.
+/// Whether this node has heard from a member since it last timed out another member of the partition. If not, this node may be
+/// the one that receives nothing. It then times out the near members first, and must not drop them just because the longer
+/// timeout of a far member is still running.
 fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool {
     let members = present.iter().filter(|n| !ctx.process.is_dead(n.id)).filter_map(|n| ctx.members.get(n.id));
     let last_death = members.clone().filter(|m| m.info.state == MemberState::Dead).map(|m| m.since).max();

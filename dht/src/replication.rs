@@ -1,18 +1,24 @@
-//! All replicas on this node: routes Paxos messages to them, and runs their elections, leadership checks and
-//! batched replication.
+//! All replicas on this node: routes Paxos messages and clients' operations to them, and runs their timers.
 //!
-//! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. A *leadership check* is
-//! like Raft's ReadIndex. A *tick* is a leader's periodic check for lagging members. *Target* members are those that the
-//! placement chooses. A *damaged* replica has kept its log and votes but lost its records, and waits for a snapshot.
+//! `Replicas` owns one `Partition` for each replica, with its Paxos `log` and its state machine, the `records`. This file
+//! creates, installs and removes replicas, and has the path that every input takes: the input goes to the log, and
+//! `process_outputs` then sends the log's messages, applies the decided entries and handles its events. New proposals and reads
+//! are only queued. The *flush* at the end of the node's loop iteration sends them together, with one *leadership check* (like
+//! Raft's ReadIndex) for all reads. The submodules add elections, admission, memory limits and persistence.
 //!
-//! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one
-//! of three sets: those without a leader, those with a lagging member, and those with pending reads.
+//! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. *Target* members are the
+//! nodes that should hold a partition according to the ring's placement. `ctx.journal` collects the next batch for the
+//! write-ahead log, and exists only on a durable node.
+//!
+//! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one of three sets:
+//! those without a leader, those with a lagging member, and those with pending reads. A *tick* is a leader's periodic check of
+//! the last two.
 //!
 //! Invariants:
 //! 1. A removed replica never returns with a state older than its removal ([`Replicas::install`]).
 //! 2. If this node is a member of a partition and knows no leader, an election is scheduled for it.
 //! 3. A replica neither leads nor campaigns while its unsuspected members are no quorum.
-//! 4. A replica that has violated an invariant sends nothing more.
+//! 4. A replica that has violated an invariant is *stopped*, and sends nothing more.
 //!
 //! Source: `docs/design/log.md`.
 
@@ -60,7 +66,8 @@ use store::{Command, Records};
 /// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
 /// unnoticed.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Added to the interval between probes over a full link, which those of a thousand partitions would fill by themselves.
+/// How much longer a leader waits for a follower's answer if the link to it has a backlog. Otherwise the retransmissions of a
+/// thousand partitions would keep that link full.
 const FULL_LINK_DELAY: Duration = Duration::from_secs(1);
 
 /// A notification from the replicas to the node's other components.
@@ -79,15 +86,19 @@ pub(crate) enum PartitionNotice {
 /// The replicas of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
+    // The replicas, and what is known of partitions without a usable one.
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
     removed_at: BTreeMap<PartitionId, Index>,
-    /// The logs of the replicas whose stored snapshot is damaged, which have diverged, or which dropped their records to make room.
+    /// The logs of *damaged* replicas, which have kept their votes but lost their records, and wait for a snapshot. Their
+    /// stored snapshot was unreadable, they differed from the other replicas, or they dropped their records to make room.
     pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
     /// The replicas that have not caught up with a leader since the restart.
     recovering: BTreeSet<PartitionId>,
     /// The leaders of partitions of which this node is a target member, but not a member yet.
     leader_hints: BTreeMap<PartitionId, NodeRef>,
+
+    // Elections.
     /// When this node will campaign in each partition without a leader.
     elections: BTreeMap<PartitionId, Time>,
     next_election: Option<Time>,
@@ -95,28 +106,42 @@ pub(crate) struct Replicas {
     election_attempts: BTreeMap<PartitionId, u32>,
     /// The partitions in which this node does not campaign, because it reaches no quorum.
     awaiting_quorum: BTreeSet<PartitionId>,
+
+    // Postponed work, and its timers.
+    /// The inputs that wait because expensive commands have used up their share of time.
     backlog: Backlog,
+    /// The *handovers*, which are planned changes of leader or membership, with the attempts that wait for their end.
     handovers: Handovers,
     /// Partitions led by this node in which a member may be lagging, and those with entries to drop.
     ticking: BTreeSet<PartitionId>,
     next_tick: Option<Time>,
-    /// The next expiry in each partition that this node leads.
+    /// When the next TTL or lease runs out in each partition that this node leads.
     expiries: BTreeMap<PartitionId, Time>,
     next_expiry: Option<Time>,
     expiries_paused_until: Time,
+    /// Paces the bookkeeping that is left after an entry has affected very many keys.
     settling: Settling,
-    /// When the pins of each backup are dropped.
+    /// When each backup's *pins* are dropped, which are the frozen views of the records that it reads.
     pin_deadlines: BTreeMap<u64, Time>,
+    /// What backups and listings still need of replicas that have moved away.
     former: FormerReplicas,
+    /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and wait to be sent
+    /// together with another entry.
     finishes: FinishTimers,
+    /// The partitions with proposals or reads for the next flush.
     flush_queue: FlushQueue,
+
+    // Memory, and outputs for the node's other components.
+    /// The totals of all replicas. Each replica's `counted` is its part of them.
     usage: ReplicaUsage,
+    /// Estimates the free memory of the members that have less than this node.
     smaller_members: SmallerMembers,
-    /// The replicas that may have applied an entry, or gained or lost their leadership, since the publisher took this set.
+    /// The replicas that may have applied an entry, or gained or lost their leadership. `key_watch::publisher` takes this set
+    /// to find the watches that may have news.
     pub(crate) stepped: PartitionSet,
-    /// The largest write that waits for history or log to be freed.
+    /// The size of the largest write that waits until old revisions or log entries have been freed.
     pub(crate) deferred_bytes: usize,
-    /// The part of the headroom that only changes of health may fill, as of the last periodic check.
+    /// The free memory that is reserved for the service registry's records of healthy instances, as of the last periodic check.
     pub(crate) health_room_bytes: usize,
     pub(crate) notices: Vec<PartitionNotice>,
     out: Outbox<Command>,
@@ -172,7 +197,7 @@ impl Replicas {
         self.iter().any(Partition::may_have_data)
     }
 
-    /// Creates this founder's share of the initial replicas of a new ring.
+    /// Creates this node's initial replicas, when it is one of the nodes that create a new ring.
     pub(crate) fn bootstrap(&mut self, ctx: &mut Context, placement: &Placement) {
         for id in ctx.partitions.all() {
             let nodes = placement.members(id);
@@ -217,7 +242,9 @@ impl Replicas {
         stream: Option<Stream>,
     ) -> bool {
         if self.all.get(id).is_some() || self.damaged.contains_key(&id) {
-            // The batch with the copy must also say that the replica is no longer independent.
+            // The node's stored state lists the replicas that are *independent*, which means not copied from another. Only
+            // those count as separate evidence when replicas are compared, so that list must change in the same batch as the
+            // records.
             ctx.store_node();
         }
         if self.damaged.get(&id).is_some_and(|log| snapshot.index < log.chosen()) {
@@ -268,9 +295,9 @@ impl Replicas {
         true
     }
 
-    /// Restarts a partition from the local replica, with this node as only member. Its log continues after `start_index`, and the
-    /// versions of its values after `version`.
-    /// Returns its number of keys.
+    /// Restarts a partition that has lost its quorum, with this node as only member. It keeps the local replica's data, if
+    /// there is any. The log continues after `start_index`, and the versions of values after `version`. Returns the number of
+    /// keys.
     pub(crate) fn force_recover(
         &mut self,
         ctx: &mut Context,
@@ -348,7 +375,8 @@ impl Replicas {
         }
     }
 
-    /// Handles an attempt that need not wait.
+    /// Handles an attempt that `admission` has not put into the backlog: rejects it, or passes it to the partition's leader
+    /// replica.
     fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         // A backup reads its frozen view of the records on the node that made it, which need not lead any more.
         if let PartitionOp::Backup(backup_op) = &op
@@ -359,8 +387,8 @@ impl Replicas {
         if self.awaits_handover(ctx, id, &op) {
             return self.hold_for_handover(id, caller, op);
         }
-        // The entry that releases a committed transaction's locks may wait to be sent with the next one (`finishes`). An
-        // operation that would see those locks has the waiting entries proposed first.
+        // The finish of a committed transaction may be deferred. An operation that would meet its locks has the deferred
+        // finishes proposed first.
         if let PartitionOp::FinishTx(tx, true) = op
             && self.defer_finish(ctx, id, caller, tx)
         {
@@ -393,14 +421,14 @@ impl Replicas {
                     self.flush_queue.reading.push(id);
                 }
                 if replica.has_unsent {
-                    // The read may have ended a hold, during which a backup makes writes wait. Those writes are now proposed.
+                    // A backup makes writes wait for a moment. If this read has ended that wait, those writes were just proposed.
                     self.flush_queue.proposed.push(id);
                 }
             }
             AttemptEffect::Nothing => {
                 self.usage.note_unsettled(replica);
                 if replica.has_unsent {
-                    // A proposal that has joined an earlier one has released the deferred finishes.
+                    // The attempt needed no entry of its own, but may have caused the deferred finishes to be proposed.
                     self.flush_queue.proposed.push(id);
                 }
             }
@@ -424,7 +452,7 @@ impl Replicas {
         };
         // Name only a live leader. Redirects between members would loop without backoff while there is none.
         let leader = replica.log.leader().filter(|leader| ctx.member(leader.id).is_live());
-        // A learner gets no `Accept`, and waits for as long as the membership cannot change.
+        // A replica that is not a member yet gets no `Accept`, so only a hint can tell it who leads.
         if leader.is_none() && !replica.log.is_member(&ctx.process) {
             return self.hinted_leader(ctx, id);
         }
@@ -482,7 +510,7 @@ impl Replicas {
         self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
     }
 
-    /// Handles a Paxos message that need not wait.
+    /// Handles a Paxos message that `admission` has not put into the backlog.
     fn handle_log(
         &mut self,
         ctx: &mut Context,
@@ -523,6 +551,8 @@ impl Replicas {
         if replica.records.violation().is_some() {
             return self.stop(ctx, id);
         }
+        // Expensive commands, such as patches, report the bytes that they have processed. Those count against the node's share
+        // of time for such work, and towards the time that a replay after a restart would take.
         if work_bytes > 0 {
             ctx.totals.work_bytes += ring::to_u64(work_bytes);
             self.backlog.charge(&ctx.config, ctx.now, work_bytes);
@@ -544,6 +574,7 @@ impl Replicas {
             self.ticking.insert(id);
             self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
+        // The node keeps track of whether a backup is being restored into the ring, and of whether the ring has any data.
         ctx.restore_wait.observe(replica.records.restore_state(), || replica.records.is_in_use());
         if !ctx.members.has_data() && replica.may_have_data() {
             ctx.members.set_has_data(true);
@@ -560,7 +591,7 @@ impl Replicas {
         self.schedule_expiry(ctx, id);
     }
 
-    /// Stops a replica that has violated an invariant. A panic would end every member that applies the same command.
+    /// Stops a replica that has violated an invariant. A panic instead would kill every node that applies the same command.
     fn stop(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(replica) = self.all.get_mut(id) else { return };
         // The violation stays, so it is reported only the first time.
@@ -573,7 +604,7 @@ impl Replicas {
         replica.log.resign(&mut self.out);
         replica.log.suspect_leader(&mut self.out);
         replica.fail_pending(ctx);
-        // A checkpoint needs every decided entry to be applied.
+        // The replica may still be written to disk as a snapshot, which needs every decided entry to be applied.
         replica.replay_decided();
         self.out = Outbox::default();
         self.recovering.remove(&id);
@@ -654,6 +685,7 @@ impl Replicas {
         if self.next_tick.is_some_and(|at| at <= now) {
             self.tick_all(ctx);
         }
+        // A *thrifty* leadership check has gone to only a quorum. If it is overdue, all members are asked.
         self.retry_thrifty_check(ctx);
         self.propose_due_finishes(ctx);
         self.expire_due(ctx);
@@ -672,6 +704,8 @@ impl Replicas {
         self.next_election = self.elections.values().min().copied();
     }
 
+    /// Campaigns in a partition whose election is due, unless this node reaches no quorum, a large message is still in transit,
+    /// or this node should not be the candidate.
     fn campaign_or_postpone(&mut self, ctx: &mut Context, id: PartitionId) {
         let is_postponed = self.await_quorum(ctx, id);
         if is_postponed {
@@ -714,6 +748,7 @@ impl Replicas {
         }
     }
 
+    /// Lets a leader's log retransmit to its lagging members, and keeps the partition ticking while there are any.
     fn tick(&mut self, ctx: &mut Context, id: PartitionId) {
         let out = prepare_outbox(&mut self.out, ctx);
         if let Some(replica) = self.all.get_mut(id) {
@@ -727,7 +762,8 @@ impl Replicas {
             }
         }
         if let Some(journal) = &mut ctx.journal {
-            // The log is truncated only once the leader has synced what is decided.
+            // The decided index is normally written only with the next entries. The log is truncated only once that index is
+            // synced, so the next batch has to include it.
             journal.is_lazy_due |= self.all.get(id).is_some_and(|replica| replica.log.has_unwritten_state());
         }
         self.process_outputs(ctx, id);

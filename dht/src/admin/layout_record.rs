@@ -1,8 +1,8 @@
-//! The record in the ring's own collection that decides the layout, and the operations on it.
+//! Reads and writes the record that holds the ring's *layout*: the number of replicas, and the rule by which they are placed.
 //!
-//! The *layout* is the number of replicas and the rule by which they are placed. The *ring's own collection* is a hidden
-//! collection with the ring's settings. The record is changed by compare-and-swap, so concurrent changes cannot overwrite each
-//! other.
+//! The record is one key in a hidden collection with the ring's settings. To change the layout, `node::layout` runs the
+//! operation from `read`, decodes its result into a `LayoutRecord`, and runs the operation from `LayoutRecord::replace`. That
+//! is a compare-and-swap, so concurrent changes cannot overwrite each other.
 
 use crate::context::Context;
 use crate::gateway::GatewayOp;
@@ -19,7 +19,7 @@ use store::{Action, CollectionEdit, Key, LeaseId, Value};
 /// The record as an operation has read it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LayoutRecord {
-    /// `None` if no change has been decided.
+    /// `None` if the layout was never changed since the ring was created.
     pub(crate) layout: Option<Layout>,
     /// The revision that wrote it, or 0.
     revision: u64,
@@ -73,7 +73,8 @@ pub(crate) fn read() -> GatewayOp {
     GatewayOp::Query(Key::new(RING_COLLECTION), Query::Txn(Box::new(txn)))
 }
 
-/// Follows the layout in this node's replica of the record. The node that has written it may have failed before it told anyone.
+/// Makes this node use the layout in its own replica of the record, if it has one. Nodes normally learn a new layout from the
+/// node that has written it, but that node may have failed right after the write.
 pub(crate) fn adopt_applied(ctx: &mut Context, replicas: &Replicas) {
     let value = replicas.get(partition(ctx)).and_then(|p| p.records.collections().layout_record());
     if let Some(layout) = value.as_ref().and_then(decode) {

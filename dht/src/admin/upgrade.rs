@@ -41,13 +41,15 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
+    /// Starts the first round of greetings for an operator's request. A dry run only reports the obstacles.
     pub(crate) fn begin(&mut self, ctx: &mut Context, request: RequestId, is_dry_run: bool) {
         if ctx.phase != Phase::Member {
             return ctx.reply(request, Reply::Failed(Failure::NotReady { phase: ctx.phase }));
         } else if self.pending.is_some() {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
-        // A new revision makes this node greet every member until that member has acknowledged it.
+        // The revision numbers what this node says in its greetings. After a change, it greets every member until that member
+        // has acknowledged the new revision, and is then *up to date*.
         ctx.peers.revision += 1;
         let level_before = ctx.peers.feature_level;
         let deadline = ctx.now + ctx.timeout(Timing::AdminRound);
@@ -55,6 +57,8 @@ impl Upgrade {
         self.next_check = ctx.now;
     }
 
+    /// Waits until all members have answered or the round has timed out. Then raises the level and starts the second round, or
+    /// replies.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let Some(pending) = &mut self.pending else { return };
         if ctx.now < self.next_check {
@@ -88,8 +92,9 @@ impl Upgrade {
     }
 }
 
-/// A member that is down is no obstacle if it is *replaced*, which means that no partition needs it. Such a member stops if it
-/// returns with a release that lacks the level.
+/// Finds the obstacles among the members that are in the ring, and those that are down while a partition may still wait for
+/// them (`is_missed`). Any other member that is down is no obstacle: it stops if it returns with a release that lacks the
+/// level.
 fn obstacles(ctx: &Context) -> Obstacles {
     let is_old = |n: &NodeRef| {
         ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))

@@ -1,7 +1,12 @@
 //! The state of this node's disk: how long its syncs take, and whether it is stalled, full or gone.
 //!
-//! A *batch* is what one sync adds to the write-ahead log, and at most one is in flight. The disk is *stalled* while that sync
-//! has taken at least `disk_stall_after`, and *gone* if files of the log have vanished.
+//! The *driver*, which does the IO for this crate, reports these facts. Elections, admission and failure handling ask for them
+//! through the methods of `Context` below.
+//!
+//! A *batch* is what one sync adds to the write-ahead log, and at most one is in flight. The *journal*, which only a durable
+//! node has, collects the next batch. It also *holds* the *effects*, such as outgoing messages, that must wait for a sync. The
+//! disk is *stalled* while the sync in flight has taken at least `disk_stall_after`, and *gone* if files of the log have
+//! vanished.
 
 pub(crate) mod space;
 
@@ -21,12 +26,15 @@ const HANG_FACTOR: u32 = 3;
 /// What the driver has reported about the disk. A memory-only node keeps the default.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
+    /// The durations of the last three syncs, newest first.
     sync_latencies: [Duration; 3],
     synced_at: Time,
+    /// Whether the disk is nearly full.
     is_full: bool,
     is_gone: bool,
     /// The data in the batch that is being written.
     in_flight_bytes: usize,
+    /// The free space, against which new data is admitted.
     budget: SpaceBudget,
 }
 
@@ -107,8 +115,8 @@ impl Context {
         self.is_disk_stalled() && self.is_sync_slower_than(self.disk.usual_sync() * HANG_FACTOR)
     }
 
-    /// Whether so much waits for the next sync that this node takes no further `bytes` for it. Small writes have a
-    /// share of their own, so that large ones cannot stall other partitions.
+    /// Whether the next batch is so large that this node refuses a write of `bytes`. Small writes are taken up to twice the
+    /// limit, so that large ones cannot stall other partitions.
     pub(crate) fn is_batch_full(&self, bytes: usize) -> bool {
         let limit = self.config.wal_batch_bytes_max * if self.config.is_large(bytes) { 1 } else { 2 };
         self.journal.as_ref().is_some_and(|j| j.batch_bytes >= limit)

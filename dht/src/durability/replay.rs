@@ -1,16 +1,19 @@
-//! Rebuilds a node's state from the batches of its WAL.
+//! Rebuilds a node's state from its write-ahead log (WAL), at a start or for the offline commands that inspect and recover a
+//! data directory. The caller reads the files, and passes each *batch* (what one sync has added) to `Replay::apply`.
 //!
-//! The WAL is the write-ahead log of all replicas, and a *batch* is what one sync has added to it. A *stream* is a replica's
-//! snapshot in the WAL, in chunks. A *checkpoint* record completes it with the state of the replica's Paxos log. A replica
-//! *retains* applied entries in memory, so that lagging members can catch up without a snapshot.
+//! One WAL holds the records of all replicas. A *stream* is a replica's snapshot in the WAL, in chunks. A *checkpoint* record
+//! completes it with the state of the replica's Paxos log, and log records then continue from there. The start of the WAL is
+//! deleted over time, so a partition's records before its first checkpoint are ignored.
 //!
-//! The WAL may start in the middle of a partition's history. Its records count from its first checkpoint.
+//! A replica whose checkpoint lacks chunks is *damaged*: it has its log, and with it its votes, but no data. The caller skips
+//! the chunks of all but each partition's last checkpoint (`storage::NeededStreams`), because a stream is built in memory
+//! beside the replica that it replaces. So every replica counts as damaged until its last checkpoint.
 //!
-//! Every stream is built beside its partition's replica, so a driver passes only the chunks of the last checkpoints
-//! (`storage::NeededStreams`). Until then a replica has its log but no data, like one whose snapshot is damaged.
+//! Puts of plain keys (those outside collections) are *collected*, and applied one partition at a time. In the order of the WAL
+//! they alternate between all partitions, and most of their time would go to cache misses.
 //!
-//! Puts of plain keys are collected, and applied one partition at a time. In the order of the WAL they alternate between all
-//! partitions, and most of their time would go to cache misses.
+//! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot. The replay limits
+//! their size.
 
 use crate::config::{Config, SURPLUS_LOG_BYTES_MAX};
 use crate::context::boots::RECOVERY_BOOTS;
@@ -28,7 +31,7 @@ use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 /// The most bytes of collected puts that wait to be applied.
 const COLLECTED_BYTES_MAX: usize = 16 << 20;
 
-/// The retained logs are measured after each such part of the WAL.
+/// The size of the retained logs is checked whenever this much of the WAL has been read.
 const MEASURE_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// Why a node cannot start from its WAL.
@@ -86,14 +89,16 @@ pub struct ReplaySummary {
     pub work_bytes: usize,
 }
 
+/// A replica as of the batches read so far.
 #[derive(Debug)]
 pub(crate) struct ReplayedReplica {
     pub(crate) partition: Partition,
-    /// The position from which it needs the WAL.
+    /// The start of its snapshot. The WAL must be kept from there on.
     pub(crate) pin: WalPosition,
     pub(crate) is_damaged: bool,
+    /// Whether its log has a gap, after which its records are ignored.
     is_truncated: bool,
-    /// The work of the commands that were applied since its checkpoint.
+    /// The bytes that its commands have processed since its checkpoint.
     pub(crate) work_bytes: usize,
 }
 
@@ -103,6 +108,7 @@ impl ReplayedReplica {
             // It has no data to apply them to. Its log moves on, so that its votes stay valid.
             while self.partition.log.next_decided().is_some() {}
         } else {
+            // Entries are retained without a limit on their number while sending them is cheaper than sending a snapshot.
             let is_cheaper = self.partition.is_log_cheaper();
             self.partition.log.set_retains_all(is_cheaper);
             self.work_bytes += self.partition.replay_decided();
@@ -110,10 +116,12 @@ impl ReplayedReplica {
     }
 }
 
+/// A stream whose checkpoint has not been read yet.
 #[derive(Debug)]
 struct ReplayedStream {
     stream: Stream,
     receiver: IncomingSnapshot,
+    /// The records, once the last chunk has been read.
     complete: Option<Records>,
     bytes: usize,
 }
@@ -121,13 +129,16 @@ struct ReplayedStream {
 /// The state of a node after the batches read so far.
 #[derive(Debug, Default)]
 pub struct Replay {
+    /// See [`Replay::succeeding`].
     pub(crate) predecessor: Option<NodeId>,
     pub(crate) node: Option<NodeRecord>,
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
     /// The number and the end of the last batch.
     pub(crate) last: WalPosition,
+    /// The batches with lower numbers are obsolete.
     pub(crate) retain_from: u64,
+    /// Whether [`Replay::skip_damage`] was called, so that a gap in a log is no error.
     has_gaps: bool,
     /// The size of the puts that were collected since all of them were last applied.
     collected_bytes: usize,
@@ -179,8 +190,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Truncates the retained logs if together they exceed their share of the memory.
-    /// The WAL has every entry that an absent member lacks, including those that the running node had no memory for.
+    /// Halves the longest retained logs if together they exceed their share of the memory. Without this, a replay could need
+    /// more memory than the running node did, because the WAL also has the entries that the node had already dropped.
     fn limit_logs(&mut self) {
         let partitions = || self.replicas.values().map(|replica| &replica.partition);
         let streams = self.streams.values().map(|open| open.bytes);
@@ -217,6 +228,7 @@ impl Replay {
         }
     }
 
+    /// Replaces the partition's replica with the stream that this checkpoint completes.
     fn apply_checkpoint(&mut self, stream: Stream, snapshot: LogSnapshot) {
         let replayed = self
             .streams
@@ -235,6 +247,7 @@ impl Replay {
         );
     }
 
+    /// Continues a replica's log, and applies or collects the entries that are decided.
     fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
         // Before its first checkpoint, and after a gap, a partition has no log that this could continue.
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.is_truncated) else {
@@ -258,7 +271,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Brings every replica up to the batches so far.
+    /// Applies the collected puts, which brings every replica up to the batches so far.
     pub fn apply_deferred(&mut self) {
         self.collected_bytes = 0;
         self.replicas.values_mut().for_each(ReplayedReplica::apply_decided);
@@ -322,7 +335,8 @@ impl Replay {
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
         self.apply_deferred();
         let node = self.node.map(|mut node| {
-            // Its peers may remember later boots than this copy of the directory does.
+            // A node numbers its starts (boots), and its peers refuse a directory that is older than the last boot that they
+            // remember. So the number skips far ahead.
             let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
             node.boots = vec![BootMark { boot, token: 0, batch: 0 }];
             node.is_outdated = false;
@@ -336,9 +350,11 @@ impl Replay {
         }
         let replicas = (1..).zip(self.replicas.into_values()).map(|(unique, replica)| {
             let ReplayedReplica { mut partition, is_damaged, .. } = replica;
+            // A journal encodes WAL records for a running node. Here a temporary one yields one batch for each replica.
             let mut journal = Journal::default();
             let stream = journal.open_stream(partition.id, StreamKind::Local, unique);
             if is_damaged {
+                // No stream has the ID 0, so this checkpoint has no chunks, and the replica stays damaged.
                 journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log);
             } else {
                 journal.write_replica(stream, &mut partition.log, &mut partition.records);

@@ -25,11 +25,11 @@ use std::collections::{BTreeMap, VecDeque};
 use store::sessions::{SMALL_RESULT_BYTES, cached_bytes};
 use store::{Action, Change, Condition, SessionSeq};
 
-/// Results of a smaller total wait for the next write.
+/// While a session's cached results are smaller than this in total, no empty commit is sent for them.
 const LARGE_BYTES: usize = 4 << 10;
 /// Small results are not tracked while a session has fewer unacknowledged ones than this.
 const UNTRACKED_MAX: u64 = 16;
-/// One acknowledgement covers a partition's results of this time.
+/// How long an empty commit waits, so that a further write can make it needless, or it can cover several results.
 const DELAY: Duration = Duration::from_millis(200);
 /// The pause after an operation without a result, during which its partition may recover.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -85,7 +85,9 @@ impl CacheEffect {
 }
 
 impl Acks {
-    /// Records how an operation has ended, and whether its session is still the open one.
+    /// Tracks the result of an operation that has ended, forgets the results that it has acknowledged, and schedules an empty
+    /// commit if the rest is large. `is_session_open` says whether the operation's session is still the partition's current
+    /// one.
     pub(super) fn on_end(
         &mut self,
         now: Time,
@@ -167,6 +169,7 @@ impl Gateway {
         session.is_open_as(unacked.session) && left.sum::<usize>() > bytes_max
     }
 
+    /// Sends the empty commits that are due, and forgets the sessions that have been closed.
     pub(super) fn send_acks(&mut self, ctx: &mut Context) {
         if self.acks.due.is_none_or(|at| at > ctx.now) {
             return;

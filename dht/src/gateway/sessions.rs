@@ -1,16 +1,28 @@
-//! A gateway's state for each partition: its client sessions and the cached leader.
+//! A gateway's state for each partition: its client sessions and the cached leader. This file only keeps the state, and
+//! `gateway::opening` sends the requests that open sessions.
 //!
 //! A gateway is the node that received a client's request. It numbers its writes in a *client session* with each partition,
 //! whose replicas cache the results, so that a repeated write is applied only once. The gateway *acknowledges* the numbers
-//! whose results can be dropped. A session's ID is chosen either by the partition (*numbered*) or by the gateway (*named*).
-//! Its *nonce* is the serial number of the request that opened it. See `docs/design/log.md`, "Client sessions".
+//! whose results can be dropped. The *decision* of a transaction to commit or abort is such a write, and is kept until it is
+//! acknowledged.
+//!
+//! A log entry opens a session. Its *nonce*, the serial number of that request, lets the partition recognise a repeated
+//! opening. The session's ID is chosen in one of two ways:
+//!
+//! - *Numbered*: the partition chooses it, and the gateway's writes wait for the answer.
+//! - *Named*: the gateway chooses it, and sends writes at once. The session is *unconfirmed* until the answer arrives. A name
+//!   has a *generation*, and a partition refuses old generations so that a late duplicate cannot reopen a closed session.
+//!
+//! Leaders close the sessions of a gateway that seems to be gone. When that may have happened, the gateway *doubts* its
+//! sessions, and repeats each opening before the next write. See `docs/design/log.md`, "Client sessions".
 
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, to_u64};
 use std::collections::{BTreeMap, VecDeque};
 use store::{SessionName, SessionSeq};
 
-/// The most decisions that a session keeps only because an earlier transaction has not ended.
+/// Acknowledgements are cumulative, so one slow transaction *blocks* those of all later decisions in its session. At this many
+/// blocked decisions, the session is set aside and new transactions use another.
 const BLOCKED_DECISIONS_MAX: u64 = 256;
 
 /// Identifies a session of this gateway. Each partition has one for ordinary writes and one for transaction
@@ -66,12 +78,16 @@ struct InFlight {
 /// The gateway's side of one client session.
 #[derive(Debug, Default)]
 pub(super) struct GatewaySession {
+    // The session and its sequence numbers.
     /// The session's ID, or `None` if there is no session.
     session_id: Option<Index>,
     /// The last sequence number that was assigned.
     last_seq: u64,
     /// The sequence numbers without a final result, in ascending order.
     in_flight: VecDeque<InFlight>,
+
+    // How it was opened, or is being opened.
+    /// Whether an opening is in flight.
     is_opening: bool,
     /// The nonce with which the open session was opened.
     nonce: u64,
@@ -79,7 +95,8 @@ pub(super) struct GatewaySession {
     generation: Option<u64>,
     /// Whether it has a name, and the partition has yet to confirm that it is open.
     is_unconfirmed: bool,
-    /// Whether the partition has refused a new name for its nonce. That could happen to every further name.
+    /// Whether the partition has refused a new name because of its nonce, and not its generation. Further names could fail
+    /// likewise, so the sessions are numbered from then on.
     has_refused_nonce: bool,
     /// Whether the partition may have closed the open session. It is then opened again before the next write, with the same
     /// nonce, which finds it if it still exists.
@@ -102,6 +119,7 @@ impl GatewaySession {
         Some(SessionSeq { session: session_id, seq: self.last_seq, acked_up_to })
     }
 
+    /// Whether the session is known to be open.
     pub(super) fn is_usable(&self) -> bool {
         self.session_id.is_some() && !self.is_doubted && !self.is_unconfirmed
     }
@@ -112,6 +130,7 @@ impl GatewaySession {
         self.session_id.is_none() && !self.is_opening && !self.has_refused_nonce
     }
 
+    /// Begins a named session, which is unconfirmed at first.
     pub(super) fn set_name(&mut self, name: SessionName) {
         self.session_id = Some(name.session);
         self.nonce = name.nonce;
@@ -166,7 +185,8 @@ impl GatewaySession {
         }
     }
 
-    /// Records the operation that uses a sequence number which was reserved earlier.
+    /// Records the operation that uses a sequence number. A transaction reserves the number of its decision before that
+    /// operation exists.
     pub(super) fn assign(&mut self, seq: SessionSeq, op_id: u64) {
         if let Some(position) = self.position(seq.session, seq.seq) {
             self.in_flight[position].op_id = op_id;
@@ -196,6 +216,7 @@ impl GatewaySession {
         }
     }
 
+    /// Makes an operation wait until the session is open.
     pub(super) fn enqueue(&mut self, operation: u64) {
         if !self.waiting.contains(&operation) {
             self.waiting.push(operation);
@@ -218,7 +239,7 @@ impl GatewaySession {
         Some(Opening::Numbered(self.nonce))
     }
 
-    /// The partition will never open a session with this name.
+    /// The partition will never open a session with this name. It refuses all generations up to `generation_floor`.
     pub(super) fn on_name_spent(&mut self, name: SessionName, generation_floor: u64) {
         // If the generation was not the reason, a later one would not help. The partition then numbers the
         // sessions.
@@ -250,7 +271,8 @@ impl GatewaySession {
 pub(super) struct GatewaySessions {
     /// Two for each partition: the one for ordinary writes, and then the one for decisions.
     sessions: Vec<Option<Box<GatewaySession>>>,
-    /// Sessions for decisions in which no transaction begins for now. There is at most one for each concurrent transaction.
+    /// Sessions for decisions that were replaced because they were blocked. Their transactions go on, and an idle one is used
+    /// again. There is at most one for each concurrent transaction.
     set_aside: BTreeMap<(PartitionId, Index), GatewaySession>,
     leaders: Vec<Option<NodeRef>>,
 }

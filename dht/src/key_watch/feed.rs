@@ -1,18 +1,32 @@
-//! A gateway's subscription to one source, for all its watchers together.
+//! A *feed*: the one subscription through which a gateway (a node that serves clients) gets key changes for all its watchers.
 //!
-//! A *source* is either the replicas' *change logs*, which only name the changed keys, or the *history* of a *rule*, which
-//! keeps every change under a prefix. A *position* has one log index for each partition. A watcher sends one *request* after
-//! another, each with its position. In a partition, a request is *current* if it is at the feed's *shared position*, and
-//! otherwise *behind*. A node answers a poll with *reports*, each on one part of a partition's log. See
-//! `docs/design/watches.md`, "Feeds".
+//! `subscriber` keeps one feed for each *source*, and passes it the watchers' requests and the nodes' replies. A source is
+//! either the replicas' *change logs*, which only name the changed keys, or the *history* that a *rule* keeps of every change
+//! under a prefix.
 //!
-//! The feed polls each leading node from one shared position, and passes the events to the requests that are current. A request
-//! that is behind reads its own pages, so it holds up no other. The cost of an event is independent of the idle watchers.
+//! A watcher sends one *request* after another, each with its *position*: one log index for each partition. The feed has a
+//! position too, the *shared position*, and *polls* each leading node for the changes after it. The node answers with
+//! *reports*, each on one part of a partition's log. In a partition, a request is *current* if it is at the shared position,
+//! and then gets its events from these *shared polls*. Otherwise it is *behind*, and sends polls of its own, called *reads*, so
+//! that it holds up no other request. The cost of an event is independent of the idle watchers.
+//!
+//! For example, the shared position of a partition is 100, and the feed has *kept* its latest events, those after 90:
+//!
+//! - A request at 100 is current, and waits for the next shared poll.
+//! - A request at 95 gets the kept events up to 100, and is then current.
+//! - A request at 40 is behind. It reads from the leader, page by page, until it reaches the kept events.
+//!
+//! Two things interrupt a plain sequence of changes. A *listing* sends a watcher the existing keys, for example after a
+//! collection was restored. A position's `progress` says how far a listing, or an entry with many events, has been delivered. A
+//! *loss* is a node's answer that it cannot continue from a position. The request records it as a *doubt*, and fails only if
+//! the doubt lasts.
+//!
+//! The index `CURSOR_NOW` stands for "the end of the log, wherever that is". See `docs/design/watches.md`, "Feeds".
 //!
 //! Invariants:
 //! 1. A position passes an entry only with a report that starts at or before the position, and covers the watcher's prefixes.
-//! 2. A node has at most one poll of a feed. One that replaces another is answered at once, and is not replaced itself.
-//! 3. Between two reads of requests, a node gets a shared poll.
+//! 2. A node has at most one poll of a feed. A long poll may be replaced, but only by a poll that the node answers at once.
+//! 3. Between two reads, a node gets a shared poll, so that requests which are behind cannot starve the current ones.
 //! 4. The shared position moves only past whole entries, whose events are the same for every watcher. It jumps over anything
 //!    else, such as a listing or a loss, and its requests fall behind.
 //! 5. A position in a change log is lost only if the leader has forgotten the changes after it, and no other replica has supplied
@@ -38,9 +52,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest pause between two shared polls of a node, in which its changes add up.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(5);
-/// A poll of a history pauses this long for each event of the last reply but the first, so that rare changes do not wait.
+/// After a reply from a history, the next shared poll waits this long for each event but the first. Frequent changes are thus
+/// batched, and a single one causes no pause.
 const EVENT_PAUSE: Duration = Duration::from_micros(500);
-/// The pause after a read that has moved nothing.
+/// The pause after a read that has not moved its request's position.
 const READ_PAUSE: Duration = Duration::from_millis(50);
 /// The interval in which lost nodes, and overdue polls and requests, are noticed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -52,15 +67,16 @@ const READS_MAX: usize = 4;
 enum Purpose {
     /// For the changes after the shared position.
     Shared {
-        /// Whether it lacks a prefix that was added since.
+        /// Whether a request has added a prefix since the poll was sent, so that the reply may lack its events.
         is_narrow: bool,
     },
-    /// For the current position, on behalf of all requests that have arrived before it.
+    /// For the ends of the logs, on behalf of all requests without a position that have arrived before the poll was sent.
     Start,
     /// For the changes after the position of one request that is behind.
     Read(Read),
 }
 
+/// A poll that awaits its reply.
 #[derive(Debug)]
 struct SentPoll {
     id: u64,
@@ -81,30 +97,45 @@ struct Link {
     sent: Option<SentPoll>,
     /// Whether its last poll was a shared one, and was answered. Otherwise the next must be shared (invariant 3), and is not a
     /// long poll.
-    has_shared: bool,
+    is_shared_answered: bool,
+    /// The earliest time for the next shared poll.
     next_shared: Time,
 }
 
 /// The requests for one source, and their polls.
 #[derive(Debug)]
 pub(super) struct Feed {
+    // What the watchers want.
     source: WatchSource,
-    /// In the order of their arrival. Their numbers come from the same sequence as the ids of polls.
+    /// The unanswered requests, by a number that rises with their arrival. The ids of polls come from the same sequence, so a
+    /// comparison tells whether a request has arrived before a poll. A request's `goal` is `Changes` if it has a position, and
+    /// `Start` if it asks for its first one. A `Probe` is a `Start` that ends early, and names the partitions whose leaders are
+    /// silent.
     requests: BTreeMap<u64, Waiting>,
     /// The requests that are behind in some partition.
     readers: BTreeSet<u64>,
+    /// The prefixes that polls name, and an index from a key to the requests that want it.
     interests: Interests,
+
+    // What the feed knows of the ring.
+    /// For each partition: its leader, the shared position (`reached`) and the kept events.
     lanes: Lanes,
     links: BTreeMap<NodeId, Link>,
+
+    // Timers and scheduling.
+    /// When the next *round* runs, which sends each node the poll that is due.
     next_round: Option<Time>,
-    /// It is `None` while the feed rests, because it has had no request for a while.
+    /// When `check` runs next. It is `None` while the feed *rests*: it has had no request for a while, and polls no node.
     next_check: Option<Time>,
+    /// When a request last arrived or ended.
     last_request: Time,
+    /// When unused prefixes were last dropped.
     interests_checked: Time,
+    /// Counts the rounds, so that each starts with another node.
     rounds: usize,
     /// Whether a request has arrived since the last round. Even one that was answered at once needs news of the leaders.
     has_new_request: bool,
-    /// Whether its last request has ended for lack of a rule.
+    /// Whether its last request has failed because the source's rule does not exist.
     lacks_rule: bool,
 }
 
@@ -135,17 +166,19 @@ impl Feed {
         self.requests.into_values().map(|request| request.id)
     }
 
-    /// Whether the feed can be dropped: its rule does not exist, or it rests and knows of no outage that its next request
-    /// should hear of.
+    /// Whether the feed can be dropped: its rule does not exist, or it rests. A resting feed stays while a partition is
+    /// unreachable, so that the next reply can report that.
     pub(super) fn is_disposable(&self) -> bool {
         self.lacks_rule && self.requests.is_empty()
             || self.next_check.is_none() && self.lanes.iter().all(|(_, lane)| !lane.is_unreachable)
     }
 
+    /// Whether the poll with this id is in flight to this node.
     pub(super) fn awaits(&self, node: NodeId, id: u64) -> bool {
         self.links.get(&node).and_then(|link| link.sent.as_ref()).is_some_and(|sent| sent.id == id)
     }
 
+    /// Takes a new request, and wakes the feed if it rests.
     pub(super) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, mut request: Waiting) {
         if self.next_check.is_none() {
             self.lanes.restart(ctx, replicas);
@@ -168,11 +201,11 @@ impl Feed {
         request.find_behind(&self.lanes.overview().position);
         self.requests.insert(number, request);
         (self.last_request, self.next_round) = (ctx.now, Some(ctx.now));
-        self.settle(ctx, number);
+        self.catch_up_or_reply(ctx, number);
     }
 
     /// Makes a request current wherever the kept events bridge the gap to the shared position, and answers it if it is ready.
-    fn settle(&mut self, ctx: &mut Context, number: u64) {
+    fn catch_up_or_reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if request.goal == Goal::Changes {
             let mut behind = core::mem::take(&mut request.behind);
@@ -215,6 +248,7 @@ impl Feed {
         Some(request)
     }
 
+    /// Ends a request with a failure or a lost position.
     fn end(&mut self, ctx: &mut Context, number: u64, reply: Reply) {
         if let Some(request) = self.remove(ctx.now, number) {
             self.lacks_rule = reply == Reply::PositionLost(PositionLoss::NoRule);
@@ -222,8 +256,11 @@ impl Feed {
         }
     }
 
+    /// Answers a request with the events that it has collected, and its new position.
     fn reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(mut request) = self.remove(ctx.now, number) else { return };
+        // A healthy leader may keep a long poll for its whole timeout, so only a longer silence makes it unreachable. The
+        // request's `share` is the range of partitions that its watcher follows.
         let silence_max = ctx.config.watch_poll_timeout + ctx.timeout(Timing::Reply) * 3;
         self.lanes.mark_silent(&request.share, ctx.now, silence_max);
         if request.goal == Goal::Probe {
@@ -274,7 +311,7 @@ impl Feed {
         self.give_up_lost_polls(now, &live);
         self.forget_lost_leaders(&live);
         for number in self.readers.clone() {
-            self.settle(ctx, number);
+            self.catch_up_or_reply(ctx, number);
         }
         self.end_overdue(ctx);
     }
@@ -284,7 +321,7 @@ impl Feed {
         self.links.retain(|node, link| {
             let is_lost = |sent: &mut SentPoll| sent.overdue_at <= now || !live.contains(node);
             if let Some(sent) = link.sent.take_if(is_lost) {
-                link.has_shared = false;
+                link.is_shared_answered = false;
                 if let Purpose::Read(read) = sent.purpose
                     && let Some(request) = self.requests.get_mut(&read.request)
                 {
@@ -309,6 +346,7 @@ impl Feed {
         }
     }
 
+    /// Answers the requests that have waited long enough. Only one that still lacks its first position fails.
     fn end_overdue(&mut self, ctx: &mut Context) {
         let (poll_timeout, probe_timeout) = (ctx.config.watch_poll_timeout, ctx.timeout(Timing::Reply) * 2);
         let timeout = |request: &Waiting| match request.goal {
@@ -334,6 +372,7 @@ impl Feed {
         }
     }
 
+    /// Makes the next round replace the long polls in flight.
     fn outdate_polls(&mut self) {
         self.links
             .values_mut()
@@ -341,6 +380,7 @@ impl Feed {
             .for_each(|sent| sent.is_outdated = true);
     }
 
+    /// Runs one round.
     fn send_polls(&mut self, ctx: &mut Context) {
         let mut nodes: Vec<NodeRef> =
             ctx.members.in_ring().map(|m| m.node).filter(|node| ctx.member(node.id).has_joined()).collect();
@@ -354,29 +394,29 @@ impl Feed {
         }
     }
 
-    /// Sends one node its next poll, if that is due.
+    /// Sends one node its next poll, if that is due. `reads` is the number of nodes from which a request may read at once.
     fn send_next_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) {
         let link = self.links.entry(node.id).or_default();
         // A poll that is answered at once is never replaced (invariant 2).
         if link.sent.as_ref().is_some_and(|sent| !sent.waits) {
             return;
         }
-        let (has_shared, next_shared) = (link.has_shared, link.next_shared);
+        let (is_shared_answered, next_shared) = (link.is_shared_answered, link.next_shared);
         let has_long_poll = link.sent.is_some();
         let is_outdated = link.sent.as_ref().is_some_and(|sent| sent.is_outdated);
         // A request may send its own poll only after a shared one was answered (invariant 3).
-        if has_shared && self.send_own_poll(ctx, node, reads) {
+        if is_shared_answered && self.send_own_poll(ctx, node, reads) {
             return;
         }
         if has_long_poll {
             if is_outdated {
                 self.send_shared_poll(ctx, node, false, reads);
             }
-        } else if has_shared && next_shared > ctx.now {
+        } else if is_shared_answered && next_shared > ctx.now {
             // The node's changes add up during this pause.
             self.schedule(next_shared);
         } else {
-            self.send_shared_poll(ctx, node, has_shared, reads);
+            self.send_shared_poll(ctx, node, is_shared_answered, reads);
         }
     }
 
@@ -384,18 +424,20 @@ impl Feed {
         self.next_round = Some(self.next_round.map_or(at, |next| next.min(at)));
     }
 
-    /// The partitions that a node leads, or whose leader is unknown, with the shared position.
+    /// The partitions that `leader` leads, each with its shared position. `None` selects those whose leader is unknown.
     fn cursors_of(&self, leader: Option<NodeId>) -> Vec<(PartitionId, Index)> {
         let lanes = self.lanes.iter().filter(|(_, lane)| lane.leader == leader);
         lanes.map(|(partition, lane)| (partition, lane.reached)).collect()
     }
 
+    /// Asks a node about the partitions that it leads (`led`), and about those without a known leader (`sought`), which any
+    /// replica may report. `waits` makes it a long poll.
     fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, reads: usize) {
         let (led, sought) = (self.cursors_of(Some(node.id)), self.cursors_of(None));
         if led.is_empty() && sought.is_empty() {
             // There is nothing to ask of this node. That counts as a shared poll, so that the requests may read from it.
-            let former = self.links.insert(node.id, Link { has_shared: true, ..Link::default() });
-            if former.is_some_and(|former| !former.has_shared) {
+            let former = self.links.insert(node.id, Link { is_shared_answered: true, ..Link::default() });
+            if former.is_some_and(|former| !former.is_shared_answered) {
                 self.send_own_poll(ctx, node, reads);
             }
             return;
@@ -459,7 +501,7 @@ impl Feed {
         let is_led = |partition: &&PartitionId| self.lanes[**partition].leader == Some(node);
         let cursor = |partition: &PartitionId| (*partition, request.position.indexes[partition.index()]);
         // A request with doubts asks only about those partitions, and asks every node, because any replica may have the
-        // changes. One that has news starts no further read, so that it can be answered.
+        // changes. One that already has something to reply starts no further read, because its reply waits for all reads.
         let (led, sought): (Vec<_>, Vec<_>) = if !request.doubts.is_empty() {
             let doubted = || request.doubts.keys();
             (
@@ -488,7 +530,7 @@ impl Feed {
         let progress =
             if let Purpose::Read(read) = &purpose { read.progress.clone() } else { BTreeMap::new() };
         let link = self.links.entry(node.id).or_default();
-        link.has_shared &= matches!(purpose, Purpose::Shared { .. });
+        link.is_shared_answered &= matches!(purpose, Purpose::Shared { .. });
         link.sent = Some(SentPoll {
             id: poll.id,
             purpose,
@@ -508,6 +550,7 @@ impl Feed {
         ctx.send(node, message);
     }
 
+    /// Handles the reply to the poll that is in flight to `from`.
     pub(super) fn on_reply(&mut self, ctx: &mut Context, from: NodeId, mut reply: WatchReply) {
         let Some(sent) = self.links.get_mut(&from).and_then(|link| link.sent.take()) else { return };
         reply.reports.retain(|report| report.partition.index() < self.lanes.len());
@@ -517,12 +560,13 @@ impl Feed {
             Purpose::Start => {
                 self.update_leaders(ctx, from, &sent.led, &reply.reports);
                 self.on_start(ctx, sent.id, &reply.reports);
-                // The watchers return at once. The shared position may have rested, and would give them only the first changes.
+                // These watchers will ask for changes at once. The shared position may be old after an idle time, so it is
+                // brought up to date now.
                 self.send_polls(ctx);
             }
             Purpose::Shared { is_narrow } => {
                 let next_shared = self.next_shared(ctx.now, &sent, &reply);
-                self.links.insert(from, Link { sent: None, has_shared: true, next_shared });
+                self.links.insert(from, Link { sent: None, is_shared_answered: true, next_shared });
                 self.update_leaders(ctx, from, &sent.led, &reply.reports);
                 let mut touched = self.readers.clone();
                 // Invariant 1: the reports of a narrow poll may lack the events of a newer request.
@@ -532,7 +576,7 @@ impl Feed {
                     }
                 }
                 for number in touched {
-                    self.settle(ctx, number);
+                    self.catch_up_or_reply(ctx, number);
                 }
             }
         }
@@ -592,11 +636,12 @@ impl Feed {
             }
             match loss {
                 Some(loss) => self.end(ctx, number, Reply::PositionLost(loss)),
-                None => self.settle(ctx, number),
+                None => self.catch_up_or_reply(ctx, number),
             }
         }
     }
 
+    /// Applies the reply to a read. `on_report` says whether a report has moved the request's position, or returns its loss.
     fn on_read(
         &mut self,
         ctx: &mut Context,
@@ -614,7 +659,7 @@ impl Feed {
                     has_moved = true;
                     continue;
                 }
-                // The reader of a change log says that it does not lead if the position is beyond its log.
+                // A node whose change log ends before the position reports no loss, but denies that it leads.
                 Ok(false)
                     if self.source == WatchSource::Latest
                         && !report.is_leader
@@ -642,7 +687,7 @@ impl Feed {
         }
         match lost {
             Some(loss) => self.end(ctx, read.request, Reply::PositionLost(loss)),
-            None => self.settle(ctx, read.request),
+            None => self.catch_up_or_reply(ctx, read.request),
         }
     }
 
@@ -656,8 +701,8 @@ impl Feed {
             }
             return;
         }
-        // Invariant 4: the shared position jumps at a loss, at a report that starts after it, at unfinished work and at a
-        // listing.
+        // Invariant 4: the shared position jumps at a loss, at a report that starts after it, at one that ends in the middle of
+        // an entry or a listing (`progress`), and at the events that announce a listing.
         let is_relisted = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
         if report.loss.is_some()
             || report.after > reached
@@ -696,7 +741,8 @@ impl Feed {
         self.lanes.advance(ctx, partition, report.up_to, report.events);
     }
 
-    /// Gives up the shared position of a partition. Its requests continue by themselves.
+    /// Gives up the shared position of a partition, which restarts at the end of the leader's log. The current requests fall
+    /// behind, and read the skipped part themselves.
     fn jump(&mut self, partition: PartitionId, touched: &mut BTreeSet<u64>) {
         let reached = self.lanes[partition].reached;
         for (number, request) in
@@ -715,8 +761,9 @@ fn doubt_timeout(ctx: &Context, loss: PositionLoss) -> Duration {
     match loss {
         // Meanwhile the other replicas are asked.
         PositionLoss::Forgotten => ctx.timeout(Timing::Reply) * 2,
-        // By then a quorum has confirmed the leader again, so it is not merely deposed.
+        // A deposed leader's log also ends too early. By this time, a node that still leads was confirmed by a quorum again.
         PositionLoss::Ahead => ctx.timeout(Timing::Freshness) * CONFIRMED_CHECKS + ctx.timeout(Timing::Reply),
+        // Neither time nor another replica can help with these.
         PositionLoss::OtherRing
         | PositionLoss::Salvaged
         | PositionLoss::NoRule

@@ -1,7 +1,10 @@
-//! Reports the lasting faults of the whole ring, from what the monitors of its members gossip.
+//! Combines the faults that the members gossip into the ring's status, and starts elections where a leader's replica has
+//! stopped.
 //!
-//! `monitor` measures each member's faults. A partition is *stuck* if its leader has decided none of its entries for an
-//! operation's deadline. A replica is *stopped* if it has violated an invariant. A leader *claims* its partitions by gossip.
+//! Each member's `monitor` publishes its own lasting faults as a `Health`. A partition is *stuck* if its leader has decided
+//! none of its entries for an operation's deadline. A replica is *stopped* if it has violated an invariant. A link is *relayed*
+//! if its two nodes reach each other only through a third. Apart from that, each leader gossips the partitions that it leads,
+//! which are its *claims*.
 
 use super::DhtNode;
 use super::configurations::{claimants, claimed_out_of_reach, has_all_claims};
@@ -13,7 +16,8 @@ use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
 
 impl DhtNode {
-    /// A stopped replica's node still answers pings, so its followers learn only from gossip that it does not lead.
+    /// Starts an election in each partition whose leader reports its replica as stopped. That node still answers pings, so its
+    /// followers would not notice otherwise.
     pub(super) fn react_to_stopped_replicas(&mut self) {
         let stopped: Vec<(PartitionId, NodeRef)> = reported_items(&self.ctx, |h| &h.stopped).collect();
         for (id, node) in stopped {
@@ -25,6 +29,7 @@ impl DhtNode {
     fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
         // A stuck partition fails for all nodes, and is reported as stuck instead.
         let fails_for_all = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
+        // An overdue replica has had no leader, or no progress as the leader, for an operation's deadline.
         let mut unserved: BTreeSet<PartitionId> =
             self.overdue_replicas().filter(|p| !fails_for_all(p)).map(|p| p.id).collect();
         // If all claims are known, a partition that no member claims has no leader for the other nodes either.
@@ -32,6 +37,7 @@ impl DhtNode {
             let claimed = claimants(&self.ctx);
             unserved.retain(|id| claimed[id.index()].is_some());
         }
+        // The partitions whose leader is alive, but out of reach of this node, count as well.
         unserved.union(&claimed_out_of_reach(&self.ctx)).count()
     }
 
@@ -55,6 +61,7 @@ impl DhtNode {
             relayed_links: relayed_links.into_iter().collect(),
             replicas_refused: reports(ctx).filter_map(refused).collect(),
             stopped: reported_items(ctx, |h| &h.stopped).collect(),
+            // The comparison of replicas has found these to differ. In a dispute, no majority shows which is right.
             diverged: self.verifier.alarms.recently_diverged(ctx.now),
             disputed: self.verifier.alarms.disputed(),
             partitions_unserved: self.unserved_count(&stuck),

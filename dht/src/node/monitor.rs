@@ -1,11 +1,18 @@
-//! Measures this node's disk, CPU, links and replicas, and tells the other members what is wrong with them.
+//! Measures this node's disk, CPU, links and replicas, and publishes the results in its gossiped entry of the member table.
 //!
-//! A member's *fitness* says how well it would lead. It has two *verdicts*: *far*, by its round trips to the others, and
-//! *slow*, by its syncs or a full link. A `HoldDown` keeps a verdict for some time after its cause has ended. A member's
-//! *health* lists its lasting faults, and its *figures* are its keys, bytes and load. A node has *caught up* once it has its
-//! replicas and has measured its distance.
+//! The node's periodic tasks call this file for four kinds of report:
 //!
-//! Each member reports its measurements, compares them with those of the others, and reports the verdict on itself.
+//! - *Fitness* says how well the node would lead, and steers leadership away from it. The node compares its own measurements
+//!   with those that the others have gossiped, and gives itself two *verdicts*: *far*, by its round trips to the others, and
+//!   *slow*, by its syncs or a *full* link, which is one with a lasting backlog. It also says whether it has *caught up*, which
+//!   means that it has its replicas and has measured its distance.
+//! - *Health* lists lasting faults, such as a failing disk or a partition that decides nothing.
+//! - *Figures* are its keys, bytes and load.
+//! - The *scheduling delay* says how late its timers fire, which shows a lack of CPU.
+//!
+//! A verdict is a `HoldDown`: it begins when its cause has lasted for `ONSET`, and outlasts the cause. For example, a slow node
+//! loses its leaderships, and looks fast as soon as it is idle. It stays slow for 15 s, and for twice as long after each
+//! relapse.
 //!
 //! Invariants:
 //! 1. Verdicts are relative: members that are equally far apart or equally slow all lead.
@@ -28,9 +35,9 @@ use std::sync::Arc;
 
 /// The least time between two checks of the fitness.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A member is far if its distance exceeds twice the shortest by this much.
+/// A member is far if its `distance` exceeds twice the shortest distance of another member by this much.
 const FAR_MARGIN: Duration = Duration::from_millis(20);
-/// A member is slow to sync if it exceeds four times the median by this much.
+/// A member is slow to sync if its usual sync exceeds four times the members' median by this much.
 const SLOW_SYNC_MARGIN: Duration = Duration::from_millis(50);
 /// How long a verdict outlasts its cause. One short round trip proves that a member is near, whereas a link,
 /// a disk or a CPU also looks good when it has less to do.
@@ -49,7 +56,7 @@ const SLOW_DISK_HOLD_FACTOR: u32 = 10;
 const FIGURES_PER_SECOND: usize = 12;
 /// A change is large if it exceeds this part of the memory that was free.
 const LARGE_CHANGE_DIVISOR: u64 = 100;
-/// A change of the leader load is large if it exceeds this part of the reported one.
+/// A change of the load from the partitions that a node leads is large if it exceeds this part of the reported load.
 const LARGE_LEADER_CHANGE_DIVISOR: u32 = 8;
 
 /// How long a replica has been waiting for progress (see [`is_waiting`]).
@@ -84,24 +91,32 @@ impl Figures {
 /// What this node has measured about itself.
 #[derive(Debug, Default)]
 pub(super) struct Monitor {
+    // Fitness.
     /// When the fitness was last checked. This is running time, which leaves out stalls of the process, because a stall is no
     /// evidence of a fault.
     checked_at: Time,
     far: HoldDown,
     slow: HoldDown,
+    /// Holds after a stall of the disk, so that the node avoids leading.
     stalled: HoldDown,
+    /// Holds while the reported scheduling delay may not be lowered.
     delayed: HoldDown,
     /// How often this node had refuted a report of its own death when it last caught up. After a further refutation, it has to
     /// catch up again. `None` until it has first caught up.
     caught_up_after: Option<u64>,
+
+    // The scheduling delay.
     sampled_at: Time,
     /// How late timers fire, as a moving average over about ten samples.
     delay: Duration,
     reported_delay_ms: u16,
-    /// The packet size limit of each peer whose connection has one.
+
+    // Health and figures.
+    /// The largest packet that gets through to each peer whose network path drops larger ones.
     packet_limits: BTreeMap<NodeId, u16>,
+    /// Since when this node's disk has had a fault without a break.
     impaired_since: Option<Time>,
-    /// The rounds of maintenance since the figures were last brought up to date.
+    /// The calls of `figures` since it last returned the measured ones.
     figures_age: usize,
     /// The replicas that have no leader or lead undecided entries.
     waiting: BTreeMap<PartitionId, Standstill>,
@@ -151,7 +166,8 @@ impl Monitor {
         measured
     }
 
-    /// The smallest packet size limit, if the connections to most peers have one; otherwise 0.
+    /// The smallest packet size limit, if the connections to most peers have one, which points to this node's own network.
+    /// Otherwise 0.
     pub(super) fn packet_bytes_max(&mut self, ctx: &Context) -> u16 {
         self.packet_limits.retain(|id, _| ctx.member(*id).is_live());
         let others = ctx.members.in_ring().count() - 1;
@@ -159,7 +175,7 @@ impl Monitor {
         if self.packet_limits.len() * 2 > others { least } else { 0 }
     }
 
-    /// Notices that the disk has stalled, or has been fast again for a while.
+    /// Starts or ends the verdict that the disk has stalled, and announces a change to the other members.
     pub(super) fn check_disk(&mut self, ctx: &mut Context) {
         if ctx.is_disk_stalled() {
             self.stalled.impose(ctx.now);
@@ -167,6 +183,7 @@ impl Monitor {
         let hold = Backoff::doubling(ctx.config.disk_stall_after * SLOW_DISK_HOLD_FACTOR, 0);
         if ctx.peers.has_slow_disk != self.stalled.check(ctx.now, hold) {
             ctx.peers.has_slow_disk = self.stalled.holds;
+            // A new revision is sent to every member directly, without waiting for gossip.
             ctx.peers.revision += 1;
             ctx.recheck_placement();
             ctx.emit(Event::DiskStalled(self.stalled.holds));
@@ -188,6 +205,7 @@ impl Monitor {
         self.caught_up_after == Some(ctx.members.deaths_refuted())
     }
 
+    /// Updates the verdicts, and publishes the fitness if it has changed. `has_replicas` says that no replica is still awaited.
     fn check_fitness(&mut self, ctx: &mut Context, has_replicas: bool) {
         let now = ctx.running_time;
         let passed = now.since(core::mem::replace(&mut self.checked_at, now));
@@ -280,6 +298,8 @@ impl DhtNode {
             replicas_refused: count(self.missing_replicas().refused),
             partitions_short: count(short.len()),
             short_tolerates: short.iter().min().map_or(0, |spare| u8::try_from(*spare).unwrap_or(u8::MAX)),
+            // A stuck leader decides nothing, a stopped replica has violated an invariant, and a relayed member is reached
+            // only through a third node.
             stuck: first_ids(self.overdue_replicas().filter(|p| p.log.is_leader())),
             stopped: first_ids(self.replicas.iter().filter(|p| p.is_stopped)),
             relayed: ctx.members.relayed(ctx.now, relayed_for).take(Health::LISTED_MAX).collect(),
@@ -303,8 +323,9 @@ impl DhtNode {
         })
     }
 
-    /// The partitions that this node leads, and whose members other nodes cannot derive from the target placement. A member
-    /// that is down may have left the hash ring, and still be in its partitions for lack of a replacement.
+    /// The partitions that this node leads, and whose members may differ from those that the placement computes. Only their
+    /// leader can tell whether they are under-replicated. Besides those that are being rebalanced, these are the ones with a
+    /// dead member that has left the hash ring, but has not been replaced.
     fn led_off_target(&self) -> BTreeSet<PartitionId> {
         let ctx = &self.ctx;
         let mut ids: BTreeSet<PartitionId> = self.rebalancer.pending().collect();
@@ -343,6 +364,7 @@ fn is_waiting(ctx: &Context, p: &Partition) -> bool {
         && p.log.is_member(&ctx.process)
         && !p.is_stopped
         && ctx.member(ctx.me.id).votes(Vote::Now)
+        // Nor does one whose disk has no space for its next entries.
         && !space::is_starved(ctx, p.id, &p.log)
         && ctx.has_quorum(&p.log, Vote::Now)
 }
@@ -359,7 +381,7 @@ fn millis(ms: u16) -> Duration {
     Duration::from_millis(ms.into())
 }
 
-/// The figure to report for a measurement: the previous one, unless that is clearly off.
+/// The figure to report for a measurement: the previous one, unless that is off by a quarter and by `NEGLIGIBLE` (invariant 2).
 fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
     if measured.abs_diff(millis(reported_ms)) < NEGLIGIBLE.max(measured / 4) {
         reported_ms

@@ -1,7 +1,12 @@
-//! The watches of collections at a leader: those that wait for a change, and those whose next revision is read in slices.
+//! Answers the watch queries for collections at a partition's leader.
 //!
-//! A watch query is a long poll for the changes after a revision. It is *parked* while there are none. A *large* revision has
-//! too many events to read in one step, so they are read in *slices* between the node's other inputs.
+//! A collection is a key space with etcd's data model: each write makes a *revision*, and old revisions are readable until they
+//! are *compacted*. A watch query is a long poll for the events after a revision, optionally with the keys' previous values. It
+//! is *parked* while there are none. `answer_watch` normally replies at once. But a *large* revision has too many events to
+//! read in one step, so `continue_large_watch` reads them in slices between the node's other inputs.
+//!
+//! Whenever events cannot be delivered, the reply is `Compacted`. The watcher then reads all keys again, and watches from
+//! there.
 //!
 //! Invariant: a reply has whole revisions, and fits into a peer message.
 
@@ -16,7 +21,8 @@ use store::collection::LargeRevision;
 use store::recovery::{RECOVERY_ID_SHIFT, recovery_id};
 use store::{Key, StoreError};
 
-/// The watches of one partition that may wait for a large revision. Only the first of them holds events.
+/// The most watches of one partition that may wait for a large revision. They are served in turn, so only the first holds
+/// events.
 const LARGE_WATCHES_MAX: usize = 64;
 /// The approximate size limit of one batch of changes.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
@@ -30,17 +36,19 @@ pub(super) struct ParkedWatch {
     collection: Key,
     after: Index,
     include_previous: bool,
-    /// The last index that followers may have known as decided when the query arrived. The reply covers it.
+    /// The last log index that a follower may have known as decided when the query arrived. The watch is not woken before this
+    /// node has decided that index too, so that the reply is no older than what a client may have read at a follower.
     sent: Index,
     deadline: Time,
 }
 
-/// The revisions at which a partition's history has begun.
+/// The points before which a watcher's revision needs special treatment. Revisions are *versions*: log indexes plus an offset.
 #[derive(Clone, Copy, Debug)]
 struct Origins {
-    /// The version after which the ring has started.
+    /// The version after which the ring has started, which need not be 0.
     ring: Index,
-    /// The version at which the last forced recovery has continued, if there was one.
+    /// The version at which the last forced recovery has continued, if there was one. Such a recovery restarts a partition that
+    /// has lost its quorum, and may lose writes.
     recovery: Option<Index>,
 }
 
@@ -49,13 +57,14 @@ struct Origins {
 pub(super) struct LargeWatch {
     pub(super) caller: AttemptCaller,
     pub(super) collection: Key,
-    /// Whether its watcher had kept up when the revision was written.
+    /// Whether its watcher has kept up: the revision was the collection's latest, or a large deletion was still being stored.
     is_current: bool,
     include_previous: bool,
     revision: LargeRevision,
 }
 
 impl Partition {
+    /// Keeps a query until its collection has a revision after `after`, or the poll times out.
     pub(super) fn park_watch(
         &mut self,
         ctx: &Context,
@@ -115,7 +124,8 @@ impl Partition {
         self.pending.large_watches.iter().any(|watch| watch.is_current && watch.collection == *name)
     }
 
-    /// Reads further events for the first watch of a large revision.
+    /// Reads further events for the first watch of a large revision, one for each of `steps`, and answers it when it is
+    /// complete.
     pub(super) fn continue_large_watch(&mut self, ctx: &mut Context, steps: &mut usize) {
         let Some(mut watch) = self.pending.large_watches.pop_front() else { return };
         let collection = self.records.collections().get(&watch.collection);
@@ -140,6 +150,7 @@ impl Partition {
                 return respond(ctx, watch.caller, &collection, Ok(data));
             }
         }
+        // The events were not sent, and are too many to free in one step.
         ctx.garbage.add(watch.revision.read.events.into_iter());
     }
 
@@ -151,6 +162,7 @@ impl Partition {
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
         let has_changes = |watch: &mut ParkedWatch| {
             watch.sent <= chosen
+                // A restore closes a collection while it replaces the keys.
                 && !self.records.is_closed(&watch.collection)
                 && collections.get(&watch.collection).revision() > watch.after
         };
@@ -161,6 +173,7 @@ impl Partition {
     }
 
     fn origins(&self, ctx: &Context) -> Origins {
+        // A forced recovery continues the log at an index with new upper bits. Clearing the lower bits gives that index.
         let recovered_at = recovery_id(self.log.chosen()) << RECOVERY_ID_SHIFT;
         Origins {
             ring: ctx.first_version,
@@ -194,11 +207,13 @@ fn respond(
     caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
 }
 
+/// The size at which a reply takes no further revision.
 fn batch_bytes_max(config: &Config) -> usize {
     CHANGES_BYTES_MAX.min(config.message_bytes_max / 16)
 }
 
-/// The margin is for the headers, and for events that encode to slightly more than they count.
+/// The size of the largest revision that fits into a message after a full batch. A 32nd of the message is left for the headers,
+/// and for events that encode to slightly more than they count.
 fn revision_bytes_max(config: &Config) -> usize {
     config.message_bytes_max / 32 * 31 - batch_bytes_max(config)
 }
@@ -212,9 +227,11 @@ fn changes(
     include_previous: bool,
 ) -> Result<QueryData, StoreError> {
     if after <= 1 && collection.compacted() == origins.ring {
-        // The whole history is there, although its first revision is not 1.
+        // The watcher asks for everything. The whole history is there, although the ring's revisions did not start at 1.
         after = after.max(origins.ring);
     }
+    // A watcher at the ring's start has seen nothing that could be lost. One at the collection's present revision agrees with
+    // it.
     let has_seen_writes = after > origins.ring.max(1);
     if let Some(recovery) = origins.recovery
         && has_seen_writes

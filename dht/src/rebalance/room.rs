@@ -1,8 +1,9 @@
-//! Whether a node has room for another replica.
+//! Whether a node has room for another replica. A leader asks before it sends a snapshot, and the receiver before it takes one.
+//! Both judge by the receiver's reported `Load`: the bytes of its data, and their limit.
 //!
-//! A node normally takes replicas until 85 % of its memory for data is used, and the rest is its *reserve*. The reserve is *open*
-//! while the replicas of a restarted node are restored. A *promise* is room that a node sets aside when it accepts a fuller
-//! node's offer of a replica (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
+//! A node normally takes replicas until 85 % of that limit is used, and the rest is its *reserve*. The reserve is *open* while
+//! the replicas of a restarted node are restored. A *promise* is room that a node sets aside when it accepts a fuller node's
+//! offer of a replica (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
 //!
 //! Invariants:
 //! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored,
@@ -22,10 +23,12 @@ use std::collections::BTreeMap;
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
 pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
-/// The least that a receiver stays below a nearly full sender, or below its limit for replicas.
+/// The least safety margin in comparisons of loads. A receiver stays this far below a nearly full sender, and is sure to take a
+/// replica only if it stays this far below its limit for replicas.
 pub(super) const MARGIN_PER_MILLE_MIN: u64 = 10;
 
-/// The same share while the reserve is open. Concurrent writes can have filled a former process slightly beyond its limit.
+/// Replaces `REPLICA_ROOM_PER_MILLE` while the reserve is open. It is above 100 % because concurrent writes can have filled the
+/// node slightly beyond its limit before it restarted.
 const RESTORING_ROOM_PER_MILLE: u64 = 1020;
 
 /// How long a promise waits for the leader to announce the move. A leader that declines it does not answer.
@@ -108,7 +111,7 @@ impl Room {
     }
 }
 
-/// The limit whose share for replicas is what a node with the real limit `bytes_max` takes while its reserve is open.
+/// The limit to report while the reserve is open, so that 85 % of it are 102 % of the real limit `bytes_max`.
 fn limit_with_reserve(bytes_max: u64) -> u64 {
     let taken = u128::from(bytes_max) * u128::from(RESTORING_ROOM_PER_MILLE);
     u64::try_from(taken / u128::from(REPLICA_ROOM_PER_MILLE)).unwrap_or(u64::MAX)

@@ -1,8 +1,11 @@
-//! The slices in which replicas settle and garbage is freed. At most one runs in each loop iteration, and replicas take turns.
+//! Schedules the deferred work of this node's replicas in short *slices*, so that it does not stall the event loop.
 //!
-//! Some entries affect very many keys, like the expiry of a large lease. Their effect is visible at once, but the bookkeeping for
-//! each key is done later, in short *slices* of work. That is called *settling*. *Garbage* is dropped data that is too large to
-//! free in one step.
+//! Some log entries affect very many keys, like the expiry of a large lease. Their effect is visible at once, but the
+//! bookkeeping for each key is done later. That is called *settling*. *Garbage* is dropped data that is too large to free in
+//! one step.
+//!
+//! `Replicas::handle_timeout` runs at most one slice in each iteration of the loop. A slice has a budget of *steps*, small
+//! units of work, for garbage, and the same budget again for settling, in which the replicas take turns.
 //!
 //! Source: `docs/design/bounded-work.md`, "Large steps".
 
@@ -22,10 +25,12 @@ pub(super) struct Settling {
 }
 
 impl Replicas {
+    /// When the next slice is due, if there is any work.
     pub(super) fn next_settling(&self, ctx: &Context) -> Option<Time> {
         (self.usage.unsettled > 0 || !ctx.garbage.is_empty()).then(|| self.settling.not_before.max(ctx.now))
     }
 
+    /// Runs one slice, if it is due.
     pub(super) fn settle(&mut self, ctx: &mut Context) {
         if self.next_settling(ctx) != Some(ctx.now) {
             return;
@@ -48,6 +53,7 @@ impl Replicas {
                     replica.settle(ctx, &mut steps)
                 }
             });
+            // A replica whose state has broken an invariant must not go on serving.
             if self.get(id).is_some_and(|replica| replica.records.violation().is_some()) {
                 self.stop(ctx, id);
             }

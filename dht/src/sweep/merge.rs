@@ -1,10 +1,10 @@
-//! Reads the first plain keys of several replicas at once, for a sweep without a filter.
+//! Reads the first plain keys (those outside collections) of several local replicas in one merged order.
 //!
-//! A *sweep* reads one page of keys from all partitions (see `sweep`). It may read a client's snapshot, which shows the keys at
-//! an earlier instant, its *cut*. A *slice* is the work that a node does before it returns to its other tasks.
+//! `scan` calls this for a *sweep* without a filter, which reads one page of keys from all partitions (see `sweep`). A sweep
+//! may read a client's snapshot, which shows the keys at an earlier instant, its *cut*.
 //!
-//! The merge looks up the first key of each replica, and then always takes the lowest of those. So it reads hardly any key that
-//! its page lacks.
+//! This is a k-way merge: a heap has the next key of each replica, and the page always takes the lowest. So it reads hardly any
+//! key that does not end up in the page.
 //!
 //! Invariant: a page has all keys of these replicas before its `next` key, which is after the start of the range.
 
@@ -20,12 +20,13 @@ use std::collections::BinaryHeap;
 use store::collection::{KeyRange, PageBudget};
 use store::{Key, KeyView};
 
-/// A page of a snapshot ends when it has skipped so many slices' worth of keys that were created later.
+/// A page of a snapshot skips the keys that were created after the cut. It ends early once that has taken this many *slices*,
+/// the units of work after which a node returns to its other tasks.
 const SKIPPING_SLICES_MAX: usize = 2;
 
-/// Orders keys so that the next one of a page is the greatest.
+/// Orders keys for a max-heap, so that the next key of the page is the greatest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Turn<'a> {
+enum HeapKey<'a> {
     Ascending(Reverse<&'a Key>),
     Descending(&'a Key),
 }
@@ -62,26 +63,29 @@ struct Merge<'a> {
 }
 
 impl<'a> Merge<'a> {
+    /// Merges the keys that `keys_of` yields for each replica, until they end or the budget is used up.
     fn run<I: Iterator<Item = (&'a Key, KeyView<'a>)>>(
         &self,
         keys_of: impl Fn(&'a Partition) -> I,
     ) -> SweepPage {
         let is_reversed = self.query.target.is_reversed();
-        let turn =
-            |key: &'a Key| if is_reversed { Turn::Descending(key) } else { Turn::Ascending(Reverse(key)) };
+        let heap_key = |key: &'a Key| {
+            if is_reversed { HeapKey::Descending(key) } else { HeapKey::Ascending(Reverse(key)) }
+        };
         let advance = |keys: &mut I| keys.next().filter(|(key, _)| self.span.contains(key));
-        let (mut sources, mut turns) = (Vec::new(), Vec::new());
+        // Each source is a replica, its next key, and its further keys. The heap refers to sources by their indexes.
+        let (mut sources, mut heap) = (Vec::new(), Vec::new());
         for &p in self.replicas {
             let mut keys = keys_of(p);
             if let Some(first) = advance(&mut keys) {
-                turns.push((turn(first.0), sources.len()));
+                heap.push((heap_key(first.0), sources.len()));
                 sources.push((p, first, keys));
             }
         }
         let skipped_max = SKIPPING_SLICES_MAX * self.ctx.config.find_slice_bytes() / STEP_WORK_BYTES;
-        let (mut turns, mut page, mut bytes) = (BinaryHeap::from(turns), SweepPage::default(), 0);
+        let (mut heap, mut page, mut bytes) = (BinaryHeap::from(heap), SweepPage::default(), 0);
         page.plan.scans = u32::try_from(self.replicas.len()).unwrap_or(u32::MAX);
-        while let Some((_, source)) = turns.pop() {
+        while let Some((_, source)) = heap.pop() {
             let (p, first, keys) = &mut sources[source];
             if to_u64(page.found.len()) >= self.budget.keys_max
                 || bytes >= self.budget.bytes_max
@@ -97,14 +101,14 @@ impl<'a> Merge<'a> {
                 page.found.push(found);
             }
             if let Some(next) = advance(keys) {
-                turns.push((turn(next.0), source));
+                heap.push((heap_key(next.0), source));
                 *first = next;
             }
         }
         page
     }
 
-    /// A key as an entry of the page, unless it did not exist at the snapshot's cut.
+    /// A key as an entry of the page. `None` if it has no value, like one that did not exist at the snapshot's cut.
     fn found(&self, p: &Partition, key: &Key, state: &KeyView<'_>) -> Option<Found> {
         let value = state.record.and_then(|record| record.value);
         // A locked key without a value stays in the page, because a committed transaction may be creating it.
@@ -113,7 +117,8 @@ impl<'a> Merge<'a> {
         }
         let value_bytes = value.map_or(0, |value| to_u64(value.as_bytes().len()));
         let wants_value = matches!(self.query.target, SweepTarget::Range { include_values: true, .. });
-        // The caller reads an unresolved key separately: its lock may have a newer value, or its value does not fit a page.
+        // An *unresolved* key has no value in the page, and the sweep's caller reads it separately: the transaction that has
+        // locked it may have committed a newer value, or its value does not fit a page.
         let is_unresolved = state.is_write_locked() || wants_value && value_bytes > self.budget.bytes_max;
         let value = if wants_value && !is_unresolved { value.map(store::ValueRef::to_value) } else { None };
         let item = Found::plain_item(key.clone(), state.record.map_or(0, |record| record.version), value);

@@ -1,10 +1,19 @@
-//! A node's side of a sweep: reads its partitions in the time slices of finds. With a filter it reads them one after the other, and
-//! otherwise in groups ([`merge`]).
+//! Answers a gateway's request for one page of keys from this node's partitions.
 //!
-//! A *sweep* reads one page of plain keys from all partitions, with one request to each node (see `sweep`). A *scan* is this
-//! node's work on one such request. It runs in *slices* of bounded work, which is counted in bytes. A *find* is a query with a
-//! filter. A sweep of a client's snapshot reads the replicas that are *pinned*, which keep their state at the snapshot's
-//! instant, its *cut*.
+//! Plain keys (those outside collections) are hashed over all partitions. To list, count or search them, the node that serves
+//! the client (the *gateway*) runs a *sweep*: it sends one request to each node, and merges the replies (see `sweep`). A *scan*
+//! is this node's work on one such request. The request's `target` says what to read. `Scans::begin` queues the scan, and
+//! `find` calls `Scans::run` with one *slice* of work at a time, so that the event loop is not blocked.
+//!
+//! Work is counted in bytes, and a step to the next key or partition counts as `STEP_WORK_BYTES`. A search with a filter, a
+//! *find*, reads one partition after the other. A listing reads them in groups ([`merge`]).
+//!
+//! A scan reads either the current state or a client's snapshot. For the current state, it needs a *proof* for each partition:
+//! a quorum's confirmation that this node still leads. For a snapshot, it reads the *pinned* replicas, which keep their state
+//! at the snapshot's instant, its *cut*.
+//!
+//! A page's `next` is the first key that it does not cover. For example, if the first partition fills the page and stops before
+//! `m`, the page ends there, and the other partitions are read only up to `m`.
 //!
 //! Invariants:
 //! 1. A reply names a partition only if its page has all of that partition's matches before its `next` key.
@@ -59,29 +68,40 @@ impl Unread {
     }
 }
 
-/// The partition that is being read.
+/// The partition that a find is reading, which may take several slices.
 #[derive(Debug)]
 struct Current {
     id: PartitionId,
     find: RunningFind,
+    /// The work that it has taken so far.
     work_bytes: usize,
 }
 
 #[derive(Debug)]
 struct Scan {
+    // What to read.
     gateway: NodeRef,
     request: SweepRequest,
-    /// The keys of the target before the end of the page.
+    /// The range of keys that is still of interest. It shrinks whenever the end of the page moves closer.
     span: KeyRange,
+
+    // Only for a find.
+    /// It is compiled in the first slice.
     filter: Option<Arc<Filter>>,
+    /// What to look up in each secondary index, which is computed once for all partitions.
     terms: FilterTerms,
-    /// An index that the plan already names.
+    /// The index that the last partition with a page has used. The reply's `plan`, its statistics on how the keys were read,
+    /// already names it.
     named_index: Option<Arc<IndexDefinition>>,
+
+    // How far it has come.
     /// How many partitions it had to read at first, but at least one.
     partitions: usize,
     unread: Unread,
     current: Option<Current>,
+    /// The partitions that the page covers (invariant 1).
     read: PartitionSet,
+    /// The page so far.
     draft: PageDraft,
     /// When it replies with the partitions that it has read by then.
     deadline: Time,
@@ -100,6 +120,7 @@ impl Scan {
         }
     }
 
+    /// Merges the keys of some partitions into the page. `next` is the first key that they have left unread.
     fn add(&mut self, found: Vec<Found>, next: Option<Key>) {
         self.draft.add(found, next);
         narrow(&mut self.span, &self.request.query.target, self.draft.merge.end());
@@ -112,6 +133,7 @@ impl Scan {
             .find_map(|id| replicas.get(id).filter(|p| p.can_search(cut)))
     }
 
+    /// Reads partitions until the work is used up, or no further one is ready.
     fn run(&mut self, ctx: &Context, replicas: &Replicas, work_left: &mut usize) {
         while *work_left > 0 {
             if let Some(current) = self.current.take() {
@@ -138,6 +160,7 @@ impl Scan {
     fn merge_group(&mut self, ctx: &Context, replicas: &Replicas, first: &Partition, work_left: &mut usize) {
         let share = self.draft.merge.budget();
         let keys_max = to_usize(share.keys_max);
+        // All nodes scan at once, which delays every other operation, so the work for a key is weighted.
         let key_work_bytes = PLAIN_SCAN_WEIGHT * STEP_WORK_BYTES;
         // Keys are hashed, so each partition is expected to have an equal part of the page.
         let partition_work_bytes = STEP_WORK_BYTES + key_work_bytes * keys_max / self.partitions;
@@ -146,6 +169,7 @@ impl Scan {
         group.extend(core::iter::from_fn(|| self.next_replica(ctx, replicas)).take(further_max));
 
         let expected_keys = to_u64(keys_max * group.len() / self.partitions);
+        // The margin keeps a group with slightly more keys than expected from ending the page early.
         let budget = PageBudget { keys_max: (expected_keys + KEYS_MARGIN).min(share.keys_max), ..share };
         let page = merge::first_keys(ctx, &group, &self.request.query, &self.span, budget);
         // The caller has counted the step to the first partition.
@@ -156,6 +180,7 @@ impl Scan {
         self.add(page.found, page.next);
     }
 
+    /// Counts the keys of one partition. The reply carries the total in `keys_read`.
     fn count(&mut self, p: &Partition, work_left: &mut usize) {
         // The uncertain keys are those that a transaction is creating or deleting. The gateway reads them separately.
         let (count, uncertain) = p.count_keys(&self.span);
@@ -171,6 +196,7 @@ impl Scan {
         self.draft.add(uncertain.into_iter().map(unresolved), None);
     }
 
+    /// Chooses an index for a partition, and makes it the current one unless the index shows that nothing matches.
     fn begin_find(&mut self, ctx: &Context, p: &Partition, work_left: &mut usize) {
         let query = FindQuery {
             scope: FindScope::Plain(p.id),
@@ -187,7 +213,8 @@ impl Scan {
         };
         let mut find = RunningFind::new(ctx, query, self.filter.clone(), self.cut());
         p.choose_index(ctx, &mut find, &mut self.terms, work_left);
-        // Most partitions have nothing for a selective find. They need no page, if the plan already names their index.
+        // Most partitions have no match for a selective filter. Finishing such a find would add only the name of its index to
+        // the plan, so it is skipped if that name is there already.
         if find.has_no_candidates() && find.index() == self.named_index.as_ref() {
             self.draft.plan.indexed_reads += 1;
             self.read.insert(p.id);
@@ -196,6 +223,8 @@ impl Scan {
         }
     }
 
+    /// Reads on in the current partition. If that fails, or the replica can no longer be read, the reply leaves the partition
+    /// out.
     fn continue_partition(
         &mut self,
         ctx: &Context,
@@ -223,6 +252,7 @@ impl Scan {
         }
     }
 
+    /// Lists a partition's collections at the snapshot's cut. Each appears as a key whose version is the collection's revision.
     fn list_collections(&mut self, p: &Partition, work_left: &mut usize) {
         let Some(mut all) = self.cut().and_then(|cut| p.at_cut(cut)?.collections_from(&self.span.from))
         else {
@@ -240,10 +270,12 @@ impl Scan {
         self.add(found, all.next().map(|(name, _)| name.clone()));
     }
 
+    /// The memory that it keeps between slices.
     fn held_bytes(&self) -> usize {
         self.draft.merge.memory_bytes() + self.current.as_ref().map_or(0, |current| current.find.held_bytes())
     }
 
+    /// Sends the page. `is_unfinished` makes the gateway ask this node again for the partitions that it has not read.
     fn reply(self, ctx: &mut Context, is_unfinished: bool) {
         let reply = SweepReply {
             partitions: self.read,
@@ -340,7 +372,7 @@ impl Scans {
         self.0.iter().map(|scan| scan.ready_at(ctx, replicas).min(scan.deadline)).min()
     }
 
-    /// Gives the work of a slice to the scans in turn. `compile` returns a filter and the work of that.
+    /// Gives the work of a slice to the scans in turn. `compile` returns the compiled filter, and the work that compiling took.
     pub(crate) fn run(
         &mut self,
         ctx: &mut Context,
@@ -369,6 +401,7 @@ impl Scans {
             let is_late = scan.deadline <= ctx.now;
             let has_read_all = scan.current.is_none() && scan.unread.count() == 0;
             let lacks_proof_for_too_long = is_late && scan.ready_at(ctx, replicas) > ctx.now;
+            // Each scan gets an equal part of the memory. The `+ 1` is this scan, which is not in the queue now.
             let is_too_large = scan.held_bytes() * (self.0.len() + 1) > HELD_BYTES_MAX;
             if has_read_all || lacks_proof_for_too_long {
                 scan.reply(ctx, false);

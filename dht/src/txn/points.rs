@@ -1,10 +1,15 @@
-//! A gateway's part in giving a client the point for a commit.
+//! Serves a client's request for a *point*, which the client needs before it sends a transaction's commit.
 //!
-//! A *point* is a position that a partition's log has reached before the commit is first sent. Partitions forget the ids of old
-//! commits, and the point shows whether this commit's id may be among them (`docs/design/commits.md`).
+//! The gateway (the node that received the request) calls `check`, sends the result of `operation` to the leader of the
+//! partition that will decide the commit, and turns its answer into a `reply`.
 //!
-//! After a conflict in a collection, the request also *reserves* the transaction's keys: the leader answers when it is this
-//! transaction's *turn* at each of them (see `reservations`). The queues are ordered by start time, which is the *place*.
+//! A point is a position that this partition's log has reached before the commit is first sent. A partition recognises a
+//! repeated commit by its id, but forgets old ids. With the point 500, the id can only be recorded after 500. So if the
+//! partition has forgotten only ids up to 400, a missing id proves that the commit is new (`docs/design/commits.md`).
+//!
+//! After a conflict in a collection, the request also *reserves* the transaction's keys, so that the retry does not conflict
+//! again. It then queues at each key, and the leader answers when it is this transaction's *turn* at all of them (see
+//! `reservations`). The queues are ordered by the transactions' start times, so its start time is a transaction's *place*.
 //!
 //! The times here decide only how often an outcome stays unknown. No commit is applied twice if they are wrong.
 
@@ -19,7 +24,8 @@ use messages::tx::TurnEnd;
 use ring::PartitionId;
 use store::Key;
 
-/// Clients use a point for new commits during this fraction of the retention of ids. The rest is for their repetitions.
+/// Clients use a point for new commits during this fraction of the time for which ids are kept. The rest of that time is for
+/// repeating those commits.
 const LIFETIME_DIVISOR: u32 = 6;
 /// A large commit is expected to arrive at this rate, which is half of that of the slowest supported link.
 const COMMIT_BYTES_PER_MS: u64 = 128;
@@ -43,7 +49,7 @@ pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
     names.find_map(|key| limits::key_too_long(config, key))
 }
 
-/// The operation that reads the point, and the age of its reservation if it makes one.
+/// The operation that reads the point, and the place in the queues if it reserves keys.
 pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp, Option<u64>) {
     let PointRequest {
         decider,
@@ -71,7 +77,7 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
     (GatewayOp::Point(Box::new(PointRead { extra_retention, reservation })), started_us)
 }
 
-/// The reply to the client.
+/// The reply to the client. `started_us` is the place that `operation` has returned.
 pub(crate) fn reply(
     ctx: &mut Context,
     gateway: &Gateway,
@@ -83,7 +89,8 @@ pub(crate) fn reply(
     if let Some(place) = started_us
         && *result == OperationResult::Rejected(Rejection::Locked)
     {
-        // The client may not return, so its reservations must not hold up the queue meanwhile.
+        // The client may not return, so its reservations must not hold up the queue meanwhile. It ends its turn as a `Reader`,
+        // because it has written nothing.
         reservations::end_turn(ctx, gateway, place, [(partition, TurnEnd::Reader)].into());
         return Reply::Failed(Failure::Queued { place });
     }

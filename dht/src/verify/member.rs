@@ -1,8 +1,12 @@
-//! Answers the leaders' requests for hashes and listings, once the replicas have reached the requested indexes.
+//! A member's side of the comparison of replicas: answers a leader's requests for hashes and listings.
 //!
-//! A leader compares its partition's replicas one *slice*, a bounded part of the state, at a time (see `verify`). All members
-//! hash the slice at the same log index, or *list* its items if the hashes have differed. A replica's *provenance* says whether
-//! it is a copy of another one. Only an independent replica is a *witness*, whose agreement counts as evidence.
+//! To find damaged replicas, a leader compares its partition's replicas one *slice*, a bounded part of the state, at a time
+//! (see `verify`). In each numbered *round*, all members hash a slice at the same log index, or *list* its items if the hashes
+//! have differed. The replica does that itself (`Partition::hashing`) when it reaches the index. This file passes the request
+//! on, and polls until the results are there.
+//!
+//! A replica's *provenance* says whether it is a copy of another one. Only an independent replica is a *witness*, whose
+//! agreement counts as evidence.
 
 use super::examination::LISTING_BYTES_MAX;
 use crate::context::Context;
@@ -29,6 +33,7 @@ enum Wanted {
     Listing,
 }
 
+/// A leader's request that waits for local replicas to reach its log indexes.
 #[derive(Debug)]
 struct SliceRequest {
     leader: NodeRef,
@@ -46,7 +51,7 @@ impl SliceRequest {
     }
 
     /// Sends the answer if all replicas are ready or the time is up, and returns whether it did.
-    fn answer(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
+    fn try_answer(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
         let is_waiting = |id: &PartitionId| replicas.get(*id).is_some_and(|p| p.hashing.is_waiting());
         let deadline = self.arrived + ctx.timeout(Timing::Reply);
         if ctx.now < deadline && self.partitions.iter().any(is_waiting) {
@@ -65,6 +70,7 @@ impl SliceRequest {
         true
     }
 
+    /// The answer with one hash for each slice, or `None` for a replica that is missing or has not hashed it.
     fn hashes(&self, replicas: &Replicas) -> VerifyMessage {
         let (round, asked) = (self.round, self.partitions.iter().map(|id| replicas.get(*id)));
         let hashes = asked.clone().map(|p| Some(p?.hashing.digest(self.leader.id, round)?.hash)).collect();
@@ -78,7 +84,8 @@ impl SliceRequest {
     }
 }
 
-/// Makes the replicas that a leader has found to be right count as witnesses.
+/// Handles a leader's verdict that these replicas agreed in a comparison, which ended in the given round. They count as
+/// witnesses from now on, and the node stores that.
 pub(super) fn on_confirmed(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -99,6 +106,7 @@ pub(super) fn on_confirmed(
 pub(super) struct SliceRequests(BTreeMap<NodeId, SliceRequest>);
 
 impl SliceRequests {
+    /// Handles a request for the hashes of slices of up to `bytes_max` each.
     pub(super) fn on_hash(
         &mut self,
         ctx: &mut Context,
@@ -120,6 +128,7 @@ impl SliceRequests {
         self.begin(ctx, replicas, request);
     }
 
+    /// Handles a request for the items of one slice.
     pub(super) fn on_list(
         &mut self,
         ctx: &mut Context,
@@ -140,20 +149,21 @@ impl SliceRequests {
         self.begin(ctx, replicas, request);
     }
 
+    /// Whether a request is a duplicate of the one that is waiting, or older.
     fn is_repeated(&self, leader: NodeId, round: u64) -> bool {
         self.0.get(&leader).is_some_and(|open| open.round >= round)
     }
 
-    /// The leader has ended its previous round, so an unanswered request is dropped.
+    /// Answers a request at once, or keeps it. It replaces the leader's previous request, whose round has ended.
     fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut request: SliceRequest) {
         self.0.remove(&request.leader.id);
-        if !request.answer(ctx, replicas) {
+        if !request.try_answer(ctx, replicas) {
             self.0.insert(request.leader.id, request);
         }
     }
 
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        self.0.retain(|_, request| ctx.now < request.next_poll || !request.answer(ctx, replicas));
+        self.0.retain(|_, request| ctx.now < request.next_poll || !request.try_answer(ctx, replicas));
     }
 
     pub(super) fn next_timeout(&self) -> Option<Time> {

@@ -1,8 +1,12 @@
-//! Asks the other members of a stopping node's partitions which replicas they really have.
+//! Asks the other members of a stopping node's partitions which replicas they really have. `outlook` uses the answers to judge
+//! whether each partition keeps a quorum without this node.
 //!
-//! A member that answers pings may still lack its replica: its disk was damaged, it has dropped its records to make room for
-//! a snapshot, or it was added just after it had discarded its copy. It does not vote until it has a snapshot, and only
-//! the leader sees that. The survey uses the message of a freshness check, whose reply lists the shared partitions.
+//! A member that answers pings may still lack its replica: its disk was damaged, it has dropped its records to make room for a
+//! snapshot, or it was added just after it had discarded its copy. It does not vote until it has a snapshot, and only the
+//! leader sees that.
+//!
+//! The survey has no message of its own. It borrows `FreshnessCheck`, whose reply lists the partitions that the two nodes
+//! share.
 
 use crate::context::Context;
 use crate::context::timing::Timing;
@@ -27,7 +31,8 @@ impl Survey {
         Survey { check_id: ctx.next_id(), ..Survey::default() }
     }
 
-    /// Asks the members again if that is due, because the handover changes what they have.
+    /// Asks the members again if that is due, because replicas move while this node hands over its partitions. Members that are
+    /// down or leaving are not asked, since the partitions cannot rely on them anyway.
     pub(super) fn refresh(&mut self, ctx: &mut Context, replicas: &Replicas) {
         if self.next_round > ctx.now {
             return;
@@ -42,7 +47,8 @@ impl Survey {
         }
     }
 
-    /// Records a member's reply. Only the partitions in `votes_ends` matter here, and their log indexes do not.
+    /// Records a member's reply. `votes_ends` has each shared partition with the end of the member's votes, which is not needed
+    /// here.
     pub(super) fn on_reply(&mut self, from: NodeId, check_id: u64, votes_ends: &[(PartitionId, Index)]) {
         if check_id == self.check_id {
             self.shared.insert(from, votes_ends.iter().map(|(id, _)| *id).collect());

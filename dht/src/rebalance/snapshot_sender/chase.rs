@@ -1,13 +1,17 @@
-//! Notices a transfer that chases writes which the log would carry far more cheaply.
+//! Notices a snapshot transfer that cannot finish because writes add to it faster than it is sent.
 //!
-//! A change of a TTL is a log entry of 50 bytes, but adds its key's whole value to a snapshot, and again as an event. A patch does
-//! the same to the history of a collection. With 80 such changes a second of a 1 MiB value, a link of less than 80 MiB/s never
-//! sends the last chunk, although the log needs only 4 kB/s. Such a transfer *builds ahead*: it builds its remaining chunks at
-//! once and queues them. That fixes the snapshot at one log index, and the receiver gets all later writes from the log.
+//! A transfer *builds* its chunks from the live state as the link takes them, and sends a key again if it changes meanwhile. A
+//! small write can cost much that way. A change of a TTL is a log entry of 50 bytes, but the key's whole value is sent again,
+//! and once more if the partition keeps a history of that key's changes. A patch of a value in a collection is similar. With 80
+//! such changes a second of a 1 MiB value, a link of less than 80 MiB/s never sends the last chunk, although the log needs only
+//! 4 kB/s.
+//!
+//! `transfer` uses the two tests below to decide to *build ahead*: it builds its remaining chunks at once and queues them. That
+//! fixes the snapshot at one log index, and the receiver gets all later writes from the log.
 
 use crate::partition::Partition;
 
-/// What a transfer has built, and what its partition has logged, since some moment.
+/// The bytes of the chunks that a transfer has built, and of the entries that its partition has applied, since some moment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Chase {
     built_bytes: usize,
@@ -28,14 +32,14 @@ impl Chase {
         p.applied_bytes.saturating_sub(self.applied_before)
     }
 
-    /// Whether the chunks exceed what the writes can have added to `initial_bytes` by their own size. A put adds its value twice
-    /// if its key has a history.
+    /// Whether more was built than the snapshot's size at the start, `initial_bytes`, and ordinary puts can explain. A put adds
+    /// at most twice its logged size: once as the value, and once in the key's history.
     pub(super) fn is_amplified(&self, p: &Partition, initial_bytes: usize) -> bool {
         self.built_bytes > initial_bytes + 2 * self.logged_bytes(p)
     }
 
-    /// Whether the link has carried more than the log would have needed, with some margin. Otherwise the receiver of a fixed
-    /// snapshot would never catch up.
+    /// Whether the link has carried more than the log would have needed, with a margin of an eighth. Otherwise building ahead
+    /// is useless, because the receiver could never catch up from the log.
     pub(super) fn is_link_faster_than_log(&self, p: &Partition) -> bool {
         self.built_bytes / 8 * 7 > self.logged_bytes(p)
     }
