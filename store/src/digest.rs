@@ -1,7 +1,13 @@
-//! Hashes of the state that all replicas of a partition must share, one bounded slice at a time.
+//! Hashes the state that all replicas of a partition must share, one bounded slice at a time. The leader compares these hashes
+//! to find a replica that bad memory or a bug has changed.
 //!
-//! The state is written as one ordered sequence of *items*, in *sections* of one kind each. A cursor names an item, and a *slice* is
-//! the items from a cursor on that fit a budget. Replicas compare the hashes of their slices, and list the items of one that differs.
+//! The state is written as one ordered sequence of *items*, in *sections* of one kind each. An item has a name, which is a key
+//! and three numbers (`id`), and contents, which are further numbers and a value. `NO_KEY`, `NO_ID` and `NO_VALUE` fill the
+//! unused parts. A *cursor* names an item, and a *slice* is the items from a cursor on that fit a budget. If the hashes of a
+//! slice differ, a *listing* of its items shows where.
+//!
+//! Most of this file is one function for each section. The state includes *plain keys*, which have only their latest value,
+//! and *collections*, named sets of keys with revisions and leases as in etcd.
 //!
 //! These parts are left out, because they depend on when a replica received its snapshot or on how much memory it has:
 //! the contents of cached results, the order of events within a revision, compacted history that is not purged yet, and
@@ -52,12 +58,12 @@ impl Listing {
     }
 }
 
-/// An error ends the slice early.
+/// An error is no failure. It ends the slice early, because the budget is used up or the work would take too long.
 type Written = Result<(), SliceEnd>;
 /// Writes the items of one kind from a cursor on.
 type Section<T> = fn(&T, &DigestCursor, &mut DigestWriter) -> Written;
 
-/// The position in this list is [`DigestCursor::section`].
+/// The sections, in order. The position in this list is [`DigestCursor::section`], so new ones go at the end (invariant 2).
 const SECTIONS: [Section<Records>; 16] = [
     partition,
     sessions,
@@ -168,6 +174,7 @@ fn partition(records: &Records, _: &DigestCursor, to: &mut DigestWriter) -> Writ
     to.item(NO_KEY, NO_ID, &fields, NO_VALUE)
 }
 
+/// The client sessions, by which retried writes are applied only once. Of a cached result, only the sequence number is hashed.
 fn sessions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (index, session) in records.sessions.iter().filter(|(index, _)| *index >= from.id[0]) {
         let mut fields = vec![session.gateway.0, session.nonce, session.acked_up_to];
@@ -177,6 +184,7 @@ fn sessions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Wr
     Ok(())
 }
 
+/// The exclusive locks of transactions, each with the write that it holds for the commit.
 fn locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (key, lock) in records.locks.range::<Key, _>(&from.key..) {
         let (kind, ttl_ms) = match lock.intent {
@@ -192,6 +200,7 @@ fn locks(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Writt
     Ok(())
 }
 
+/// Whether each two-phase commit that this partition decides has committed or aborted.
 fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let [first_session, first_seq, _] = from.id;
     for ((session, seq), decision) in records.decisions.range((first_session, first_seq)..) {
@@ -207,6 +216,7 @@ fn decisions(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> W
     Ok(())
 }
 
+/// The remembered IDs of commits, by which a client's retry is recognised.
 fn commits(ids: &CommitIds, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let [session, seq, _] = from.id;
     let first = CommitId { session: CommitSessionId(session), seq };
@@ -216,11 +226,13 @@ fn commits(ids: &CommitIds, from: &DigestCursor, to: &mut DigestWriter) -> Writt
     Ok(())
 }
 
+/// The same for the commits that carry a *point*, a log position from before they were first sent. They have their own table.
 fn commits_with_points(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
     commits(&tx_state.once_ids, from, to)
 }
 
+/// The plain keys that have a TTL.
 fn ttls(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     for (key, (version, ttl_ms)) in records.expiring.range::<Key, _>(&from.key..) {
         to.item(key.as_bytes(), NO_ID, &[*version, *ttl_ms], NO_VALUE)?;
@@ -228,6 +240,7 @@ fn ttls(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Writte
     Ok(())
 }
 
+/// The start times of the transactions that hold locks, which are their priorities.
 fn holders(records: &Records, from: &DigestCursor, to: &mut DigestWriter) -> Written {
     let Some(tx_state) = &records.tx_state else { return Ok(()) };
     let [partition, session, seq] = from.id;

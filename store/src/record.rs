@@ -1,11 +1,13 @@
-//! The state of one key.
+//! The version and value of a *plain key*, in an owned and a borrowed form. A plain key keeps only its latest value, unlike
+//! the keys of a collection, which have a history as in etcd.
 
 use crate::packed_map::Stored;
 use crate::value::{Value, ValueRef};
 use serde::{Deserialize, Serialize};
 
-/// The index of an entry in its partition's log. Versions and revisions have this type too: each is the index of the entry that
-/// wrote it, plus an offset that restores and recoveries change.
+/// The index of an entry in its partition's log. A key's version and a collection's revision have this type too: each is the
+/// index of the entry that wrote it, plus an offset. Restores and recoveries raise the offset, so that no version is used
+/// twice.
 pub type Index = u64;
 
 /// The state of a plain key. Records without a value are not stored.
@@ -27,6 +29,7 @@ pub struct RecordRef<'a> {
 }
 
 impl<'a> RecordRef<'a> {
+    /// The record of an entry in the map of plain keys, whose only field besides the value is the version.
     #[inline]
     pub(crate) fn of(stored: Stored<'a, Index>) -> RecordRef<'a> {
         RecordRef { version: *stored.fields, value: stored.value }

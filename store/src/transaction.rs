@@ -4,14 +4,14 @@
 //! intent* is the write that a key gets if the transaction commits. The *decision* is the record that it has committed or
 //! aborted.
 //!
-//! A lock carries the write intent and names the partition that records the decision, so any node that meets
-//! it can finish the transaction without its coordinator. The version that it installs is the index of the
-//! entry that took the lock, which is safe because the key has no other writer until the lock is released.
+//! A lock carries the write intent and names the partition that records the decision, so any node that meets it can finish the
+//! transaction without its coordinator. On commit, the key's version becomes the index of the log entry that took the lock,
+//! which is safe because the key has no other writer until the lock is released.
 //!
 //! For example, a transaction writes `a` in partition 1 and `b` in partition 2, and partition 1 records its decision:
 //!
 //! 1. `Action::Prepare` locks `b`, and stores its new value as the intent.
-//! 2. The conclusion writes `a` and records the decision, in one entry of partition 1. The transaction has now committed.
+//! 2. One log entry of partition 1, the *conclusion*, writes `a` and records the decision. The transaction has now committed.
 //! 3. `Command::FinishTx` writes `b` and releases its lock.
 //!
 //! Invariants:
@@ -34,7 +34,8 @@ use core::fmt;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
 
-/// A transaction's ID, which also locates its decision.
+/// A transaction's ID, which also locates its decision. A *session* is a node's numbered sequence of writes to one partition,
+/// by which that partition recognises retries. The ID is the number of the write that will carry the decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TxId {
     /// The partition that records the decision.
@@ -55,7 +56,8 @@ impl fmt::Display for TxId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommitSessionId(pub u64);
 
-/// The ID of a commit, which lets a client retry it at any node.
+/// The ID that a client gives its commit, so that it can retry it at any node. A [`TxId`], in contrast, belongs to one
+/// coordinator's attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommitId {
     /// The session that the commit belongs to.
@@ -64,10 +66,11 @@ pub struct CommitId {
     pub seq: u64,
 }
 
-/// The state of a key that a transaction observed.
+/// The state in which a transaction has read a key. Its commit checks that the key is still in that state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObservedState {
-    /// The key did not exist. Holds the index of the last deletion of any key in its partition.
+    /// The key did not exist. A deleted key leaves no version behind, so this holds the index of the last deletion of any key
+    /// in its partition.
     Absent(u64),
     /// The key existed with this version.
     Version(u64),
@@ -121,7 +124,7 @@ pub enum Intent {
     Put(Value),
     /// The key gets this value, and this TTL in milliseconds.
     PutFor(Value, u64),
-    /// The key gets this value, and a TTL keeps running.
+    /// The key gets this value. If it has a TTL, that keeps running.
     PutKeepingTtl(Value),
 }
 

@@ -1,7 +1,13 @@
 //! The leases of a collection, and the keys that are attached to them.
 //!
-//! The deletion of many keys is *deferred*: reads no longer see the keys, but their tombstones are stored later (see
-//! `deletion`). Until then, those keys stay in `attachments`.
+//! A *collection* is a named set of ordered keys with revisions, as in etcd. A *lease* has a TTL, and its keys are deleted
+//! when it ends. The leader keeps the timers, and the functions here apply its log entries. `index` is always the entry that
+//! is being applied, and `granted` the one that created a lease, which tells it from a later lease with the same ID. An
+//! `Observer` gets the former state of each key and lease that changes, for example so that a running backup can keep it.
+//!
+//! A deletion of more than `IMMEDIATE_KEYS_MAX` keys would take too long for one entry, so it is *deferred*: reads no longer
+//! see the keys, but their tombstones are stored later (see `deletion`). Until then, the collection `is_deleting`, and those
+//! keys stay in `attachments`, the set of all pairs of a lease and its key.
 
 use super::history::DeletedKeys;
 use super::write::{Observer, PendingRevision};
@@ -60,7 +66,7 @@ impl Collection {
         }
     }
 
-    /// Records the remaining time of the lease that the entry `granted` created, if it still exists.
+    /// Records the time that a lease has left, if it still exists, so that a new leader need not start its whole TTL again.
     pub(crate) fn checkpoint_lease(&mut self, id: LeaseId, granted: Index, remaining_ms: Option<u64>) {
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.granted == granted
@@ -69,7 +75,8 @@ impl Collection {
         }
     }
 
-    /// Ends the leases that end with their keys, and whose last keys this revision has taken away.
+    /// A lease can be granted so that it ends with its last key. This ends those that have lost their last key in the revision
+    /// being written. `left_leases` lists the ones that have lost any.
     pub(super) fn end_abandoned_leases(&mut self, pending: &mut PendingRevision<'_>) {
         for id in core::mem::take(&mut pending.left_leases) {
             if self.lease_keys(id, Key::new(b"")).next().is_none() {
@@ -98,7 +105,8 @@ impl Collection {
         } else {
             let first = self.lease_keys(id, Key::new(b"")).next().cloned();
             if let Some(first) = first {
-                // Keys that a deferred deletion of a range has taken still count as attached, but are gone already.
+                // `totals` counts what this deletion removes. Keys that an earlier deferred deletion of a range has removed
+                // still count as attached, and must not be counted twice.
                 let totals = lease.attached.without(self.histories.in_deleted_ranges(id, lease.granted));
                 self.defer_deletion(&mut pending, DeletedKeys::Lease(id), first, totals);
             }

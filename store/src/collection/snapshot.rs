@@ -1,7 +1,12 @@
-//! Snapshots of a collection. Only key histories and metadata are sent; the receiver derives the rest.
+//! What the sender of a snapshot reads from a collection. A snapshot copies a replica to another node, in chunks.
 //!
-//! A snapshot copies a replica to another node. The encoding of `CollectionMetadata` is frozen, so its newer fields are skipped
-//! here, and travel as separate items, in *parts* (`snapshot_metadata`).
+//! A *collection* is a named set of ordered keys with revisions and leases, as in etcd. A key's *history* is all its stored
+//! versions, and a deletion is a version too, a *tombstone*. Only the histories and the metadata are sent, and the receiver
+//! derives the rest. A history can take several chunks: the first may have revisions 3 and 5, and the next, with `since: 8`,
+//! the rest.
+//!
+//! Nodes of other releases decode `CollectionMetadata`, so its encoding cannot change. Its newer fields are skipped here, and
+//! arrive only if the metadata is sent in *parts*, as separate items (`snapshot_metadata`).
 
 use super::{Collection, CollectionQuota, KeyHistory, KeyVersion, LeaseId, VersionRef};
 use crate::key::Key;
@@ -35,16 +40,17 @@ impl KeyHistoryChunk {
 pub struct CollectionMetadata {
     pub(crate) name: Key,
     pub(crate) revision: Index,
+    /// The revision up to which the history was compacted.
     pub(crate) compacted: Index,
     /// For each lease: its ID, the index of the entry that granted it, and its TTL in seconds.
     pub(crate) leases: Vec<(LeaseId, Index, u64)>,
-    /// The logged remaining times of leases, which only metadata in parts can carry.
+    /// The time that each lease had left when a leader last wrote that to the log. Sent only in parts.
     #[serde(skip)]
     pub(crate) remaining_ms: BTreeMap<LeaseId, u64>,
-    /// The leases that end with their last key. Only metadata in parts can carry them.
+    /// The leases that end when their last key is removed. Sent only in parts.
     #[serde(skip)]
     pub(crate) ending_with_keys: BTreeSet<LeaseId>,
-    /// The quota, which only metadata in parts can carry.
+    /// The limits on the collection's size. Sent only in parts.
     #[serde(skip)]
     pub(crate) quota: CollectionQuota,
 }
@@ -66,7 +72,8 @@ impl Collection {
         bytes_max: usize,
     ) -> (KeyHistoryChunk, Option<Index>) {
         let history = self.histories.get(key);
-        // Once the earlier versions are purged here, the receiver must drop them too: a tombstone may have followed.
+        // If compaction has removed all versions before `since` here, the chunk replaces the whole history. One of the removed
+        // versions may have been a tombstone that the receiver lacks, so it must not keep its own earlier versions.
         let oldest = history.and_then(|history| history.since(0).next());
         let has_earlier = oldest.is_some_and(|oldest| oldest.mod_revision < since);
         let since = if has_earlier { since } else { 0 };
@@ -94,7 +101,8 @@ impl Collection {
         self.histories.iter_from(start).map(|(key, history)| wire_bytes(key, history, 0))
     }
 
-    /// Without `with_leases`, the caller sends the leases like keys, because there are many.
+    /// The collection's metadata. If there are many leases, the caller passes false for `with_leases`, and sends them
+    /// separately, a few at a time.
     pub(crate) fn metadata(&self, name: &Key, with_leases: bool) -> CollectionMetadata {
         let listed_max = if with_leases { usize::MAX } else { 0 };
         let listed = || self.leases().take(listed_max);

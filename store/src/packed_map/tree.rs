@@ -1,7 +1,10 @@
-//! The B+ tree above the leaves of a packed map.
+//! The B+ tree of a *packed map*, the ordered map in which the store keeps its keys. This file finds, splits and merges the
+//! leaves. `leaf` packs the entries of one leaf into little memory.
 //!
-//! An *entry* is a key with its versions, and all entries are in the leaves. An inner node has children, and between each two of
-//! them a key, their *bound*. Each subtree has a [`Summary`] of its entries, so that a scan can count or skip it in one step.
+//! An *entry* is a key with its versions, and all entries are in the leaves. Each version has a value, unless it is a
+//! deletion, and fixed fields of the type `F`, which include the *revision* at which it was written. An inner node has
+//! children, and between each two of them a key, their *bound*. Each subtree has a [`Summary`] of its entries, so that a scan
+//! can count or skip it in one step.
 //!
 //! ```text
 //!                bounds: [g, p]  (len 7)
@@ -254,8 +257,8 @@ impl<F: Fields> Tree<F> {
         Some((bound, Tree::new(upper)))
     }
 
-    /// Lets `heap` move the allocations of the entries from `from` on (see `crate::defragment`). If `heap` ends the step early,
-    /// returns the key at which to continue.
+    /// One step of defragmentation: lets `heap` move the allocations of the entries from `from` on, so that sparsely used
+    /// memory can be freed (see `crate::defragment`). If `heap` ends the step early, returns the key at which to continue.
     pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
         match &mut self.node {
             Node::Leaf(leaf) => leaf.defragment(from, heap),

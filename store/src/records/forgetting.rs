@@ -1,15 +1,16 @@
-//! Forgets commit IDs, and tells a leader how to do that in slices.
+//! Forgets old commit IDs. A leader orders that with log entries, each of which forgets a bounded number of IDs, a *slice*.
 //!
-//! A partition records the ID of each commit, so that it recognises a client's retry. It forgets old IDs, and keeps only its
-//! *horizon*: the version of the entry that recorded the newest forgotten ID. A commit with a *point* carries a log position
-//! from before it was first sent, which is compared with the horizon (`records::once`).
+//! A partition records the ID of each commit, so that it recognises a client's retry. The IDs are ordered by the *version*
+//! (log position) of the entry that recorded them. Of the forgotten IDs, the partition keeps only its *horizon*: the version
+//! of the newest one. Some commits carry a *point*, a version from before they were first sent. If the horizon has not passed
+//! the point, a missing ID proves that the commit is new (`records::once`).
 
 use super::Records;
 use crate::record::Index;
 use crate::transaction::commit_ids::CommitIds;
 
 impl Records {
-    /// The two tables of IDs: that of commits without a point, and that of commits with one.
+    /// The two tables of IDs: `commits` for commits without a point, and `once_ids` for commits with one.
     fn id_tables(&self) -> impl Iterator<Item = &CommitIds> {
         core::iter::once(&self.commits).chain(self.tx_state.as_ref().map(|tx_state| &tx_state.once_ids))
     }
@@ -25,8 +26,8 @@ impl Records {
         self.id_tables().filter_map(CommitIds::newest).max()
     }
 
-    /// The version up to which one step may forget, if the IDs up to `after` are forgotten already. `None` if all that are
-    /// left fit into a slice of this length.
+    /// The version at which the next slice ends, if the IDs up to `after` are forgotten already. A slice has about `len` IDs
+    /// of each table at most. `None` if all that are left fit into one.
     pub fn next_slice_of_commits(&self, after: Index, len: usize) -> Option<Index> {
         let end_of_slice = |ids: &CommitIds| ids.recorded_at(ids.count_up_to(after) + len);
         self.id_tables().filter_map(end_of_slice).min()
@@ -40,12 +41,14 @@ impl Records {
     pub(super) fn forget_commits(&mut self, up_to: Index) {
         let forget = |ids: &mut CommitIds| ids.forget_oldest(ids.count_up_to(up_to));
         let newest_without_point = forget(&mut self.commits);
-        // Below feature level 4 there is no horizon.
+        // `tx_state` holds the horizon and `once_ids`. It exists only once the cluster has enabled them (feature level 4).
         let Some(tx_state) = &mut self.tx_state else { return };
         let newest_with_point = forget(&mut tx_state.once_ids);
         if let Some(newest_forgotten) = newest_without_point.max(newest_with_point) {
             let horizon = &mut tx_state.horizon;
             horizon.ids = horizon.ids.max(newest_forgotten);
+            // A second horizon covers only the IDs that a client's declared retry may have recorded, whose first copy can
+            // still be on its way. No such ID is newer than the last entry of such a retry.
             horizon.repeated_ids = horizon.ids.min(horizon.last_repetition);
         }
     }

@@ -1,11 +1,14 @@
-//! Keeps a *named* session, whose ID its gateway has chosen, from being opened again after it was closed.
+//! Keeps a closed client session from being opened again by a late copy of the message that had opened it.
 //!
-//! A *gateway* is a node that forwards clients' writes. A session's name has its ID, a *nonce* that rises with each session of
-//! that gateway, and a generation. A name is *spent* once it can no longer open a session.
+//! A *gateway* is a node that forwards clients' writes. It numbers them in a *session* with each partition, so that the
+//! partition applies a retried write only once. A session is *named* if the gateway has chosen its ID, which lets it send
+//! writes without waiting for the opening. The name has that ID, a *nonce* that rises with each session of the gateway, and a
+//! *generation*, which starts at 1 at every gateway. A name is *spent* once it can no longer open a session.
 //!
-//! A gateway sends its first writes right behind the opening. A late copy of both would otherwise apply them a second time.
-//! A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the list, and refuses
-//! every *generation* that it has seen instead. A gateway that is refused for this reason continues with a later generation.
+//! If a late copy of the opening and of those first writes arrived after the session was closed, they would be applied a
+//! second time. A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the
+//! list, and refuses every generation that it has seen instead. A gateway that is refused for this reason continues with a
+//! later generation.
 //!
 //! For example, a gateway's session with nonce 7 and generation 1 is closed, so its nonces up to 7 are refused. When the list
 //! overflows, all of generation 1 is refused instead, and the gateway opens its next session with generation 2.
@@ -55,7 +58,7 @@ impl SpentNames {
         }
     }
 
-    /// All its numbers, for a digest.
+    /// All its numbers, for the hash by which replicas are compared.
     pub(crate) fn fields(&self) -> impl Iterator<Item = u64> {
         let closed = self.closed.iter().flat_map(|(gateway, nonce)| [gateway.0, *nonce]);
         [self.generation_floor, self.generation_max].into_iter().chain(closed)

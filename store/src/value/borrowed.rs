@@ -1,4 +1,8 @@
-//! Values that are read where they are stored.
+//! [`ValueRef`], the borrowed form of a [`Value`].
+//!
+//! A `Value` is an encoded string, number, list or other JSON-like value in a reference-counted allocation, and its first byte
+//! is a type tag. The store keeps small values without such an allocation, side by side in one buffer (`packed_map`). A
+//! `ValueRef` lets a reader use both kinds without copying them.
 
 use super::{BYTES, RawView, STRING, Value, ValueError, View, check};
 
@@ -23,6 +27,7 @@ impl<'a> ValueRef<'a> {
 
     /// Validates untrusted bytes, without copying them.
     pub fn try_from_bytes(bytes: &'a [u8]) -> Result<ValueRef<'a>, ValueError> {
+        // The value is at nesting depth 0.
         check(bytes, 0)?;
         Ok(ValueRef::packed(bytes))
     }
@@ -36,12 +41,12 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// The top level of the value.
+    /// Decodes the top level of the value. Nested values stay encoded.
     pub fn view(self) -> View<'a> {
         View::of(self.as_bytes())
     }
 
-    /// The same as a [`RawView`].
+    /// Like [`ValueRef::view`], but faster: it leaves strings as bytes, without checking that they are UTF-8.
     pub fn raw_view(self) -> RawView<'a> {
         RawView::of(self.as_bytes())
     }

@@ -1,7 +1,13 @@
-//! The pins of snapshots for clients. They save only plain keys, because a collection has its own history.
+//! Keeps a partition readable as it was at one instant, for a client's read-only snapshot of the whole cluster.
 //!
-//! A *cut* is a consistent state of the whole ring, and a *pin* keeps one partition's part of it readable. It copies nothing at first:
-//! the first write to a key after the cut saves the key's former state in the pin.
+//! A partition has *plain keys*, which keep only their latest value, and *collections*, named sets of keys that keep their
+//! earlier revisions as in etcd. So only plain keys need the mechanism here, and a collection is simply read at an earlier
+//! revision.
+//!
+//! A *cut* is a consistent state of all partitions, and a *pin* keeps one partition's part of it readable. A pin copies no
+//! value at first: the first write to a key after the cut *saves* the key's former state in the pin. For example, if `a` is
+//! overwritten and `c` is created after the cut, the pin saves the old `a` and "absent" for `c`. A [`CutView`] reads those two
+//! from the pin, and all other keys from the current state. Backups use the same `Pin` type, with `is_of_backup` set.
 //!
 //! A transaction stores its write in a key's lock before it commits. *Resolving* a pin's locks gives each locked key that write
 //! if the transaction had committed at the cut.
@@ -29,8 +35,10 @@ pub struct CutView<'a> {
 }
 
 impl Records {
-    /// Pins the plain keys of the current state, whose last log entry is `index`. [`Records::unpin`] drops the pin.
+    /// Pins the plain keys of the current state, whose last log entry is `index`. [`Records::unpin`] drops the pin. The
+    /// summary lists the transactions that hold locks or have committed here, for the node that coordinates the cut.
     pub fn pin_for_cut(&mut self, cut: u64, index: Index) -> PinSummary {
+        // A cut's number takes the place of a backup's. `round` counts the attempts of a backup, and is not used here.
         let mut pin = self.pin_plain_keys(PinId { backup: cut, round: 0 }, index);
         // Only the coordinator needs these lists, so the pin does not keep them.
         let kept = PinSummary { locked_by: Vec::new(), commits: Vec::new(), ..pin.summary };
@@ -41,7 +49,7 @@ impl Records {
     }
 
     /// Gives the keys that were locked at the cut the writes of the transactions in `committed`, which must be sorted. `id`
-    /// names the cut of a client's snapshot, or the pins of one backup in a chain (`backup::delta`).
+    /// names the cut of a client's snapshot, or a *link*: one backup in a chain of incremental backups (`backup::delta`).
     pub fn resolve_cut(&mut self, id: u64, committed: &[TxId]) {
         let Some(pin) = self.pins.iter_mut().find(|pin| pin.is_of_cut(id) || pin.is_of_link(id)) else {
             return;
@@ -83,7 +91,7 @@ impl Pin {
         !self.is_of_backup && self.id.backup == cut
     }
 
-    /// Whether it is the pin of this backup, and that backup is part of a chain.
+    /// Whether it is the pin of this backup, and that backup is a link of a chain.
     fn is_of_link(&self, backup: u64) -> bool {
         self.link.is_some() && self.id.backup == backup
     }
@@ -126,7 +134,8 @@ impl<'a> CutView<'a> {
         })
     }
 
-    /// The plain keys from `start` on, in order. Those that were created later have no record, so each step is short.
+    /// The plain keys from `start` on, in order, with their records at the cut. A key that was created later is yielded with
+    /// `None` instead of being skipped, so that one call of `next` never has to pass over many keys.
     pub fn keys_from(self, start: &Key) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
         let mut changed = self.changed_from(start).peekable();
         let mut current = self.records.records_from(Bound::Included(start)).peekable();
@@ -141,8 +150,9 @@ impl<'a> CutView<'a> {
         })
     }
 
-    /// The collections from the name `start` on, each with a revision that shows it as it was at the cut, unless it is known to
-    /// have been empty. Returns `None` if a collection may have been dropped since.
+    /// The clients' collections from the name `start` on. Each comes with the revision at which to read it to see the cut, or
+    /// with `None` if it is known to have been empty then. The whole result is `None` if a collection may have been dropped
+    /// since.
     pub fn collections_from(
         self,
         start: &Key,
