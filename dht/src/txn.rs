@@ -1,18 +1,27 @@
-//! Transactions: runs a coordinator for each transaction of this node's clients. The submodule `recovery`
-//! cleans up after slow or failed coordinators.
+//! Runs the multi-key transactions of this node's clients. The node passes in requests (`begin`), the results of operations
+//! (`on_result`) and timeouts. The submodule `recovery` cleans up after slow or failed coordinators.
 //!
-//! A *call* is one request of a transaction, and a *run* is one attempt at it. A conflict may lead to another run. A *job* is a
-//! run in progress, whose `Coordinator` says what to do while this module does the sending and the timers. A *stall* is a time
-//! in which this process did not run. A commit's id keeps it from being applied twice, but partitions forget ids after a minute
-//! or two (`docs/design/commits.md`).
+//! A *call* is one request of a transaction, and a *run* is one attempt at it. A *job* is a run in progress. Its `Coordinator`
+//! is the state machine of the two-phase commit, and says which operations to send. This module keeps the timers, and hands
+//! those operations to the `Gateway`, which delivers each to its partition's leader, in a *session* that keeps a retried write
+//! from being applied twice. All jobs share a *quota* of memory and pending operations, and a run's *charge* is its part.
+//!
+//! For example, a call is admitted by the quota, and its first run meets a conflict. After a random backoff, a second run
+//! starts as a new job, while the first job may still be releasing its locks. The second run commits, and the client gets its
+//! reply.
+//!
+//! A client that gets no reply sends its commit to another node, with the same *commit id*. The id keeps the commit from being
+//! applied twice, but partitions forget ids after a minute or two (`docs/design/commits.md`). That matters after a *stall*, a
+//! time in which this process did not run.
 //!
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
 //! 2. All runs of a call have the age of its first one. Older transactions win conflicts over locks, so each eventually wins.
-//! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client has turned to another node
-//!    meanwhile, where the id was committed or refused, and may be forgotten by now. Exempt are the commits for which the
-//!    partition itself detects that: one with a point (see `coordinator::once`), and one that the client has declared as a
-//!    repetition and that carries the log position of an earlier read, its *read point*.
+//! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client may have committed it
+//!    through another node meanwhile, and the id may be forgotten by now. Two kinds of commits are exempt, because they carry
+//!    a log position from which the partition sees whether it may have forgotten the id. One has a *point*, a position from
+//!    before it was first sent (`coordinator::once`). The other is marked as a retry by its client, and has a *read point*,
+//!    the position of an earlier read.
 
 mod admission;
 mod coordinator;
@@ -47,14 +56,16 @@ use store::{CommandResult, Key};
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(2);
 /// The backoff stops growing after this many conflicts.
 const BACKOFF_CONFLICTS_MAX: u32 = 15;
-/// The most unread reports. Further ones are dropped.
+/// The most reports on finished transactions that wait for `poll_report`. Further ones are dropped.
 const REPORTS_MAX: usize = 1024;
-/// A transaction checks its opening sessions at first this often, and later after a fraction of the time so far.
+/// A job that waits for its sessions to open checks them at first this often.
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Later, the pause between two checks is the time that the call has taken so far, divided by this.
 const SESSION_POLL_FRACTION: u32 = 32;
-/// A stall is long from this fraction of the retention of commit ids on.
+/// A stall is long if it lasts for the time that commit ids are kept, divided by this: 15 s by default.
 const LONG_STALL_DIVISOR: u32 = 4;
-/// Calls that arrive within this fraction of it after a stall may have waited in their sockets all along.
+/// A call that is read just after a long stall may have waited in its socket all along. That is assumed for the time that
+/// commit ids are kept, divided by this: 2 s by default.
 const AFTER_STALL_DIVISOR: u32 = 30;
 
 /// The client that waits for a call.
@@ -62,8 +73,9 @@ const AFTER_STALL_DIVISOR: u32 = 30;
 struct TxClient {
     request: RequestId,
     began: Time,
-    /// How long the call had waited in the server's queues by then.
+    /// How long the call had waited in the server's queues before `began`.
     waited: Duration,
+    /// Collects the phases and conflicts for the call's report, if reports are enabled.
     recorder: Option<Box<TxRecorder>>,
 }
 
@@ -82,9 +94,10 @@ struct TxJob {
     coordinator: Box<Coordinator>,
     /// `None` once it has been answered or passed on to the next run.
     client: Option<TxClient>,
-    /// The reply "not applied", while a partition checks that no other copy of the commit was. The coordinator releases its
-    /// locks meanwhile.
+    /// An *inquiry* holds back the reply "not applied" until a partition has checked that no other copy of the commit was
+    /// applied. The coordinator releases its locks meanwhile.
     inquiry: Option<Box<Inquiry>>,
+    /// Tells the leaders that the job is not stuck, so that they do not abort it for holding locks.
     progress: Progress,
     /// Its share of the quota, apart from large values.
     charge: Charge,
@@ -98,7 +111,7 @@ struct TxJob {
 enum TxWakeup {
     /// Starts the next run of a call.
     Run(Box<Run>),
-    /// Checks the sessions of this job again.
+    /// Checks again whether this job's sessions are open, so that it can get its transaction id.
     AllocateId(u64),
     /// Checks the large operations of this job, and reports its progress to the leaders.
     Progress(u64),
@@ -110,7 +123,7 @@ pub(crate) struct Transactions {
     jobs: BTreeMap<u64, TxJob>,
     last_job: u64,
     quota: Quota,
-    /// The large runs that wait for room, by the time at which they are refused.
+    /// The large runs that wait for room in the quota, by the time at which they are refused.
     waiting: BTreeMap<(Time, RequestId), Run>,
     /// A call that began before this time may have arrived before a long stall.
     stalled_until: Option<Time>,
@@ -131,7 +144,7 @@ impl Transactions {
         self.jobs.len()
     }
 
-    /// Takes the memory that the rest of the core uses.
+    /// Tells the quota how much memory the rest of the node uses.
     pub(crate) fn set_core_usage(&mut self, usage: MemoryUsage) {
         self.quota.core = usage;
     }
@@ -172,6 +185,8 @@ impl Transactions {
         } else if let Some(refusal) = admission::complete_commit(ctx, &mut request) {
             return ctx.reply(id, refusal);
         }
+        // Two hints from this node's own replicas: whether several of the keys to read are being written, and which keys have
+        // changed since earlier calls read them.
         let is_contended = admission::is_contended(ctx, replicas, &request);
         let overwritten = admission::overwritten_keys(ctx, replicas, &request);
         let started_us = ctx.tx_clock.next_us(ctx.now);
@@ -187,6 +202,7 @@ impl Transactions {
         let recorder = ctx.config.reports_transactions.then(Box::default);
         let client = TxClient { request: id, began: ctx.now, waited: ctx.waited, recorder };
         let charge = Charge::of(&call.request);
+        // `queue` starts the run, makes it wait for room in the quota, or refuses it.
         self.admit(ctx, gateway, Run { call, client, trace: ctx.trace, charge });
     }
 
@@ -207,7 +223,8 @@ impl Transactions {
         };
         self.jobs.insert(self.last_job, job);
         self.process_outputs(ctx, gateway, self.last_job);
-        // Sessions open during the reads. They are requested second, because a read waits for earlier entries.
+        // The sessions open while the keys are read. They are requested after the reads, because opening one takes a log
+        // entry, and a read that arrived behind that entry would wait for it.
         gateway.open_sessions(ctx, &sessions);
     }
 
@@ -221,6 +238,7 @@ impl Transactions {
         result: OperationResult,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
+        // Start times come from a logical clock, which catches up with the latest time that the partition has seen.
         if let Some(evaluated) = applied(&result).and_then(CommandResult::evaluated) {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
@@ -253,6 +271,7 @@ impl Transactions {
         }
     }
 
+    /// Carries out all that a job's coordinator asks for, and removes the job once it is done.
     fn process_outputs(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
         while let Some(job) = self.jobs.get_mut(&id) {
             let Some(output) = job.coordinator.poll_output() else {
@@ -285,6 +304,7 @@ impl Transactions {
         ctx.trace = None;
     }
 
+    /// Hands one operation of a job to the gateway, unless invariant 3 forbids it.
     fn submit(
         &mut self,
         ctx: &mut Context,
@@ -294,8 +314,9 @@ impl Transactions {
         mut operation: GatewayOp,
     ) {
         if let GatewayOp::FinishTx { is_deferrable, .. } = &mut operation {
-            // A leader may keep this release of locks back until its next entry. The job keeps its share of the quota for that
-            // long, which must not make another call wait.
+            // `FinishTx` releases the locks. If it is deferrable, the leader may delay it until it has another entry to
+            // replicate. The job keeps its charge for that long, so this is allowed only while half of the quota and of the
+            // jobs are free.
             *is_deferrable &=
                 self.quota.is_half_free(ctx) && 2 * self.jobs.len() <= ctx.config.transactions_max;
         }
@@ -304,7 +325,8 @@ impl Transactions {
         if self.stalled_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {
             return job.coordinator.fail(Failure::Stalled);
         }
-        // Without locks, a slow transfer blocks nobody, and no leader would abort it.
+        // A *transfer* is an operation that is slow because of its size, and progress has to be reported while it lasts.
+        // Without locks that is needless: the job blocks no other, and no leader would abort it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
         let op_id = gateway.begin(ctx, Waiter::Coordinator(id, op_index), partition, operation);
         if is_transfer {
@@ -316,7 +338,8 @@ impl Transactions {
         }
     }
 
-    /// Gives a job its id once all of its sessions are open, so that it takes no lock while a partition is unavailable.
+    /// Gives a job the transaction id that its locks will carry. It waits until all its sessions are open, so that it takes no
+    /// lock while a partition is unavailable.
     fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
         let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&id) else { return };
         let waited = ctx.now.since(client.began);
@@ -339,6 +362,7 @@ impl Transactions {
         self.wakeups.insert((at, self.last_wakeup), wakeup);
     }
 
+    /// Answers the job's client, unless that has been done, and files the call's report.
     fn reply(&mut self, ctx: &mut Context, gateway: &Gateway, id: u64, reply: Reply) {
         let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&id) else { return };
         let Some(TxClient { request, began, recorder, .. }) = client.take() else { return };
@@ -348,7 +372,8 @@ impl Transactions {
             let call = &coordinator.call().request;
             self.reports.extend(recorder.report(began, ctx.now, call, coordinator.log(), &reply));
         }
-        // An open transaction keeps the keys that it has reserved (`reservations`), because its commit is still to come.
+        // After a conflict, a transaction *reserves* its keys: younger writers queue behind it (`reservations`). It keeps them
+        // while it is open, because its commit is still to come.
         if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {
             reservations::release(ctx, gateway, &coordinator.call().request, coordinator.call().turn);
         }
@@ -373,7 +398,7 @@ impl Transactions {
         }
     }
 
-    /// Passes the call on to its next run, which needs no admission.
+    /// Passes the call on to its next run, which starts at `at` without waiting for room in the quota.
     fn schedule_run(&mut self, ctx: &mut Context, id: u64, at: Time, new_conflicts: u32) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let Some(client) = job.client.take() else { return };
@@ -425,11 +450,11 @@ impl TxJob {
         self.client.as_mut()?.recorder.as_deref_mut()
     }
 
-    /// Whether it is about to decide a commit with an id, whose call arrived before this time. When the
-    /// transaction began does not matter, so a slow one still commits.
+    /// Whether this job is about to commit with a commit id, although its call may have arrived before a long stall (invariant
+    /// 3). Only this call's arrival counts, so a transaction whose earlier calls came before the stall still commits.
     fn may_have_outlived_its_id(&self, stalled_until: Time) -> bool {
         let request = &self.coordinator.call().request;
-        // The partition itself refuses such a repetition if it may have forgotten the id.
+        // The partition itself refuses a retry with a read point if it may have forgotten the id.
         let is_safe_when_late =
             request.is_retry && request.log.trailer.read_points.contains_key(&self.coordinator.decider());
         self.coordinator.is_deciding()
@@ -438,7 +463,8 @@ impl TxJob {
             && self.client.as_ref().is_some_and(|client| client.began <= stalled_until + client.waited)
     }
 
-    /// Raises its charge to cover large values of this size. Those of an earlier round are replaced by them.
+    /// Raises the job's charge before it reads large values of this size, and tells the coordinator whether there was room.
+    /// These values replace those of its earlier reads, so the sizes are not added up.
     fn reserve(&mut self, ctx: &mut Context, quota: &mut Quota, value_bytes: usize) {
         let mut result = Ok(());
         if value_bytes > self.value_bytes {

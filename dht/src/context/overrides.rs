@@ -1,15 +1,18 @@
 //! This node's knowledge of the placement overrides of all partitions.
 //!
-//! An *override* names the members that a partition should have instead of those that are computed from the member table.
+//! The members of a partition are normally computed from the list of nodes. An *override* names other members for one
+//! partition, so that the load balancer can move its replicas.
 //!
-//! An override is state of its partition's log. Leaders announce theirs periodically, so that every node finds and
-//! reports the right members. This copy is only a hint: a leader refreshes it from its replica before acting on it.
+//! An override is decided in its partition's log, so only that partition's replicas have it. Leaders announce theirs
+//! periodically, so that every node finds and reports the right members. The copy here is only a hint: a leader refreshes it
+//! from its replica before acting on it.
 
 use messages::balance::PlacementOverride;
 use ring::{NodeId, PartitionId, Time};
 use std::collections::BTreeMap;
 
-/// The latest known override of each partition that has one or recently had one, with the time of that news.
+/// The latest known override of each partition that has one or recently had one, with the time at which this node last heard
+/// it. An entry without members says that the override has ended.
 #[derive(Debug, Default)]
 pub(crate) struct Overrides {
     known: BTreeMap<PartitionId, (PlacementOverride, Time)>,
@@ -31,13 +34,14 @@ impl Overrides {
         self.known.values().map(|(known, _)| known)
     }
 
-    /// Records an announcement, unless a later one is known.
+    /// Records an announcement, unless one from a later index of the partition's log is known.
     pub(crate) fn on_announced(&mut self, now: Time, announced: PlacementOverride) {
         if self.known.get(&announced.partition).is_none_or(|(known, _)| known.index <= announced.index) {
             self.set(now, announced);
         }
     }
 
+    /// Records an override without comparing log indexes, as a leader does with that of its own replica.
     pub(crate) fn set(&mut self, now: Time, new: PlacementOverride) {
         self.version += u64::from(self.members(new.partition) != new.members);
         self.known.insert(new.partition, (new, now));

@@ -1,7 +1,9 @@
-//! Versions from the wall clock, where those of earlier histories are unknown.
+//! Tells from the wall clock at which version a partition continues, when its earlier versions are unknown.
 //!
-//! Clients keep versions and fencing tokens beyond the life of a ring. So where a partition's history may have lost its end,
-//! its versions continue from the wall clock, which is ahead of all that it has issued.
+//! A key's *version* is the index of the log entry that wrote it, plus an offset of its partition. Clients keep versions, and
+//! use them as fencing tokens, so none may be issued twice. But a new cluster (a *ring*) does not know the versions of its
+//! predecessor, and a recovered log may have lost its last entries. Such a partition continues at `clock_version` of the
+//! current time, which rises faster than any partition writes.
 //!
 //! Source: `docs/design/cuts.md`, "Versions".
 
@@ -14,22 +16,28 @@ use ring::{NodeRef, Time};
 use store::first_version::clock_version;
 
 impl Context {
-    /// The wall clock in milliseconds since the Unix epoch, if this ring takes versions from it.
+    /// The wall clock in milliseconds since the Unix epoch. `None` if this node was given no wall clock, or the ring has not
+    /// enabled versions from the clock.
     pub(crate) fn version_clock_ms(&self) -> Option<u64> {
         self.version_clock_ms_at(self.now)
     }
 
+    /// The same for a time of this node's monotonic clock, which counts microseconds.
     fn version_clock_ms_at(&self, time: Time) -> Option<u64> {
         let origin_ms = self.config.clock_origin_ms?;
         self.ring_has(Capability::ClockVersions).then(|| origin_ms.saturating_add(time.0 / 1000))
     }
 
-    /// The version that a log with these members must have reached, if `kvnode data recover` has repaired the directory of one.
+    /// The lowest version at which a new leader may continue a log with these members. `None` unless an operator has repaired
+    /// the data directory of one of them with `kvnode data recover`.
     ///
-    /// The log may then have lost its end, which was written before that member's present boot.
+    /// The repair may have dropped the end of the log. Those entries were written before the repaired member's present *boot*
+    /// (start of its process), so their versions are below the clock's version of any time since that boot.
     pub(crate) fn version_after_repair(&self, nodes: &[NodeRef]) -> Option<Index> {
-        // A repair skips `RECOVERY_BOOTS` boots, and the high bits of an incarnation are the member's boot count.
+        // The high bits of a member's gossiped incarnation count its boots. A repair adds `RECOVERY_BOOTS` (a thousand) to
+        // that count, so a count this high is taken as the sign of a repair.
         let is_repaired = |member: &&MemberInfo| member.incarnation >> BOOT_SHIFT >= RECOVERY_BOOTS;
+        // A time by which the member had booted. For another node, that is when it first answered this node's greeting.
         let booted_by = |member: &MemberInfo| match member.node.id {
             id if id == self.me.id => self.started_at,
             id => self.peers.verified_at(id).unwrap_or(self.now),

@@ -1,4 +1,9 @@
-//! Follows a transfer of leadership over long links, so that it costs a write at most one more round trip.
+//! Redirects a gateway's pending writes when a partition's leader hands over to another member.
+//!
+//! The *gateway* is the part of a node that sends its clients' operations to the partitions' leaders, and each transmission is
+//! an *attempt*. Between distant nodes, a write would lose much time if it waited for the old leader's rejection. With this
+//! redirection, a handover costs it at most one more round trip. Sending it twice is safe, because the partition applies each
+//! write only once.
 //!
 //! The *successor* is the member to which a partition's leader hands over. It queues the writes that reach it before it is
 //! elected (`replication::handover`).
@@ -9,10 +14,12 @@ use messages::link::SMALL_BYTES_MAX;
 use ring::{NodeRef, PartitionId};
 
 impl Gateway {
-    /// Sends a partition's small writes to the member that takes over, without waiting for the old leader to turn them away.
+    /// Handles the news that `successor` takes over a partition: caches it as the leader, and sends it the pending small
+    /// writes.
     pub(crate) fn on_successor(&mut self, ctx: &mut Context, id: PartitionId, successor: NodeRef) {
-        // The successor queues only small writes. A write is sent again only if its latest attempt went to another node and is
-        // unanswered. One that is backing off will find the new leader in the cache.
+        // The successor queues only small writes, and an operation is a write if it has an action. A write is sent again only
+        // if its latest attempt went to another node and is unanswered. One that is backing off will find the new leader in
+        // the cache.
         let is_misdirected = |pending: &&PendingOperation| {
             pending.partition == id
                 && pending.operation.action().is_some()

@@ -1,10 +1,17 @@
-//! One request of a watcher, from its arrival to its reply.
+//! The state of one long poll for changed keys, at the node that serves the watcher, from its arrival to its reply.
 //!
-//! A *position* has one log index for each partition. A *feed* is the gateway's one subscription for many watchers. A *report*
-//! is a node's answer for one part of a partition's log.
+//! A watcher sends one request after another, each with the *position* from the last reply: one log index for each partition.
+//! The node has one subscription for all its watchers, the *feed*, which polls the leaders from a position of its own and
+//! drives the methods here. A leader answers with *reports*, each with the events in one stretch of a partition's log.
 //!
-//! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of its feed, and the
-//! feed gives it the events. Where it is behind, it has a position of its own, and reads from there.
+//! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of its feed, and
+//! the feed gives it the events. Where it is behind, it has a position of its own, and sends its own *reads* from there. For
+//! example, a request arrives at `[7, 3]` while the feed is at `[7, 9]`. It is current in partition 0, and reads partition 1
+//! after entry 3.
+//!
+//! A watch can also send the keys that exist already, as a *listing*. A position's `progress` records such unfinished work,
+//! which a log index cannot express. Two special indexes are no log positions: `CURSOR_NOW` asks the leader for its current
+//! index, and `CURSOR_UNLISTED` means that the partition's listing has yet to begin.
 //!
 //! Invariant: its events are exactly those between the position with which it has arrived and the one that it has now.
 
@@ -30,11 +37,12 @@ pub(super) enum Goal {
     Changes,
     /// The current position. It is behind in the partitions whose leaders have yet to reply.
     Start,
-    /// Like `Start`, but it ends early, and names the partitions whose leaders have not replied.
+    /// Only which leaders are unreachable. It runs like `Start`, but ends early, and names the partitions without a reply.
     Probe,
 }
 
-/// A leader has said that it cannot continue a position. Another replica, or a later leader, may still do so.
+/// A leader has said that it cannot continue from the request's position, for example because it has forgotten the changes
+/// after it. Another replica, or a later leader, may still do so, so the feed waits a while before it reports the loss.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Doubt {
     pub(super) leader: NodeId,
@@ -44,30 +52,39 @@ pub(super) struct Doubt {
 /// A request that waits for changes.
 #[derive(Debug)]
 pub(super) struct Waiting {
+    // What the watcher has asked for.
     pub(super) id: RequestId,
     pub(super) goal: Goal,
     pub(super) began: Time,
     pub(super) prefixes: Vec<Key>,
-    /// The partitions that the watcher follows.
+    /// The numbers of the partitions that the watcher follows, which may be only a part of all.
     pub(super) share: Range<usize>,
     pub(super) events_max: usize,
+
+    // How far it has come in each partition.
     /// It is up to date only for the partitions in which the request is behind.
     pub(super) position: WatchPosition,
     pub(super) behind: BTreeSet<PartitionId>,
     pub(super) doubts: BTreeMap<PartitionId, Doubt>,
+
+    // Its own reads, for the partitions in which it is behind.
     /// The nodes that have yet to answer one of its reads.
     pub(super) reading: BTreeSet<NodeId>,
     /// The nodes whose last reply had nothing for it, each with the time of its next read.
     pub(super) paused: BTreeMap<NodeId, Time>,
+
+    // The reply so far.
     pub(super) events: Vec<(PartitionId, WatchEvent)>,
+    /// The size of `events`.
     bytes: usize,
-    /// Whether it has events, or a listing has moved on.
+    /// Whether the reply is worth sending: it has events, or unfinished work such as a listing has advanced.
     pub(super) has_news: bool,
+    /// A lower bound for the age of the oldest change that its reads have left unread.
     pub(super) lag: Duration,
 }
 
 impl Waiting {
-    /// A request that is behind in no partition yet.
+    /// A request that is behind in no partition yet. `count` is the number of partitions.
     pub(super) fn new(id: RequestId, watch: KeyWatch, ring: RingId, count: usize, now: Time) -> Waiting {
         let share = watch.share.range(count);
         let goal = match watch.position {
@@ -106,15 +123,15 @@ impl Waiting {
 
     /// Finds the partitions in which a new request is behind its feed's position. It is current only if it wants changes, is
     /// exactly at that position, and has no unfinished work there, such as a listing.
-    pub(super) fn find_behind(&mut self, shared: &[Index]) {
+    pub(super) fn find_behind(&mut self, feed_indexes: &[Index]) {
         let WatchPosition { indexes, progress, .. } = &self.position;
         let (share, wants_changes) = (self.share.clone(), self.goal == Goal::Changes);
         // Most watchers return with the position that they have just got.
-        if wants_changes && progress.is_empty() && indexes[share.clone()] == shared[share.clone()] {
+        if wants_changes && progress.is_empty() && indexes[share.clone()] == feed_indexes[share.clone()] {
             return;
         }
         for partition in (0..).map(PartitionId).take(share.end).skip(share.start) {
-            let is_elsewhere = indexes[partition.index()] != shared[partition.index()];
+            let is_elsewhere = indexes[partition.index()] != feed_indexes[partition.index()];
             if !wants_changes || is_elsewhere || progress.contains_key(&partition) {
                 self.behind.insert(partition);
             }
@@ -122,7 +139,7 @@ impl Waiting {
     }
 
     /// Completes `position` for the reply, with its feed's position wherever the request is current.
-    pub(super) fn complete_position(&mut self, shared: &[Index]) {
+    pub(super) fn complete_position(&mut self, feed_indexes: &[Index]) {
         if self.goal != Goal::Changes {
             // Its position has come from the leaders.
             return;
@@ -130,13 +147,13 @@ impl Waiting {
         let (indexes, share) = (&mut self.position.indexes, self.share.clone());
         let own: Vec<(PartitionId, Index)> =
             self.behind.iter().map(|partition| (*partition, indexes[partition.index()])).collect();
-        indexes[share.clone()].copy_from_slice(&shared[share]);
+        indexes[share.clone()].copy_from_slice(&feed_indexes[share]);
         for (partition, index) in own {
             indexes[partition.index()] = index;
         }
     }
 
-    /// Makes it read a partition by itself, after this entry.
+    /// Detaches the request from its feed in one partition, where it goes on with reads of its own after the entry `index`.
     pub(super) fn fall_behind(&mut self, partition: PartitionId, index: Index) {
         self.position.indexes[partition.index()] = index;
         self.behind.insert(partition);
@@ -158,6 +175,7 @@ impl Waiting {
             || self.events.len() + events.len() <= self.events_max && self.bytes + bytes <= REPLY_BYTES_MAX
     }
 
+    /// Adds events to the reply.
     pub(super) fn take(&mut self, partition: PartitionId, events: &[&WatchEvent]) {
         for event in events {
             self.bytes += event.size_bytes();
@@ -166,7 +184,8 @@ impl Waiting {
         }
     }
 
-    /// Takes a report that answers one of its own reads. Returns whether its position has moved, or why the sender cannot move it.
+    /// Handles a report that answers one of the request's own reads. Returns whether its position has moved, or why the sender
+    /// cannot continue from that position.
     pub(super) fn on_report(&mut self, read: &Read, report: &WatchReport) -> Result<bool, PositionLoss> {
         let partition = report.partition;
         let Some(&index) = self.position.indexes.get(partition.index()) else { return Ok(false) };
@@ -189,6 +208,7 @@ impl Waiting {
         let has_moved = report.up_to != index || report.progress.as_deref() != progress || !events.is_empty();
         // A request without events takes a report of any size, since its sender has kept to the limits as far as it could.
         let fits = self.events.is_empty() || self.has_room(&events);
+        // `CURSOR_NOW` as the report's end is no log index, so it cannot become the position.
         if !has_moved || report.up_to == CURSOR_NOW || !fits {
             return Ok(false);
         }

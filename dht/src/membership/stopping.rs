@@ -1,11 +1,14 @@
-//! Decides when a node that has had its stop signal may exit.
+//! Decides when a node that has had its stop signal may exit. The signal arrives as a request (`begin`), a timer checks the
+//! conditions, and the reply to the request lets the process end. Meanwhile, the node *hands over* its work to the others.
 //!
 //! A partition *needs* this node if the members that go on voting are too few for a quorum. Other nodes *relieve* it by taking
-//! over its part in that quorum (`outlook`). A node *gives up* when it exits before its handover is complete (`turns`).
+//! over its part in that quorum. The `Outlook` computes both, from gossip and from a `Survey` that asks the other members
+//! which replicas they really have. A node *gives up* when it exits before its handover is complete (`turns`).
 //!
-//! A memory-only node leaves its ring. A durable node stays a member, and hands over only its leadership. But if a partition
-//! needs it, it gossips that it is leaving, so that absent members and then this node are replaced. A ring can therefore be
-//! scaled down by stopping nodes.
+//! A *memory-only* node has no disk, so it hands over all its replicas and leaves the cluster (the *ring*), which `Leaving`
+//! carries out. A *durable* node stays a member, and hands over only its leadership. But if a partition needs it, it gossips
+//! that it is leaving, so that absent members and then this node are replaced. A ring can therefore be scaled down by stopping
+//! nodes.
 //!
 //! For example, A and B of the partition {A, B, C} get their signals while C is paused, and D has no replica of it. C and D
 //! have announced no stop, so both nodes wait. When C resumes, the partition replaces A with D. Then C and D are a quorum,
@@ -40,8 +43,8 @@ use survey::Survey;
 
 /// Each check visits all replicas, and the handover needs the CPU.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
-/// How long a node goes on with its handover if no partition needs it. The process needs the rest of ten seconds for its
-/// clients and its last messages.
+/// How long a node goes on with its handover if no partition needs it. Such a stop should take at most ten seconds, and the
+/// process needs the rest for its clients and its last messages.
 const PATIENCE: Duration = Duration::from_secs(8);
 
 /// The state of a graceful stop.
@@ -60,6 +63,7 @@ pub(crate) struct Stopping {
 }
 
 impl Stopping {
+    /// Handles a stop request. A node that is no member of a ring may exit at once.
     pub(crate) fn begin(&mut self, ctx: &mut Context, leaving: &mut Leaving, id: RequestId) {
         // A memory-only node loses its replicas when it exits, so it has to leave the ring.
         if !ctx.me.id.is_durable() {
@@ -69,7 +73,8 @@ impl Stopping {
             return ctx.reply(id, Reply::Stopped(StopReport::default()));
         }
         if ctx.me.id.is_durable() && !ctx.peers.is_stopping {
-            // The new revision makes this node greet every member, which announces the stop.
+            // `revision` counts the changes to what this node announces. Raising it makes the node tell every member of the
+            // stop.
             ctx.peers.is_stopping = true;
             ctx.peers.revision += 1;
             ctx.recheck_placement();
@@ -81,7 +86,8 @@ impl Stopping {
         self.next_check = Some(ctx.now);
     }
 
-    /// Handles the reply to a freshness check, which may belong to this stop's survey.
+    /// Passes a member's list of its replicas to the survey, which borrows the messages of the *freshness check* for stale
+    /// reads.
     pub(crate) fn on_check_reply(
         &mut self,
         from: NodeId,
@@ -118,7 +124,7 @@ impl Stopping {
             return;
         };
         if !ctx.is_disk_stalled() {
-            // The next start then has less to catch up on.
+            // This syncs the disk before the reply goes out, so that the next start has less to catch up on.
             ctx.barrier();
         }
         self.next_check = None;
@@ -128,7 +134,8 @@ impl Stopping {
         }
     }
 
-    /// Makes a memory-only node give up its handover when that is due. Returns why it has left, once it has.
+    /// Makes a memory-only node give up its handover when that is due. Returns why it has left, once it has. `must_stay` means
+    /// that a partition needs it.
     fn check_memory_only(
         &mut self,
         ctx: &mut Context,
@@ -138,6 +145,7 @@ impl Stopping {
         leaving: &mut Leaving,
     ) -> Option<StopReason> {
         let elapsed = ctx.now.since(self.signal_at);
+        // From this time after the signal, shortly before `stop_timeout`, even needed nodes give up in turn (invariant 4).
         let turns_begin = turns::start_after_signal(ctx);
         if ctx.phase == Phase::Left {
             // `Leaving` has completed the leave since the last check.
@@ -145,10 +153,12 @@ impl Stopping {
             self.gave_up = Some(StopReason::Interrupted);
             leaving.leave_now(ctx, replicas);
         } else if replicas.iter().any(|p| outlook.awaits_salvage(ctx, p)) {
-            // A forced recovery makes this node the only member, and the handover then continues.
+            // A partition has lost its quorum for good, and its data would end with the stopping nodes. So this node waits for
+            // an operator's forced recovery (a *salvage*), which makes it the only member. The handover then continues.
         } else if must_stay {
             let is_late = elapsed >= turns_begin;
-            // Waiting for room would only risk a kill, after which no partition could drop this node.
+            // No other node has room for the replicas. Waiting would only risk that the process is killed before it announces
+            // its end, after which no partition could drop this node.
             let is_stuck = elapsed >= PATIENCE && outlook.lacks_only_room(ctx, &self.survey, replicas);
             if (is_late || is_stuck) && turns::is_own_turn(ctx, replicas, outlook) {
                 let reason = if is_late { StopReason::TimedOut } else { StopReason::NotNeeded };
@@ -182,7 +192,8 @@ impl Stopping {
             ctx.members.update_me(ctx.now, |m| m.state = MemberState::Leaving);
             ctx.refresh_placement();
         }
-        // A stopping node does not vote reliably, so such a quorum consists of other members.
+        // A stopping node does not count as voting `Reliably`, so such a quorum consists of others, which can take over the
+        // lead.
         let has_successor = |p: &Partition| ctx.has_quorum(&p.log, Vote::Reliably);
         if must_stay || replicas.iter().any(|p| p.log.is_leader() && has_successor(p)) {
             self.drained_at = None;

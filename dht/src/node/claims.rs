@@ -1,7 +1,9 @@
-//! Tells the ring which partitions this node leads.
+//! Tells the cluster which partitions this node leads, so that any node can judge whether all have a leader and enough
+//! replicas.
 //!
-//! A *claim* is a node's gossiped statement that it leads a partition, with that partition's members. The same record says
-//! whether the node has dropped an index for lack of memory.
+//! A *claim* is a node's gossiped statement that it leads a partition, with that partition's members. The claims are in the
+//! `leadership` record of the node's entry in the member table. Two flags travel with them: whether the node is restoring lost
+//! replicas after an empty start, and whether it has dropped a secondary index for lack of memory.
 
 use super::DhtNode;
 use crate::rebalance::room::FillStage;
@@ -12,7 +14,8 @@ use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The least time between two updates. It is shorter than that of the load, because readiness and `status` wait for claims.
+/// The least time between two updates. It is shorter than the second between two reports of the load, because the readiness
+/// check and `kvnode status` wait for claims.
 const CLAIMS_INTERVAL: Duration = Duration::from_millis(200);
 
 impl DhtNode {
@@ -23,6 +26,7 @@ impl DhtNode {
             return;
         }
         self.next_claims = self.ctx.now + CLAIMS_INTERVAL;
+        // This decides whether the node is restoring replicas (`filling`), which the claims report.
         self.update_room();
         let claims = self.claims();
         let lacks_index = self.finds.has_dropped_index();
@@ -36,7 +40,8 @@ impl DhtNode {
         });
     }
 
-    /// The partitions that this node serves as leader, with their members.
+    /// The partitions that this node serves as leader. Those with the same members are grouped, so that each list is sent
+    /// once.
     fn claims(&self) -> Claims {
         let mut led: BTreeMap<Vec<NodeId>, Vec<PartitionId>> = BTreeMap::new();
         for p in self.replicas.iter().filter(|p| p.log.is_serving() && !p.is_stopped) {

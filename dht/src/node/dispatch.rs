@@ -1,7 +1,15 @@
-//! Dispatches peer messages to the node's components, and drains the queues between those components.
+//! Connects the components of a node, which are the fields of `DhtNode`. It has four parts:
 //!
-//! Components queue their results and notices for each other, and `drain_queues` delivers them. A node is *proved dead* if it
-//! can never vote again, which a timeout alone never shows. The glossary in `docs/design/protocol.md` has the other terms.
+//! 1. `dispatch` passes each message from a peer to the component that handles it.
+//! 2. `drain_queues` runs after each input, and delivers the results and notices that components have queued for each other.
+//! 3. `on_member_event` and `on_death_verdict` tell the components that another node has come up, failed or left.
+//! 4. `periodic_maintenance` does the work that is due once a second.
+//!
+//! The *ring* is the cluster, and the *member table* is the gossiped list of its nodes. `replicas` are this node's copies of
+//! partitions. `gateway` sends the operations of this node's clients to the partitions' leaders, and each transmission is an
+//! *attempt*. A *durable* node keeps its id and its data on disk, while a *memory-only* node returns from a restart with a new
+//! id. A node is *proved dead* if it can never vote again, which a timeout alone never shows, but another process at its
+//! address can. The glossary in `docs/design/protocol.md` has the other terms.
 
 use super::DhtNode;
 use super::monitor::Figures;
@@ -39,6 +47,7 @@ const DRAIN_STEPS_MAX: usize = 8192;
 const LOAD_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl DhtNode {
+    /// Passes a message from a peer, or from this node itself, to its component.
     #[allow(clippy::too_many_lines, reason = "it has one arm per message")]
     pub(super) fn dispatch(&mut self, from: NodeRef, message: Message) {
         let ctx = &mut self.ctx;
@@ -55,6 +64,8 @@ impl DhtNode {
                     self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
                 }
             }
+            // Each later form of the acceptance carries more of the ring's settings. Those that are missing get their
+            // defaults.
             Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, JoinTerms::default()),
             Message::JoinAcceptedAtLevel(grant, feature_level, founder_profiles) => self.on_join_accepted(
                 from,
@@ -93,6 +104,7 @@ impl DhtNode {
             Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
                 relay::forward(ctx, from, origin, to, messages)
             }
+            // This node is the destination, and handles the messages as if `origin` had sent them directly.
             Message::Relay { origin, messages, .. } => {
                 if origin.id != ctx.me.id {
                     ctx.members.record_detour(ctx.now, origin.id, from.id);
@@ -107,6 +119,7 @@ impl DhtNode {
                 self.joining.on_rejoin_probe(ctx, &mut self.replicas, from, &info, members);
             }
             Message::RejoinDenied(info) => self.joining.on_rejoin_denied(ctx, &self.replicas, from, &info),
+            // An operator has discarded this ring in favour of `other`.
             Message::Dissolve { ring, other, at } => {
                 if ctx.ring == Some(ring) && ring != other {
                     leaving::dissolve_ring(ctx, ring, other, at);
@@ -119,6 +132,7 @@ impl DhtNode {
                 }
             }
             Message::Chord(message) => self.routing.on_message(ctx, from, message),
+            // The sender wants to know which node listens at this address, for a proof of death.
             Message::IdentityProbe { nonce } => ctx.send(from, Message::IdentityReply { nonce }),
             Message::IdentityReply { nonce } => {
                 let verdict = self.death_proofs.on_identity_reply(ctx, from, nonce);
@@ -131,11 +145,14 @@ impl DhtNode {
                 }
             }
             Message::TxProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
+            // A transaction no longer needs the keys that it had reserved after a conflict.
             Message::EndTurn { started_us, partitions } => {
                 for (id, end) in partitions {
                     self.replicas.change(id, |p| p.end_turn(ctx, started_us, end));
                 }
             }
+            // A leader checks that it still leads, as in Raft's ReadIndex. The count rises whenever this node promises a
+            // ballot that supersedes one of that leader's.
             Message::LeadershipCheck { check_id } => {
                 let promise_count = ctx.process.promise_count(from.id);
                 ctx.send(from, Message::LeadershipCheckReply { check_id, promise_count });
@@ -177,6 +194,8 @@ impl DhtNode {
             }
             Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, (*reply).into()),
             Message::HistoryPollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
+            // A *sweep* reads a page of keys from many partitions at once. This one reads a client's snapshot whose *cut*, the
+            // frozen state of the partitions, is not open here. So the reply covers no partition.
             Message::Sweep(request)
                 if request.query.snapshot.is_some_and(|id| !self.cuts.is_open(ctx, id)) =>
             {
@@ -193,6 +212,8 @@ impl DhtNode {
                 }
             }
             Message::Verify(message) => self.verifier.on_message(ctx, &mut self.replicas, from, *message),
+            // A *freshness check* asks how far this node's replicas have voted, so that the sender can tell whether its own
+            // are current. That bounds the age of *stale reads*, which ask no quorum.
             Message::FreshnessCheck { check_id } => {
                 freshness::on_check(ctx, &self.replicas, from, check_id, None)
             }
@@ -203,6 +224,7 @@ impl DhtNode {
                 self.freshness.on_match(&mut self.replicas, from.id, check_id)
             }
             Message::FreshnessCheckReply { check_id, votes_ends } => {
+                // A stopping node sends the same check, to learn which replicas the others have.
                 self.stopping.on_check_reply(from.id, check_id, &votes_ends);
                 freshness::on_check_reply(&mut self.replicas, from.id, check_id, &votes_ends);
             }
@@ -229,6 +251,7 @@ impl DhtNode {
             }
             Message::SnapshotAck { partition, transfer, chunks, installed_at } => {
                 let id = (partition, transfer);
+                // The transfer is complete, so the partition may be able to take the next step of its move.
                 if self.snapshot_sender.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at) {
                     self.replicas.close_dead_sessions(ctx, partition);
                     self.rebalancer.enqueue(ctx, partition);
@@ -269,12 +292,15 @@ impl DhtNode {
         }
     }
 
+    /// Enters the ring that has admitted this node, and drops what is left of an earlier one.
     fn on_join_accepted(&mut self, from: NodeRef, grant: JoinGrant, terms: JoinTerms) {
         if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, terms) {
             self.forget_ring();
         }
     }
 
+    /// Handles a *greeting*, in which two members exchange their releases and the nodes that were removed. This node may learn
+    /// from it that it has to stop.
     fn on_greeting(&mut self, from: NodeRef, greeting: Greeting) {
         if self.ctx.ring.is_none() || self.ctx.phase == Phase::Left {
             return;
@@ -283,7 +309,8 @@ impl DhtNode {
         if self.ctx.phase == Phase::Left {
             self.end_ring();
         } else if self.greetings.next_timeout().is_none() && !self.ctx.peers.is_up_to_date(from.id) {
-            // The rest of this exchange may be lost.
+            // The peer has not acknowledged this node's latest state. The rest of the exchange may be lost, so it gets a
+            // timer.
             self.greetings.schedule(&self.ctx, self.ctx.config.rejoin_probe_interval);
         }
     }
@@ -310,7 +337,8 @@ impl DhtNode {
         self.subscriber.forget_ring(&mut self.ctx);
     }
 
-    /// Passes queued items between components until the queues are empty or the budget is used up.
+    /// Passes queued items between components until the queues are empty or the budget is used up. Then lets the components
+    /// react once to all changes of the member table and of the placement of partitions.
     pub(super) fn drain_queues(&mut self) {
         for _ in 0..DRAIN_STEPS_MAX {
             self.ctx.trace = None;
@@ -326,7 +354,8 @@ impl DhtNode {
 
     /// Handles the most urgent queued item. Returns false if there is none.
     ///
-    /// Inlined into the loop, all handlers would be prepared before it, although most inputs queue nothing.
+    /// It is not inlined, because the loop would then set up all handlers before it starts, although most inputs queue
+    /// nothing.
     #[inline(never)]
     fn handle_queued_item(&mut self) -> bool {
         if let Some((message, trace)) = self.ctx.loopback.pop_front() {
@@ -351,6 +380,7 @@ impl DhtNode {
         true
     }
 
+    /// Passes the final result of one of the gateway's operations to the client or component that has started it.
     pub(super) fn on_operation_done(&mut self, waiter: Waiter, result: OperationResult) {
         let ctx = &mut self.ctx;
         match waiter {
@@ -391,10 +421,12 @@ impl DhtNode {
                 self.stale_reads.on_linearizable(node, read, result);
             }
             Waiter::DecisionAck(ack) => self.gateway.on_decisions_acknowledged(ctx, &ack, &result),
+            // These are the gateway's own operations, for which no other component waits.
             Waiter::Session(_) | Waiter::Ack => {}
         }
     }
 
+    /// Passes on what a local replica has to tell other components.
     pub(super) fn on_partition_notice(&mut self, notice: PartitionNotice) {
         let ctx = &mut self.ctx;
         match notice {
@@ -414,6 +446,7 @@ impl DhtNode {
         }
     }
 
+    /// Acts on the result of a probe that has asked which node listens at a member's address.
     pub(super) fn on_death_verdict(&mut self, verdict: DeathVerdict) {
         let ctx = &mut self.ctx;
         match verdict {
@@ -465,6 +498,7 @@ impl DhtNode {
                     self.check_predecessors(node);
                 }
             }
+            // A member that was suspected, was dead or had left is back.
             MemberEvent::Refuted(id) => {
                 self.report_member(id, Event::MemberUp);
                 self.on_member_reachable(id);
@@ -510,10 +544,11 @@ impl DhtNode {
         self.greetings.schedule(ctx, Duration::ZERO);
         self.replicas.on_node_back(ctx);
         if ctx.peers.retired.contains(&id) {
-            // Stale gossip, after the member table has forgotten that it left.
+            // A *retired* node has left or was removed for good. Stale gossip has brought it back after the member table had
+            // forgotten it.
             ctx.members.retire(ctx.now, id);
         } else if id.is_durable() {
-            // The hash ring may not change, but leadership has to move back.
+            // An absent durable member may have kept its replicas, but its leaderships have to move back to it.
             ctx.recheck_placement();
         }
     }
@@ -557,7 +592,9 @@ impl DhtNode {
         self.replicas.close_all_dead_sessions(ctx);
     }
 
-    /// Gossips and balances this node's load, closes dead sessions, and bootstraps again if the empty ring was lost.
+    /// Gossips which partitions this node leads (its *claims*), on a timer of their own. Once a second, it also gives each
+    /// component its periodic turn, balances and gossips the load, and founds a new ring if the replicas of an empty one were
+    /// lost.
     pub(super) fn periodic_maintenance(&mut self) {
         self.maintain_claims();
         if self.ctx.now < self.next_load_report || !matches!(self.ctx.phase, Phase::Member | Phase::Leaving) {
@@ -583,20 +620,23 @@ impl DhtNode {
         }
     }
 
-    /// Closes the client sessions of gateways that are gone, and doubts this node's own after an outage.
+    /// Looks after client sessions, in which a partition remembers a gateway's writes so that it applies a retry only once.
+    ///
+    /// As a leader, this node closes the sessions of members that are *gone*: dead for so long (`GONE_AFTER`) that they are
+    /// not expected back. As a gateway, it has its own sessions checked if other leaders may have taken it for gone.
     fn maintain_sessions(&mut self) {
         let ctx = &mut self.ctx;
         let gone_now = ctx.members.iter().filter(|m| ctx.member(m.info.node.id).is_gone()).count();
         let gone_before = core::mem::replace(&mut self.members_gone, gone_now);
         let has_member_returned = gone_now < gone_before;
         self.gateway.doubt_sessions_after_outage(ctx, has_member_returned);
-        // A session may be opened after its gateway has restarted, by an entry that was still undecided.
-        // Leadership may also pass from a node that does not know of a death yet to one that has swept already.
-        let is_sweep_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
-        if is_sweep_due {
+        // Closing them once, when a member goes, is not enough. An entry that was still undecided may open a session later,
+        // and leadership may pass from a node that does not know of the death yet to one that has closed its sessions already.
+        let is_recheck_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
+        if is_recheck_due {
             self.sessions_swept_at = ctx.now;
         }
-        if gone_now > gone_before || is_sweep_due {
+        if gone_now > gone_before || is_recheck_due {
             self.replicas.close_all_dead_sessions(ctx);
         }
     }
@@ -616,6 +656,7 @@ impl DhtNode {
         let scheduling_delay_ms = self.monitor.scheduling_delay_ms(ctx.now);
         let packet_bytes_max = self.monitor.packet_bytes_max(ctx);
 
+        // The replicas of these partitions differ, and an operator has yet to choose one, so the balancer leaves them.
         let disputed = self.verifier.alarms.disputed();
         self.balancer.maintain(
             ctx,
@@ -644,15 +685,15 @@ impl DhtNode {
     }
 }
 
-/// Whether the reply to a client says that its write was applied. A gateway without a replica learns only from this that its
-/// ring has data.
+/// Whether the reply to a client says that its write was applied. A node without replicas learns only from this that its ring
+/// has data, and so must not be founded again if its replicas are lost.
 fn is_acknowledged_write(result: &OperationResult) -> bool {
     let OperationResult::Answered(AttemptResult::Applied(answer)) = result else { return false };
     matches!(answer, CommandResult::Done { .. })
         || matches!(answer, CommandResult::Edited(edited) if edited.is_ok())
 }
 
-/// Converts the result of a read-only transaction into the reply to an edit.
+/// Converts the result of an *edit*, a request to change a collection, that has only read and so has run as a query.
 fn edit_reply(result: OperationResult) -> Reply {
     let OperationResult::Answered(AttemptResult::Queried(queried)) = result else {
         return client_reply(result);

@@ -1,15 +1,18 @@
-//! What a node waits for after its start, so that a rolling restart loses no data.
+//! Counts the replicas that a node still waits for after its start. It reports itself as ready only when there are none, so
+//! that a rolling restart does not stop the next node while data has too few copies. Also decides when the node may use its
+//! *reserve*, the part of its memory that it normally keeps free of new replicas.
 //!
-//! A node is *filling* from an empty start until it first has no replica to wait for, and is *filled* from then on. The *target
-//! placement* names the nodes that should hold each partition. A *claim* is a leader's gossiped list of a partition's members.
-//! Without a claim or a local replica, the members are only *presumed* to be the targets (see `configurations`).
+//! A node is *filling* from an empty start until it first has no replica to wait for, and is *filled* from then on. The
+//! *target placement* names the nodes that should hold each partition. It is computed by hashing, unless the load balancer has
+//! set an *override*. A *claim* is a leader's gossiped list of the members that a partition really has. Without a claim or a
+//! local replica, the members are only *presumed* to be the targets (see `configurations`).
 //!
-//! A memory-only node returns with a new id, and so with another placement. Some replicas of its former process come back to
+//! A node without a disk (*memory-only*) returns with a new id, and so with another placement. Some of its replicas come back to
 //! it, and the rest go to other members. It cannot tell which those were, so it waits for all under-replicated partitions.
 //! So does a durable node with an empty directory, which may have taken the place of any absent member.
 //!
 //! Invariants:
-//! 1. Until a node is filled, lack of room does not excuse the replica of an under-replicated partition.
+//! 1. A filling node waits for an under-replicated partition even if it has refused the replica for lack of room.
 //! 2. A partition counts as under-replicated unless there is evidence that it is not.
 
 use super::configurations::{Configuration, has_all_claims, live_claims};
@@ -23,11 +26,11 @@ use std::collections::BTreeSet;
 /// The replicas that a node lacks.
 #[derive(Debug, Default)]
 pub(super) struct MissingReplicas {
-    /// The partitions that it waits for.
+    /// The number of partitions that it waits for.
     pub(super) awaited: usize,
-    /// The replicas that it has no room for.
+    /// The number of its target replicas that it has refused for lack of room.
     pub(super) refused: usize,
-    /// The part of those that it waits for nevertheless.
+    /// How many of the refused replicas it waits for nevertheless (invariant 1).
     pub(super) awaited_without_room: usize,
     /// Whether one of the awaited partitions is known to be under-replicated.
     has_loss: bool,
@@ -41,7 +44,8 @@ struct Endangered {
     has_loss: bool,
 }
 
-/// Whether a node has started without the replicas that an earlier process may have held.
+/// Whether a node has started without the replicas that an earlier process may have held. `boot` counts the earlier starts
+/// with the same data directory, and a node of the kind `Gateway` never holds replicas.
 fn has_started_empty(ctx: &Context) -> bool {
     ctx.me.id.kind() != NodeKind::Gateway && ctx.boots.current().boot == 0
 }
@@ -74,16 +78,18 @@ impl DhtNode {
         ctx.partitions.all().filter(is_missing).filter(is_target).collect()
     }
 
-    /// `targets` are the partitions that this node should hold, and does not.
+    /// The partitions without a replica here that are under-replicated, or may be. `targets` are the partitions that this node
+    /// should hold, and does not.
     fn endangered(&self, targets: &BTreeSet<PartitionId>) -> Endangered {
         let ctx = &self.ctx;
-        // Of a leader whose claims are missing, this node knows only how many of its partitions lack a member.
+        // For a partition without a claim, this node knows only how many partitions each leader reports as lacking a member.
+        // If any does, it may be this one. And if the ring has no more nodes than copies, each partition needs this node.
         let is_any_short = ctx.hash_ring().len() <= ctx.copies()
             || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
         let is_quiet = |id| !ctx.member(id).is_responsive();
-        // A presumed partition is in doubt if no member claims it although all claims have arrived, or if this node has just
-        // joined and a silent member may turn out to have failed.
-        let expects_news = has_all_claims(ctx)
+        // Otherwise such a partition is in doubt in two cases. All claims have arrived and none names it, so it has no leader.
+        // Or this node has just joined, and a silent member may turn out to have failed.
+        let doubts_presumed = has_all_claims(ctx)
             || (self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_quiet(m.info.node.id)));
         let mut endangered = Endangered::default();
         // Beside durable members, a memory-only node can have held only the replicas that the placement leaves to it.
@@ -95,8 +101,9 @@ impl DhtNode {
             // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be (invariant 2).
             let is_lost = if c.is_presumed { is_any_short } else { is_short(ctx, &c, |m| m.is_running()) };
             let is_doubtful =
-                if c.is_presumed { expects_news } else { is_short(ctx, &c, |m| m.is_responsive()) };
+                if c.is_presumed { doubts_presumed } else { is_short(ctx, &c, |m| m.is_responsive()) };
             endangered.has_loss |= is_lost;
+            // `is_unclaimed` means that the partition has had no leader for longer than a failover takes.
             if is_lost || is_doubtful || c.is_unclaimed {
                 endangered.partitions.insert(c.partition);
             }
@@ -104,7 +111,7 @@ impl DhtNode {
         endangered
     }
 
-    /// The replicas that this node lacks. An impaired node takes none.
+    /// The replicas that this node lacks. A node whose disk is stalled, full or gone takes none, and so waits for none.
     pub(super) fn missing_replicas(&self) -> MissingReplicas {
         let ctx = &self.ctx;
         if ctx.ring.is_none()
@@ -125,7 +132,9 @@ impl DhtNode {
         }
     }
 
-    /// Advances this node's stage, and opens its memory reserve while it or another member restores replicas.
+    /// Advances this node's `FillStage`. It is `Restoring` once it knows that an awaited partition has lost a replica, and its
+    /// reserve is open for that long. Without durable nodes, the reserve is also open while another member is restoring,
+    /// because some of that member's former replicas may come here.
     pub(super) fn update_room(&mut self) {
         if self.is_filling() && self.ctx.member(self.ctx.me.id).takes_replicas() {
             let missing = self.missing_replicas();

@@ -1,8 +1,15 @@
-//! A find at a leader: after its leadership check, it reads keys in time slices until its page is full.
+//! Runs a *find* in one partition: a query for the keys in a range whose values match a filter. The result is one *page* of
+//! matches.
 //!
-//! A *find* is a query for the keys whose values match a filter. A *slice* is a bounded amount of work between the node's other
-//! inputs, counted in bytes. A find of plain keys may read at a *cut*, the pinned state of a client's snapshot. A *sweep* runs
-//! one find on all partitions, with one request to each node.
+//! A find reads either *plain keys*, which are spread over all partitions, or a *collection*, a named set of keys in one
+//! partition that can be read at an earlier revision. Plain keys can be read at a *cut*, the frozen (*pinned*) state of a
+//! client's snapshot. The *gateway* is the node that serves the client.
+//!
+//! Filtering can take long, so it is done in *slices*: bounded amounts of *work*, counted in bytes, between the node's other
+//! inputs. Once a quorum has confirmed the leader, `begin_find` queues the find, and each `continue_find` runs one slice. The
+//! first also chooses a secondary index if one helps. The find then reads only that index's *candidates*, and otherwise
+//! *scans* the whole range. A *sweep*, which runs one find on all partitions of a node, uses `choose_index` and `read_slice`
+//! directly.
 //!
 //! Invariants:
 //! 1. A page has every match from the start of its range up to its `next` key, and `next` is after that start.
@@ -26,24 +33,26 @@ use store::{CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
 
 /// A find replies after this time, however few matches it has, so that its gateway does not take it for lost.
 pub(crate) const TIME_MAX: Duration = Duration::from_millis(200);
-/// The finds that a node works on at once, and the memory that they may keep between their slices.
+/// The most finds that a node works on at once.
 const FINDS_MAX: usize = 1024;
+/// The memory that all of them together may keep between their slices.
 pub(crate) const HELD_BYTES_MAX: usize = 8 << 20;
 /// The upper limits of a page.
 const PAGE_KEYS_MAX: u64 = 10_000;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
 /// A find scans if its candidates would take this many slices to collect, or more.
 const CANDIDATE_SLICES_MAX: usize = 8;
-/// A value that takes this many slices to filter is left to the gateway, which has other threads for it.
+/// A value that would take more than this many slices to filter is only named in the page. The gateway reads it and filters it
+/// on another thread.
 const VALUE_SLICES_MAX: usize = 64;
-/// The work of stepping to a key, and of looking one up, in the unit of `store::records::work`.
+/// The work of stepping to the next key, and of looking one up, as the number of bytes that take as long to process.
 pub(crate) const STEP_WORK_BYTES: usize = 64;
 const LOOKUP_WORK_BYTES: usize = 512;
-/// A scan of plain keys runs at all nodes at once, so it delays every message of another operation. Its work is therefore
-/// multiplied by this factor.
+/// A scan of plain keys runs at all nodes at once, so it delays another operation at each of its hops. Its work therefore
+/// counts this many times, which makes its slices shorter.
 pub(crate) const PLAIN_SCAN_WEIGHT: usize = 4;
 
-/// A find whose leadership check has passed.
+/// A find between its slices.
 #[derive(Debug)]
 pub(crate) struct RunningFind {
     /// The cut at which it reads plain keys, if it is part of a snapshot.
@@ -68,7 +77,8 @@ struct UnreadCandidates {
     end: Option<Key>,
 }
 
-/// The terms that one filter's matches can have in each index. A sweep needs the same ones in every partition.
+/// A cache of the *terms* (encoded values of the indexed field) that one filter's matches can have in each index. `None` means
+/// that the index cannot serve the filter. A sweep needs the same terms in every partition.
 #[derive(Debug, Default)]
 pub(crate) struct FilterTerms(Vec<(Arc<IndexDefinition>, Option<Vec<TermRange>>)>);
 
@@ -175,7 +185,8 @@ impl RunningFind {
             self.page.keys_read += 1;
             let (value, filter) = (visited.value(), self.filter.as_deref());
             let work_bytes = value.zip(filter).map_or(0, |(value, filter)| filter.work_bytes(value));
-            // The gateway decides these: a value whose match would block the event loop, and a key whose transaction may have committed.
+            // Two kinds of keys go into the page unfiltered, for the gateway to read and filter: one whose value would block
+            // the event loop, and one that is locked by a transaction which may have committed a new value.
             let is_deferred =
                 work_bytes > value_work_max || matches!(&visited, Visited::Plain(s) if s.is_write_locked());
             *work_left = work_left.saturating_sub(step_work_bytes + if is_deferred { 0 } else { work_bytes });
@@ -185,9 +196,10 @@ impl RunningFind {
         }
     }
 
+    /// Adds a key to the page. An *unresolved* key comes without its value, and the gateway reads it separately.
     fn add(&mut self, mut item: CollectionItem, is_deferred: bool) {
         let value_bytes = item.value.as_ref().map_or(0, |value| to_u64(value.as_bytes().len()));
-        // The gateway reads a value by itself if it is larger than a whole page.
+        // A value that is larger than a whole page is left out too.
         let is_unresolved =
             is_deferred || self.query.include_values && value_bytes > self.query.budget.bytes_max;
         if is_unresolved || !self.query.include_values {
@@ -225,7 +237,8 @@ impl Partition {
         ctx.find_turns.push_back(self.id);
     }
 
-    /// Gives the find whose turn it is the work that is left in the slice. `compile` returns its filter and the work of that.
+    /// Runs the find at the front of the queue until `work_left` is used up, and then replies or queues it again. `compile`
+    /// returns the compiled filter and the work that compiling took.
     pub(crate) fn continue_find(
         &mut self,
         ctx: &mut Context,
@@ -233,6 +246,7 @@ impl Partition {
         compile: impl FnOnce(&Arc<FilterSource>) -> Option<(Arc<Filter>, usize)>,
     ) {
         let Some((caller, mut find)) = self.pending.finds.pop_front() else { return };
+        // Clients may not see a partition while a backup is restored into it.
         let mut is_servable = !self.records.is_restoring();
         // Compiling is work too, so it waits for the first slice.
         if let (Some(source), None) = (&find.query.filter, &find.filter) {
@@ -246,7 +260,8 @@ impl Partition {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
         let read = self.read_slice(ctx, &mut find, work_left);
-        // A find that exceeds its time or its share of the memory replies with a partial page, whose `next` key continues it.
+        // A find that exceeds its time or its equal share of the memory replies with a partial page, whose `next` key
+        // continues it. `find_turns` has the node's other finds, so the `+ 1` is this one.
         let may_continue = !find.is_full()
             && ctx.now.since(find.began) < TIME_MAX
             && find.held_bytes() * (ctx.find_turns.len() + 1) <= HELD_BYTES_MAX;
@@ -297,7 +312,8 @@ impl Partition {
         self.ttl(ctx, &item.key)
     }
 
-    /// Takes the candidates of the index that has the fewest, unless there are too many.
+    /// Gives the find the candidates of the index that has the fewest. If no index fits the filter, or there are too many
+    /// candidates, it leaves the find unchanged, so that it scans.
     pub(crate) fn choose_index(
         &self,
         ctx: &Context,
@@ -308,11 +324,12 @@ impl Partition {
         let Some(filter) = &find.filter else { return };
         let span = &find.query.span;
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
-        // While a deletion is deferred, the keys that have changed since the revision are not all known (invariant 2).
+        // A large deletion stores its tombstones later. Until then, the keys that have changed since the revision are not all
+        // known, so invariant 2 could not be kept.
         if collection.as_ref().is_some_and(|c| c.is_deleting() && find.page.revision < c.revision()) {
             return;
         }
-        // The index and the further candidates get half of the steps each.
+        // Half of the allowed work is for the keys that the index lists, and half for the unlisted ones below.
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
             let ranges = terms.of(filter, &index.definition)?;
@@ -324,7 +341,8 @@ impl Partition {
         // A complete list is better than one that was cut short.
         let best = usable.min_by_key(|(_, found)| (found.end.is_some(), found.keys.len()));
         let Some((index, Candidates { mut keys, end })) = best else { return };
-        // These are the further candidates of invariant 2. Taking one more than the limit shows that there are too many.
+        // These are the keys that the index may not list under the value being read (invariant 2). Taking one more than the
+        // limit shows that there are too many.
         let mut unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
             let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
             changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()

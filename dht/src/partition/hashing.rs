@@ -1,10 +1,14 @@
-//! Hashes or lists a slice of the records at the moment when they are at the log index that the leader has named.
+//! A replica's part in the comparison by which a leader finds damaged replicas (see `crate::verify`).
 //!
-//! The leader compares the replicas of its partition by their hashes (see `crate::verify`). A *slice* is a part of the records
-//! that begins at a cursor and is bounded in bytes, and a *round* numbers one request of the leader. A *listing* names the
-//! items of a slice, so that the leader can report which of them differ.
+//! The leader asks all members for the hash of one *slice*, a part of the records that begins at a cursor and is bounded in
+//! bytes. A *round* numbers one such request. If the hashes differ, it asks for a *listing*, which names the slice's items.
 //!
-//! Invariant: a replica remembers only the latest slice that it has hashed, so a result that rests on an earlier one has no effect.
+//! Writes go on meanwhile, so each request names a log index. For example, a request for index 12 reaches a replica that has
+//! applied 10. The replica notes it, and hashes the slice between applying 12 and 13. Had it applied 13 already, it would have
+//! no answer.
+//!
+//! Invariant: a replica remembers only the latest slice that it has hashed. It acts on the outcome of a comparison only if
+//! that names this slice's round, so an outdated order to discard the replica has no effect.
 
 use super::Partition;
 use messages::verify::StateSlice;
@@ -16,7 +20,8 @@ use store::digest::{Digest, Listing};
 /// The latest slice that a leader has asked this replica for.
 #[derive(Debug, Default)]
 pub(crate) struct Hashing {
-    /// The index at which it is to be hashed or listed. It is not in the box, because each applied entry reads it.
+    /// The log index at which the slice is to be hashed or listed. It is outside the box, because it is read for each applied
+    /// entry.
     due: Option<Index>,
     slice: Option<Box<RequestedSlice>>,
 }
@@ -65,7 +70,7 @@ impl Hashing {
         requested.result
     }
 
-    /// Where an interrupted comparison would continue.
+    /// Where an interrupted comparison would continue, so that this replica can finish it if it becomes the leader.
     pub(crate) fn next_cursor(&self) -> Option<Box<DigestCursor>> {
         let slice = self.slice.as_ref()?;
         match &slice.digest {

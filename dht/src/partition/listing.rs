@@ -1,4 +1,7 @@
-//! What one replica contributes to a listing of the ring's collections.
+//! What one replica contributes to a *listing*, the list of all collections in the cluster.
+//!
+//! A *collection* is a named set of keys that lives in one partition. For a listing, one node asks every node for the
+//! collections of the partitions that it leads (`admin::listing`), and each builds its reply with the functions here.
 
 use super::Partition;
 use super::query::summary;
@@ -9,13 +12,14 @@ use messages::collections::CollectionSummary;
 /// The most collections in one member's reply.
 pub(crate) const COLLECTIONS_MAX: usize = 50_000;
 
-/// Whether this node has led a partition so recently that its successor may have replied to a listing before it was elected.
+/// Whether this node has led a partition so recently that it still has to report its collections. The new leader may have
+/// replied to the same listing before it was elected, and the partition would then be in neither reply.
 pub(crate) fn has_just_led(ctx: &Context, replica: &Partition) -> bool {
     replica.led_until.is_some_and(|end| ctx.now.since(end) <= ctx.timeout(Timing::AdminReply))
 }
 
-/// The collections of a replica that are in use. It yields one more than `COLLECTIONS_MAX`, so that the caller can tell that
-/// its reply is incomplete.
+/// The clients' collections in a replica that have keys, leases or a quota. It yields up to one more than `COLLECTIONS_MAX`,
+/// so that the caller can tell that its reply is incomplete.
 pub(crate) fn summaries<'a>(
     ctx: &Context,
     replica: &'a Partition,

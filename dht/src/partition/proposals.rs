@@ -1,5 +1,13 @@
 //! The callers that wait for a leader's undecided proposals.
 //!
+//! A *proposal* is a log entry that this leader has appended and not yet applied. A node that needs such an entry sends an
+//! *attempt*, one transmission of its operation, and repeats it if no reply comes. An `AttemptCaller` says where the reply to
+//! one attempt goes. A `ProposalKey` identifies the operation, such as a write by its session and sequence number, so that a
+//! repeated attempt finds the first one's entry.
+//!
+//! For example, attempt 1 of a write `begin`s a proposal at index 7. Attempt 2 `join`s it instead of appending a second entry.
+//! When entry 7 is applied, `end` returns attempt 2, which gets the reply.
+//!
 //! Most partitions have at most one proposal at a time, so one is stored without allocating a tree.
 
 use super::{AttemptCaller, ProposalKey};
@@ -17,6 +25,7 @@ struct Proposal {
 
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
+    /// The one proposal that needs no allocation. It need not be the oldest.
     inline: Option<(ProposalKey, Proposal)>,
     others: BTreeMap<ProposalKey, Proposal>,
 }
@@ -65,10 +74,12 @@ impl Proposals {
         true
     }
 
-    /// Removes the proposal that the entry at `index` has answered, and returns its callers.
+    /// Removes the proposal with this key, because an entry with that key was applied at `index`. Returns the callers to
+    /// answer, or `None` if there is no such proposal or it has to go on waiting.
     ///
-    /// An election may have recovered an earlier entry of the same operation. Unless its result `is_final`, that entry says
-    /// nothing about the proposal, which can still be applied.
+    /// The applied entry may be an earlier copy of the operation, which an election has recovered from a former leader. That
+    /// copy answers the callers if its result `is_final`. If it had no effect instead, for example because it met a lock, the
+    /// proposal's own entry can still be applied, so the callers wait for that.
     #[inline]
     pub(super) fn end(&mut self, key: ProposalKey, index: Index, is_final: bool) -> Option<AttemptCallers> {
         if !is_final && self.get_mut(key)?.index > index {

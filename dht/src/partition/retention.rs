@@ -1,4 +1,5 @@
-//! How much of its log a replica retains for a member that is absent or lags.
+//! Limits the memory of a replica's log. The replica keeps applied entries, so that a member that is absent or lags can catch
+//! up from them. Once they are dropped, that member needs a *snapshot*, a copy of all the replica's data.
 //!
 //! Invariant: while memory allows it, a log is retained for as long as it is smaller than its replica. A member
 //! therefore gets a snapshot only if it has missed about as much as that snapshot holds.
@@ -14,7 +15,8 @@ const RETAINED_ENTRIES_MIN: u64 = 16;
 const RETAINED_BYTES_MIN: usize = 1 << 20;
 
 impl Partition {
-    /// The memory of the log, without this leader's proposals, which count as data.
+    /// The memory of the log. It leaves out the entries that this leader has proposed and not applied, which are counted with
+    /// the data.
     #[inline]
     pub(crate) fn log_bytes(&self) -> usize {
         self.log.retained_bytes().saturating_sub(self.proposed_bytes)
@@ -26,11 +28,12 @@ impl Partition {
         self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes())
     }
 
-    /// Truncates this log if all logs of the node together, as counted in `node`, are too large. A member that needs the
-    /// dropped entries gets a snapshot.
+    /// Drops the older half of this log if all logs of the node together, as counted in `node`, are too large. It runs after
+    /// each input to the replica, so the logs that grow are the ones that are cut.
     #[inline]
     pub(crate) fn limit_log(&mut self, config: &Config, node: &ReplicaUsage) {
         let is_cheaper = self.is_log_cheaper();
+        // While the log is cheaper than a snapshot, its usual limit on the number of entries is lifted.
         self.log.set_retains_all(is_cheaper);
         // Surplus logs, which are no cheaper to send than a snapshot, have a limit of their own.
         let is_over = node.log_bytes > config.log_bytes_max

@@ -1,8 +1,13 @@
-//! The work that a replica does in slices between its inputs, because it grows with the data.
+//! A replica's background work, which grows with the data and so is spread over many turns of the event loop. Also says which
+//! requests have to wait for that work, for the leader's admission control.
 //!
-//! A *slice* is a budget of steps, which keeps the event loop responsive. A replica is *settled* when no such work is left. For
-//! example, a large deletion in a collection takes effect at once, but its tombstones are stored in later slices. Until then,
-//! the collection `is_deleting`.
+//! One turn is a *slice*, and has a budget of *steps*. A replica is *settled* when none of this work is left:
+//!
+//! - The records store the tombstones of large deletions. Such a deletion in a *collection* (a named set of keys with
+//!   revisions and leases, as in etcd) takes effect at once, and the collection `is_deleting` until its tombstones are stored.
+//! - The secondary indexes read the keys that they lack.
+//! - The leader starts and removes the timers of leases and TTLs.
+//! - A *large watch* sends a watcher a revision with very many events.
 
 use super::Partition;
 use crate::context::Context;
@@ -10,7 +15,7 @@ use store::garbage::Garbage;
 use store::{Action, Key};
 
 impl Partition {
-    /// Whether [`Partition::settle`] has nothing to do.
+    /// Whether [`Partition::settle`] has nothing to do. A replica that has stopped after an internal error does no work.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         self.is_stopped
@@ -20,26 +25,34 @@ impl Partition {
                 && self.are_timers_settled()
     }
 
-    /// Works until the steps are used up. Timers and indexes leave some of them to the records.
+    /// Does one slice of work, and subtracts it from `steps`. Timers and indexes go first, but get only half of the steps, so
+    /// that they cannot starve the rest.
     pub(crate) fn settle(&mut self, ctx: &mut Context, steps: &mut usize) {
         let mut share = steps.div_ceil(2);
         *steps -= share;
         self.settle_timers(ctx, &mut share);
         self.indexes.settle(&self.records, &mut share);
         *steps += share;
+        // These collections may become settled below. Their histories may have grown too large meanwhile, so they are checked
+        // last.
         let watched = self.pending.large_watches.front().map(|watch| &watch.collection);
         let unsettled: Vec<Key> = self.records.collections().unsettled().chain(watched).cloned().collect();
         self.continue_large_watch(ctx, steps);
         self.records.settle(steps);
+        // The indexes take over the changes that the records have just made.
         self.indexes.follow(&mut self.records, steps);
         unsettled.iter().for_each(|name| self.limit_history(ctx, name));
     }
 
-    /// Whether an action should wait for large deletions, because it would visit their keys in one step, or compact their events
-    /// before a watcher has them.
+    /// Whether the leader should turn an action away until large deletions are stored. `work_bytes` estimates the cost of
+    /// applying it. An *edit*, which is an action that changes a collection, waits in three cases:
+    ///
+    /// - It compacts the history while a watcher is still getting a large revision.
+    /// - It would step over many deleted keys at once ([`Partition::scan_awaits_deletions`]).
+    /// - It grants a lease whose ID belonged to a lease whose keys are still being deleted.
     pub(crate) fn awaits_deletions(&self, ctx: &Context, action: &Action, work_bytes: usize) -> bool {
         let Some((collection, edit)) = action.edit() else {
-            // A commit without an edit may still check ranges.
+            // The commit of a transaction may check that ranges of a collection are unchanged, which reads them too.
             let Action::ConcludeOnce(conclusion) = action else { return false };
             let part = conclusion.collection.as_ref();
             return part.is_some_and(|part| self.scan_awaits_deletions(ctx, &part.name, work_bytes));
@@ -55,8 +68,8 @@ impl Partition {
                 .any(|(lease, _)| self.records.collections().get(collection).is_deleting_keys_of(lease))
     }
 
-    /// Whether a transaction with this much work should wait for its collection's deletions: if the work would fill a slice
-    /// while any deletion is under way, or if it has any work while many are.
+    /// Whether a request that reads ranges of a collection should wait for its deletions. With any deletion under way, a
+    /// request waits if its work would fill a slice. With many, it waits if it has any work.
     pub(crate) fn scan_awaits_deletions(&self, ctx: &Context, collection: &Key, work_bytes: usize) -> bool {
         let collection = self.records.collections().get(collection);
         collection.is_deleting() && work_bytes >= ctx.config.slice_work_bytes

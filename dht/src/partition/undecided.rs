@@ -1,12 +1,18 @@
-//! A leader's limits on the entries that are proposed and not yet decided.
+//! Back-pressure at a leader: limits the entries that are proposed and not yet decided. The admission of writes asks
+//! [`Partition::is_overloaded`], and a write that is turned away is retried by its sender.
 //!
-//! There are limits on their size and on their *work*: the cost of applying them, in bytes, which can be far above their size
-//! (`store::records::work`). *Write credit* is a further throttle. It applies while the members are leaving and the transfer of
-//! the partition's last copy has to finish: each chunk that is sent earns credit, and writes spend it.
+//! There are limits on the entries' size and on their *work*: the bytes that applying them processes. A small patch of a large
+//! JSON document, for example, has little size and much work (`store::records::work`).
+//!
+//! *Write credit* is a further throttle. It applies while the members are leaving and a snapshot of the partition's last copy
+//! has to reach another node. Writes add to that snapshot, and could keep it from ever finishing. So each chunk that is sent
+//! earns credit, and writes spend it.
 //!
 //! Invariants:
-//! 1. A write is admitted if its partition is below the limit, so the largest write does not starve.
-//! 2. Small writes have a share of their own, and cheap ones never wait for expensive ones to be admitted.
+//! 1. A write is admitted if the entries before it are below the limit, whatever its own size. So a large write does not
+//!    starve.
+//! 2. Small writes may exceed the limit on size, and writes without work ignore the limit on work. So neither waits for large
+//!    or expensive ones.
 
 use super::{AttemptCaller, Partition, ProposalKey};
 use crate::context::Context;
@@ -14,7 +20,7 @@ use paxos::Index;
 use std::collections::VecDeque;
 use store::{Action, Command, SessionSeq};
 
-/// Smaller entries cannot make a later command expensive.
+/// `UndecidedWork::largest` ignores smaller entries. Their values are too small to make a later command expensive.
 const TRACKED_BYTES_MIN: usize = 256;
 
 /// A number of bytes that belongs to the undecided entry at `index`.
@@ -29,13 +35,16 @@ struct EntryBytes {
 pub(super) struct UndecidedWork {
     /// The estimated work of each entry that has any.
     entries: VecDeque<EntryBytes>,
+    /// The sum of `entries`.
     work_bytes: usize,
-    /// The entries that are larger than all later ones, with their sizes. The first is thus the largest undecided entry.
+    /// The entries that are larger than all later ones, with their sizes. The first is thus the largest undecided entry. For
+    /// example, of the sizes 900, 300 and 500 it keeps 900 and 500.
     largest: VecDeque<EntryBytes>,
-    /// The entries whose events will be larger than they are, with the difference.
+    /// A partition can record each change as an *event* for watchers, with the whole new value. These are the entries whose
+    /// events will be larger than the entries themselves, each with the difference.
     recording: VecDeque<EntryBytes>,
-    /// The sum of the differences in `recording`. It counts as history, so that a burst of small changes of large values waits
-    /// until old events are discarded.
+    /// The sum of `recording`. It already counts as the memory of events, so that a burst of small changes of large values
+    /// waits until old events are discarded.
     pub(super) recorded_bytes: usize,
 }
 
@@ -71,7 +80,8 @@ impl UndecidedWork {
 }
 
 impl Partition {
-    /// The bytes that applying an action after the undecided entries will process, approximately.
+    /// The bytes that applying an action will process, approximately. An undecided entry may first write the value that the
+    /// action works on, so the estimate allows for the largest of them.
     pub(crate) fn expected_work_bytes(&self, action: &Action) -> usize {
         self.records.action_work_bytes(action, self.undecided.largest.front().map_or(0, |entry| entry.bytes))
     }
@@ -79,6 +89,7 @@ impl Partition {
     /// Whether a write of this size and work has to wait until more is decided.
     pub(crate) fn is_overloaded(&self, ctx: &Context, size_bytes: usize, work_bytes: usize) -> bool {
         let limit = ctx.config.undecided_bytes_max;
+        // A new leader serves once its first entry is decided. From then on, all undecided entries are its own proposals.
         let undecided_bytes = if self.log.is_serving() {
             self.proposed_bytes
         } else {
@@ -110,7 +121,8 @@ impl Partition {
         *credit = credit.saturating_sub(bytes);
     }
 
-    /// If an earlier attempt of this write is still undecided, lets the caller wait for that entry.
+    /// If this write is a retry whose first copy is still undecided, lets the caller wait for that entry. Returns whether it
+    /// is.
     pub(crate) fn join_proposal(&mut self, caller: AttemptCaller, seq: SessionSeq) -> bool {
         self.pending.proposals.join(ProposalKey::Seq(seq.session, seq.seq), caller)
     }

@@ -1,12 +1,15 @@
 //! Time slices for expensive commands, so that they cannot stall other partitions.
 //!
-//! *Work* is the number of bytes that a replica processes to apply a command. An *attempt* is one transmission of a client's
-//! operation. A *long comparison* is a transaction whose conditions take several slices to check (`super::compares`).
+//! A JSON patch of a few bytes may process megabytes at every replica. *Work* is the number of bytes that a replica processes
+//! to apply a command, and a *slice* is the work that the node does before other inputs get a turn. When a slice is used up,
+//! the inputs that would cause more work wait here, in one queue per partition. The node turns to its other inputs for as long
+//! as the slice took, and then serves the queues in turn. Inputs wait instead of decided entries, so a replica's records
+//! always match its log. `admission` makes the calls: `charge` after work, `push` while `is_paused`, and `pop` after the
+//! pause.
 //!
-//! A patch of a few bytes may process megabytes at every replica. When such work has used up its slice, the inputs
-//! that would cause more of it wait here, in one queue per partition. The node turns to its other inputs for as long
-//! as the slice took, and then serves the queues in turn. Inputs wait instead of decided entries, so a replica's
-//! records always match its log. The pauses are shorter while a long comparison is at risk of missing its deadline.
+//! An *attempt* is one transmission of a client's operation. A *long comparison* is an attempt of a transaction whose
+//! conditions take several slices to check (`super::compares`). The pauses are shorter while one is at risk of missing its
+//! deadline.
 //!
 //! Invariants:
 //! 1. A partition's waiting inputs keep their order.
@@ -27,7 +30,7 @@ const SLICE_DURATION: Duration = Duration::from_millis(20);
 /// The bounds of the pause after a slice.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// An attempt of several slices is urgent once it has taken this fraction of its deadline.
+/// A long comparison is urgent once its age reaches the operation's deadline divided by this.
 const URGENT_DEADLINE_DIVISOR: u32 = 10;
 /// Work is light if this many inputs like it fit into a slice.
 const LIGHT_INPUTS_PER_SLICE: usize = 16;
@@ -39,7 +42,7 @@ pub(super) enum Input {
     Log(NodeRef, PaxosMessage<Command>),
     /// An attempt, and when it arrived.
     Attempt(AttemptCaller, PartitionOp, Time),
-    /// The same for an attempt whose comparisons need further slices.
+    /// A long comparison that needs further slices, and when it arrived.
     Comparison(AttemptCaller, PartitionOp, Time),
     /// The notice that an update of the replica is on disk.
     Synced(SyncPoint),
@@ -111,7 +114,7 @@ impl Backlog {
         work_bytes > 0 && self.slices[slice_of(config, work_bytes)].is_used_up
     }
 
-    /// Counts the work that an input has caused.
+    /// Counts the work that an input has caused, which may use up its slice.
     pub(super) fn charge(&mut self, config: &Config, now: Time, work_bytes: usize) {
         let slice = &mut self.slices[slice_of(config, work_bytes)];
         if !slice.is_used_up && (slice.work_bytes == 0 || now.since(slice.began) >= SLICE_DURATION) {
@@ -122,9 +125,11 @@ impl Backlog {
         slice.is_used_up = slice.work_bytes >= config.slice_work_bytes;
     }
 
-    /// Records that an attempt of this age needs another slice. With full pauses, it could use only half of its deadline.
+    /// Records that a long comparison of this age needs another slice, and shortens the next pause if it is urgent. Pauses as
+    /// long as the slices would leave it only half of its deadline.
     pub(super) fn record_unfinished(&mut self, config: &Config, age: Duration) {
         if age >= config.operation_deadline / URGENT_DEADLINE_DIVISOR {
+            // It fills whole slices, so it is heavy work.
             self.slices[slice_of(config, config.slice_work_bytes)].is_urgent = true;
         }
     }

@@ -1,5 +1,6 @@
-//! The flush at the end of a loop iteration: replicates all proposals, and sends one leadership check for all
-//! new reads.
+//! Batches what leaders send. While the node handles the inputs of one iteration of its event loop, partitions only queue
+//! their new log entries (*proposals*) and reads. The *flush* at its end replicates all proposals, and sends one leadership
+//! check for all new reads.
 //!
 //! A *leadership check* is the round trip in which a quorum confirms that this node still leads, like Raft's ReadIndex. A peer
 //! answers for all partitions with its *promise count*, which rises whenever it promises a ballot that supersedes one of this
@@ -89,9 +90,10 @@ impl Replicas {
         self.flush_queue.reading.retain(|id| {
             let Some(replica) = self.all.get_mut(*id) else { return false };
             replica.answer_reads(ctx);
+            // Answering a read may have left the replica background work, which has to be scheduled.
             self.usage.note_unsettled(replica);
             if replica.has_unsent {
-                // A confirmed expiry or renewal is proposed.
+                // The expiry or renewal of a lease waits for a check like a read, and may have led to a proposal now.
                 self.flush_queue.proposed.push(*id);
             }
             replica.has_unconfirmed_reads()
@@ -101,11 +103,12 @@ impl Replicas {
 
     /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
+        // These partitions have held entries back because the link to a follower was full, and it has room again.
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.replicate(&ctx.process, out));
         }
         // The partitions are popped in ascending order. Every member then visits its replicas in the order in which it has
-        // allocated them.
+        // allocated them, which is easier on its memory caches.
         self.flush_queue.proposed.sort_unstable_by(|a, b| b.cmp(a));
         while let Some(id) = self.flush_queue.proposed.pop() {
             let Some(replica) = self.all.get_mut(id) else { continue };
@@ -113,6 +116,8 @@ impl Replicas {
                 continue;
             }
             replica.has_unsent = false;
+            // The *tick* is the timer at which a leader looks for lagging members. It is already set if entries were sent
+            // since the last one.
             let is_ticking = replica.sent_since_tick;
             replica.sent_since_tick = true;
             ctx.rounds.record(RoundKind::Accept);
@@ -128,7 +133,8 @@ impl Replicas {
         if core::mem::take(&mut self.flush_queue.needs_check) {
             self.send_leadership_check(ctx, CheckKind::First);
             if !self.flush_queue.proposed.is_empty() {
-                // This node's own vote has confirmed an expiry.
+                // Where this node alone is a quorum, the check has passed at once, and an expiry that waited for it was
+                // proposed.
                 self.flush(ctx);
             }
         }
@@ -147,6 +153,7 @@ impl Replicas {
         }
     }
 
+    /// Starts a check for the pending reads. Partitions with outdated votes get fresh ones instead.
     fn send_leadership_check(&mut self, ctx: &mut Context, kind: CheckKind) {
         let check_id = ctx.process.start_leadership_check();
         self.flush_queue.reading.sort_unstable();
@@ -166,7 +173,7 @@ impl Replicas {
                 add_peers(&mut peers, followers(ctx, replica));
             }
         }
-        // The reads involve more peers than one partition has followers, so the check is thrifty.
+        // A partition has `copies() - 1` followers. If the reads involve more peers than that, the check is thrifty.
         if kind == CheckKind::First && peers.len() >= ctx.copies() {
             peers.clear();
             for replica in checked.iter().filter_map(|id| self.all.get(*id)) {
@@ -211,7 +218,8 @@ pub(super) fn followers(ctx: &Context, replica: &Partition) -> impl Iterator<Ite
     replica.log.members().nodes.iter().copied().filter(|n| n.id != ctx.me.id)
 }
 
-/// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated.
+/// Whether a check would wait for a far follower only because the vote of a much nearer one is outdated. A fresh vote from the
+/// near one is then faster. "Much" means more than twice the round trip, and round trips below `NEGLIGIBLE` are all alike.
 pub(super) fn lacks_near_vote(ctx: &Context, replica: &Partition) -> bool {
     if ctx.round_trip_max() < NEGLIGIBLE || !replica.log.is_leader() {
         return false;

@@ -1,9 +1,9 @@
-//! The states that backups have pinned on this node. A pin is read wherever it is, even if its replica no longer
-//! leads or has moved away, and is dropped if its coordinator falls silent.
+//! Serves a running backup from this node's replicas, and frees what the backup has left behind.
 //!
-//! A *pin* is a copy-on-write view of a replica's records at one log index. The *coordinator* is the node that runs the backup,
-//! and reads the pins page by page. A *former* replica is one that has moved away, and whose pinned records stay
-//! (`super::former`).
+//! A *pin* is a copy-on-write view of a replica's records at one log index. The *coordinator* is the node that runs the
+//! backup. It has each partition's leader make a pin, and then reads the pin page by page from that node, even if it no longer
+//! leads. If the replica moves away meanwhile, its pinned records stay here as a *former* replica (`super::former`). The pins
+//! are dropped when the coordinator releases them or falls silent.
 //!
 //! Invariant: pins never count as data, so they refuse no write. If they outgrow the free memory, their backup fails instead.
 
@@ -26,7 +26,8 @@ use store::delta::BackupChange;
 const PIN_TTL: Duration = Duration::from_secs(90);
 
 impl Replicas {
-    /// Answers an operation that needs no leader. Returns whether it was one.
+    /// Answers a backup's operation if it only reads, keeps or drops pins, which needs no leader. Returns false for any other
+    /// operation, which the caller then passes on to the replica.
     pub(super) fn on_pin_operation(
         &mut self,
         ctx: &mut Context,
@@ -41,6 +42,7 @@ impl Replicas {
             }
             BackupOp::Confirm(_) | BackupOp::Inspect | BackupOp::StandbyPage(_) => return false,
             BackupOp::Progress => {
+                // An incremental backup will ask which keys have changed, so the replicas may keep longer lists of them.
                 ctx.memory.is_watched = true;
                 return false;
             }
@@ -73,7 +75,8 @@ impl Replicas {
                 BackupOpResult::Done
             }
             BackupOp::Release(backup) => {
-                // The deadline stays, for a pin that is still waiting for its leadership check.
+                // The deadline stays. A request for a pin may still be waiting for a quorum to confirm its leader, and the pin
+                // that it then makes has to expire.
                 self.release_backup(ctx, *backup);
                 BackupOpResult::Done
             }
@@ -82,8 +85,8 @@ impl Replicas {
         true
     }
 
-    /// The milliseconds that are left for each pinned key with a TTL. `None` if there is no such key, or if the caller runs a
-    /// release that cannot read them.
+    /// The milliseconds that are left for each of these entries that has a TTL, in order. `None` if none has one, or if the
+    /// coordinator runs an older release, which cannot decode a page with these times.
     fn times_left<'a>(
         &self,
         ctx: &Context,
@@ -97,7 +100,7 @@ impl Replicas {
             let id = ctx.partition(key);
             match self.get(id) {
                 Some(replica) => replica.pinned_ttl_ms(ctx, key, version, ttl_ms),
-                // The replica has logged the ages of its keys before it moved away.
+                // A former replica has no timers, but it has written the ages of its keys to the log before it moved away.
                 None => {
                     let ages_ms = self
                         .former
@@ -111,8 +114,8 @@ impl Replicas {
         if left_ms.is_empty() { None } else { Some(left_ms) }
     }
 
-    /// Reads one page of an incremental backup, from the requested partitions in order. `None` if one of them can no longer be
-    /// read.
+    /// Reads one page of an incremental backup (a *delta*), from the requested partitions in order. The page says how many of
+    /// them it has completed, and its cursor is the place in the next one. `None` if one of them can no longer be read.
     fn read_changes(&mut self, ctx: &Context, request: &ChangesRequest) -> Option<ChangesPage> {
         let mut page = DeltaPageBuilder::new(ctx.config.snapshot_chunk_bytes_max);
         let mut cursor = request.cursor.clone();
@@ -121,6 +124,7 @@ impl Replicas {
             let mut read = |records: &mut Records| {
                 records.read_delta(partition, (request.pin, index), since, &cursor, &mut page)
             };
+            // Reading a delta can add to the pin, so the replica's memory is counted again.
             let next = self.all.get_mut(partition).and_then(|replica| {
                 let next = read(&mut replica.records);
                 self.usage.recount(replica);
@@ -139,7 +143,7 @@ impl Replicas {
         Some(ChangesPage { changes: page.changes, completed, cursor })
     }
 
-    /// Starts the life of the pins that a backup is about to make.
+    /// Sets the deadline of the pins that a backup is about to make.
     pub(crate) fn expect_pins(&mut self, ctx: &Context, backup: u64) {
         self.pin_deadlines.insert(backup, ctx.now + PIN_TTL);
     }
@@ -149,6 +153,7 @@ impl Replicas {
         self.pin_deadlines.contains_key(&backup)
     }
 
+    /// Drops the pins of silent backups, and those of the largest backup if pins take too much memory.
     pub(super) fn expire_pins(&mut self, ctx: &mut Context) {
         let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
         for (backup, _) in expired {
@@ -186,7 +191,8 @@ impl Replicas {
         self.unpin_former(ctx, backup);
     }
 
-    /// Drops the pins of a backup or a cut.
+    /// Drops the pins with this id from the current replicas. The id may also be that of a client's snapshot, which uses pins
+    /// too.
     pub(crate) fn unpin(&mut self, backup: u64) {
         for id in self.iter().map(|replica| replica.id).collect::<Vec<_>>() {
             let Some(replica) = self.all.get_mut(id) else { continue };

@@ -1,11 +1,18 @@
-//! Proves this node's leadership of many partitions at once, without queueing a read in each.
+//! Confirms that this node still leads many partitions, for a linearizable read of all of them, without queueing a read in
+//! each.
 //!
-//! A *listing* reads all partitions with one request to each node. In a *check*, followers confirm that this node still leads, as
-//! in Raft's ReadIndex. A node's *promise count* rises whenever it promises a ballot that supersedes one of this node's. A
-//! follower's last vote is *outdated* if its count has risen since, and only a new vote can then confirm the leader.
+//! Two requests need this: a page of the keys of all partitions, and a consistent snapshot of the cluster. Their handler calls
+//! `begin`, takes each partition from `pop` once it is *proved*, and calls `retry` on a timer. A partition is proved when a
+//! quorum has confirmed the leader, and the entries that it had sent before the request are decided.
 //!
-//! Every node does this for each listing, so the check goes first to few followers that complete a quorum of each partition.
-//! The others are asked if that takes too long. Which followers are asked affects only liveness.
+//! As in Raft's ReadIndex, followers confirm the leader in a round trip, the *check*. A follower answers it for all partitions
+//! with one number, its *promise count*, which rises whenever it promises a ballot that supersedes one of this node's. Its
+//! *votes*, the replies to `Accept` messages, carry the count too. If the last vote in a partition had count 4 and the answer
+//! has 4, the follower has promised no other leader since. If the answer has 5, the vote is *outdated*, and the leader needs a
+//! new one.
+//!
+//! Every node gets each such request, so the check first goes only to a few followers that complete a quorum of each
+//! partition. The others are asked if that takes too long. Which followers are asked affects only liveness.
 //!
 //! Invariant: a partition is proved under the same conditions as a read of it that arrived with the request
 //! (`partition::reads`), and only in the term in which that request arrived.
@@ -25,12 +32,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Up to this many followers are all asked at once, so that a silent one delays nothing.
 const ASKED_AT_ONCE_MAX: usize = 2;
 
+/// A partition that has yet to be proved.
 #[derive(Debug)]
 struct Awaited {
     id: PartitionId,
+    /// The ballot under which this node led it when the request arrived.
     ballot: Ballot,
     /// Followers may already know the entries up to this index as decided, so the proof waits until the leader does too.
     after: Index,
+    /// False if the request itself has confirmed the leader.
     needs_check: bool,
 }
 
@@ -44,7 +54,7 @@ enum Verdict {
     Deposed,
 }
 
-/// The partitions whose proof has not been taken yet.
+/// The proofs for one request.
 #[derive(Debug)]
 pub(crate) struct LeadershipProofs {
     awaited: Vec<Awaited>,
@@ -53,7 +63,8 @@ pub(crate) struct LeadershipProofs {
 }
 
 impl LeadershipProofs {
-    /// Starts the proofs for the wanted partitions that this node leads, for a request with its sender's promise count.
+    /// Starts the proofs for the wanted partitions that this node leads. `caller` has sent the request, with its promise
+    /// count.
     pub(crate) fn begin(
         ctx: &mut Context,
         replicas: &mut Replicas,
@@ -68,6 +79,7 @@ impl LeadershipProofs {
         for replica in replicas.iter().filter(|replica| replica.log.is_leader() && is_wanted(replica)) {
             // The request itself can confirm the leader, if its sender completes a quorum.
             let needs_check = !replica.log.is_confirmed_by(&ctx.process, caller, promise_count);
+            // A check would not do if the last votes are outdated, and would be slow if that of a much nearer follower is.
             if needs_check && (replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica)) {
                 outdated.push(replica.id);
             } else if needs_check {
@@ -150,12 +162,14 @@ struct Candidates {
     needed: usize,
 }
 
-/// The followers among which a quorum answers soonest. They are all followers if too few are expected to confirm the leader.
+/// The followers among which a quorum answers soonest. If too few are expected to confirm the leader, all followers are
+/// candidates, and `needed` exceeds their number, so that all are asked.
 fn candidates(ctx: &Context, replica: &Partition) -> Candidates {
     let is_useful =
         |n: &NodeRef| ctx.member(n.id).is_responsive() && replica.log.can_confirm(&ctx.process, n.id);
     let mut useful: Peers = followers(ctx, replica).filter(is_useful).collect();
     useful.sort_unstable_by_key(|n| ctx.round_trip(n.id));
+    // The leader itself is one of the quorum.
     let needed = replica.log.members().quorum() - 1;
     let Some(last) = useful.get(needed.saturating_sub(1)) else {
         return Candidates {
@@ -169,7 +183,8 @@ fn candidates(ctx: &Context, replica: &Partition) -> Candidates {
     Candidates { nodes: useful, needed }
 }
 
-/// Few followers that include a quorum of each partition. Each in turn is the one that most partitions still need.
+/// A small set of followers that completes a quorum of each partition. It is a greedy cover: each step adds the follower that
+/// is a candidate of the most partitions which still lack one.
 fn few_followers(ctx: &Context, partitions: &[&Partition]) -> BTreeSet<NodeId> {
     let mut lacking: Vec<Candidates> = partitions.iter().map(|replica| candidates(ctx, replica)).collect();
     let mut chosen = BTreeSet::new();

@@ -1,12 +1,18 @@
-//! A leader's estimate of the memory of members that have less of it than the leader.
+//! Keeps a leader from admitting writes that would overfill a follower with less memory than its own, a *smaller member*. The
+//! leader's admission control (`memory`) calls [`SmallerMembers::admit`] before it proposes a write.
 //!
-//! Followers accept every entry, and a gossiped load is seconds old. But a leader has replicas of some of the same partitions.
-//! If it has all of a member's partitions, it knows that member's data. Otherwise it assumes that the others have grown as
-//! much as the shared ones in the seconds that the report may lack.
+//! Followers accept every entry, and the size that each gossips, its *report*, is seconds old. But a leader has replicas of
+//! some of the same partitions. If it has all of a member's partitions, it knows that member's size. Otherwise it assumes that
+//! the others have grown as much as the shared ones in the seconds that the report may lack.
+//!
+//! For example, a member with 6 replicas has reported 80 MB, and the 2 that this node shares have lately grown by 5 MB
+//! together. The member is *known* to have 80 MB, and *likely* to have 80 + 5 * 6 / 2 = 95 MB. If its limit is 90 MB, a write
+//! is delayed.
 //!
 //! Invariants:
-//! 1. An extrapolation only delays a write. A write is refused for what is known, or was reported.
-//! 2. The replicas are visited only when this node has admitted its share of the room that the last visit found.
+//! 1. The likely size only delays a write. A write is refused only because of the known size.
+//! 2. An estimate visits all replicas, so it is not made for each write. It yields a *budget*, this node's part of the room
+//!    that it has found, and is repeated when that is used up or the next sample is taken.
 
 use crate::context::Context;
 use crate::partition::{Partition, ReplicaUsage};
@@ -14,7 +20,8 @@ use ring::members::Member;
 use ring::{NodeId, PartitionId, PartitionMap};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The number of periodic samples that are kept. A report includes all but a small part of what was written before the oldest.
+/// The number of samples that are kept, one for each second. Growth is measured from the oldest, because a member's report
+/// includes nearly all that was written before it.
 const SAMPLES_MAX: usize = 3;
 
 /// Whether a write fits into the members of its partition, best first.
@@ -40,7 +47,7 @@ struct Estimate {
 pub(super) struct SmallerMembers {
     /// The live bytes of each replica at the last periodic checks, oldest first. Empty if no member is smaller.
     samples: VecDeque<BTreeMap<PartitionId, usize>>,
-    /// What this node may admit for each of them before it estimates again.
+    /// The bytes that this node may admit for each smaller member before it estimates again.
     budgets: BTreeMap<NodeId, usize>,
 }
 
@@ -52,14 +59,16 @@ fn to_usize(bytes: u64) -> usize {
 /// own memory.
 fn is_smaller(ctx: &Context, member: &Member) -> bool {
     let limit_bytes = member.info.profile.as_ref().map_or(u64::MAX, |profile| profile.memory_bytes_max);
-    // A member whose machine is short of memory reports less for data than its limit allows.
+    // `limit_bytes` is the configured limit of the process, and this is the part that the member offers for data. Both are
+    // compared, because a member whose machine is short of memory offers less than its limit allows.
     let data_bytes_max = to_usize(member.info.load.data_bytes_max);
     member.is_in_ring()
         && data_bytes_max > 0
         && (to_usize(limit_bytes) < ctx.config.memory_bytes_max || data_bytes_max < ctx.data_bytes_max())
 }
 
-/// As at the leader, a restore does not count the overhead.
+/// The bytes of a replica that no compaction can free. While a backup is restored, the overhead of timers and of the allocator
+/// is left out, as in the leader's check of its own memory: data that once fitted should fit again.
 fn live_bytes(usage: &ReplicaUsage) -> usize {
     usage.live_bytes() - if usage.restoring > 0 { usage.overhead_bytes } else { 0 }
 }
@@ -97,6 +106,7 @@ impl SmallerMembers {
         fits.max().unwrap_or(Fit::Fits)
     }
 
+    /// The same for one member: spends its budget, or makes a new estimate if that is too small.
     fn admit_at(
         &mut self,
         ctx: &Context,
@@ -125,24 +135,25 @@ impl SmallerMembers {
 
     fn estimate(&self, replicas: &PartitionMap<Partition>, member: &Member) -> Estimate {
         // These count the partitions of which both nodes have a replica.
-        let mut shared = 0;
+        let mut shared_count = 0;
         let mut shared_bytes = 0;
         let mut grown_bytes = 0;
         for replica in replicas.values().filter(|replica| replica.log.members().contains(member.info.node.id))
         {
             let bytes = live_bytes(&replica.counted);
             let before = self.samples.iter().find_map(|sample| sample.get(&replica.id));
-            shared += 1;
+            shared_count += 1;
             shared_bytes += bytes;
             grown_bytes += before.map_or(0, |before| bytes.saturating_sub(*before));
         }
         let held = to_usize(member.info.replicas.into());
         // This node has a replica of every partition that the member holds, so it knows the member's size.
-        if held <= shared {
+        if held <= shared_count {
             return Estimate { known_bytes: shared_bytes, likely_bytes: shared_bytes };
         }
         let reported_bytes = to_usize(member.info.load.data_bytes);
-        let likely_bytes = reported_bytes.saturating_add(grown_bytes.saturating_mul(held) / shared.max(1));
+        let likely_bytes =
+            reported_bytes.saturating_add(grown_bytes.saturating_mul(held) / shared_count.max(1));
         Estimate {
             known_bytes: reported_bytes.max(shared_bytes),
             likely_bytes: likely_bytes.max(shared_bytes),

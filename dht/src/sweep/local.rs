@@ -1,7 +1,10 @@
-//! A sweep of the gateway's own replicas, for a stale listing.
+//! Lists keys from this node's own replicas, for a client that accepts stale data. It sends no message.
 //!
-//! A *sweep* reads one page of plain keys from many partitions at once. A *stale* read asks no quorum, and reports the *age* of
-//! its replica: the time since that was last known to be current. One request reads only one *part* of the partitions.
+//! Keys are hashed to partitions, so one page of the sorted keys can come from any of them. A *sweep* reads that page from
+//! many partitions at once. A *stale* read asks no quorum, and reports the *age* of its replica: the time since that was last
+//! known to be current. To keep each request short, the partitions are divided into `LOCAL_SWEEP_PARTS` *parts* by the
+//! remainder of their number. The caller sends one request for each part, and reads the partitions that are reported as
+//! missing in another way.
 //!
 //! Invariant: a partition is read only if its replica would answer a stale read of it. The others are reported as missing.
 
@@ -19,7 +22,8 @@ use messages::sweep::{LOCAL_SWEEP_PARTS, LocalSweep, SweepQuery, SweepTarget, Sw
 use ring::PartitionId;
 use store::collection::PageBudget;
 
-/// The stale read of one partition, if the query is a listing of the current keys.
+/// The stale read of one partition that a query amounts to, by which `replica::admit` decides whether the replica may answer.
+/// `None` if the query is no listing of keys, or reads a client's snapshot instead of the current state.
 fn read_of(query: &SweepQuery, partition: PartitionId, budget: PageBudget) -> Option<StaleTarget> {
     let (SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after }, None) =
         (&query.target, query.snapshot)
@@ -33,8 +37,8 @@ fn read_of(query: &SweepQuery, partition: PartitionId, budget: PageBudget) -> Op
     }))
 }
 
-/// Loads what [`replica::admit`] reads into the CPU's cache. That function is too long for the cache misses of successive
-/// replicas to overlap, but these passes are short (see `replication::prefetch`).
+/// Loads the fields that [`replica::admit`] reads into the CPU's cache. In these short loops, the cache misses of successive
+/// replicas overlap, which they cannot in that long function. The second loop follows pointers that the first has loaded.
 fn prefetch(replicas: &Replicas, ids: &[PartitionId]) {
     let all = || ids.iter().filter_map(|id| replicas.get(*id));
     for p in all() {
@@ -67,6 +71,7 @@ pub(crate) fn read(ctx: &mut Context, replicas: &mut Replicas, request: &LocalSw
         admitted.push(id);
     }
     let admitted: Vec<_> = admitted.into_iter().filter_map(|id| replicas.get(id)).collect();
+    // These partitions get about their proportional share of the page's limits.
     let budget = share_of(ctx, query.budget, admitted.len(), partitions);
     let page = merge::first_keys(ctx, &admitted, query, &span_of(&query.target), budget);
     let swept = Swept { page, missing, partitions };

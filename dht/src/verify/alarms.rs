@@ -1,8 +1,11 @@
-//! The differences that comparisons have found anywhere in the ring, and what this node does about its own.
+//! What every node knows about replicas that differ, anywhere in the cluster. It receives the leaders' announcements, keeps
+//! them for the node's status, and discards this node's own replica if that is the damaged one.
 //!
-//! A leader compares the replicas of its partition (see `verify`). If a trustworthy majority agrees, the leader's *verdict*
-//! names the replicas that have *diverged*, and each of them is discarded and repaired from a snapshot. Without such a
-//! majority, the partition is *disputed* until an operator chooses a replica.
+//! A leader compares hashes of its partition's replicas (see `verify`), in numbered *rounds* of requests, each for one *slice*
+//! of the data. If they differ, it sends all nodes a *report* of the items that do. If a trustworthy majority agrees, the
+//! leader's *verdict* names the replicas that have *diverged*, and each of them is discarded and repaired from a snapshot. The
+//! verdict *blames* those at which the damage may have begun, as opposed to their copies. Without such a majority, the
+//! partition is *disputed* until an operator chooses a replica.
 
 use super::comparison::can_compare;
 use super::reports::Reports;
@@ -19,7 +22,7 @@ use std::collections::BTreeMap;
 
 /// How long the status shows a replica that has diverged. It is repaired much sooner, but its cause may remain.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
-/// How long only the majority may repair a replica. By then, the partition may have moved away from those members.
+/// For this long after a verdict, snapshots are taken only from its majority. Later, the partition may have other members.
 const MAJORITY_ONLY_FOR: Duration = Duration::from_secs(60);
 /// How often a leader repeats its disputes.
 const DISPUTE_INTERVAL: Duration = Duration::from_secs(10);
@@ -61,8 +64,8 @@ fn comparing_nodes(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).filter(|n| can_compare(ctx, n.id)).collect()
 }
 
-/// Identifies a repair, which changes values without changing their versions. Every node derives the same hash, and each round
-/// of a leader gives another.
+/// Identifies a repair. A repair changes values without changing their versions, so an incremental backup needs this id to
+/// notice it. Every node derives the same hash from a verdict, and each round of a leader gives another.
 fn repair_id(leader: NodeId, divergence: &Divergence) -> u64 {
     let mix = |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let comparison = [leader.0, u64::from(divergence.partition.0), divergence.round];
@@ -79,6 +82,7 @@ impl Alarms {
         nodes
     }
 
+    /// Records a leader's verdict, unless it is a duplicate. If it names this node's replica, discards that for a repair.
     pub(super) fn on_verdict(
         &mut self,
         ctx: &mut Context,
@@ -99,6 +103,7 @@ impl Alarms {
             self.blamed.insert((id, *node), ctx.now);
         }
         for node in &verdict.divergence.minority {
+            // Another node is about to discard its replica. If that node is the leader, an election has to begin.
             if node.id != ctx.me.id {
                 replicas.on_replica_stopped(ctx, id, node.id);
             } else if let Some(source) = repair_source(ctx, replicas, leader, &verdict) {
@@ -126,10 +131,11 @@ impl Alarms {
     }
 
     /// The node to ask for a snapshot, which is normally `proposed`. A node outside the majority of a recent verdict has
-    /// perhaps diverged and does not know that yet, so a member of that majority takes its place.
+    /// perhaps diverged and does not know that yet, so a member of that majority takes its place. `None` if this node is its
+    /// only live one.
     ///
-    /// The request must not simply be dropped. A repaired replica often becomes the leader again at once, and a lagging
-    /// follower requests a snapshot only in response to that leader's hints.
+    /// Dropping the request instead would not do. A repaired replica often becomes the leader again at once, and a lagging
+    /// follower asks for a snapshot only when that leader prompts it, so it would be left without one.
     pub(crate) fn snapshot_source(
         &self,
         ctx: &mut Context,
@@ -201,10 +207,10 @@ impl Alarms {
         }
     }
 
-    /// Reports the disputes of the partitions that this node leads, and forgets those that no leader reports.
+    /// Announces the disputes of the partitions that this node leads, and forgets those that no leader repeats.
     ///
-    /// A former leader keeps reporting a dispute until its successor does. The others would forget it in between, and if one
-    /// of them came to lead, it would move the partition.
+    /// A former leader keeps announcing a dispute until its successor does. Otherwise the other nodes would forget it in
+    /// between, and one that came to lead would move replicas as usual, which could drop the only good one.
     pub(super) fn maintain(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let mut own = PartitionSet::default();
         self.disputes.retain(|id, dispute| {
@@ -227,8 +233,11 @@ impl Alarms {
     }
 }
 
-/// A member from which this node's diverged replica can be repaired, unless the result is outdated. Once the replica has
-/// hashed a later slice, it may be part of the majority on which another one relies.
+/// The member from which this node's diverged replica is to be copied, preferably the leader. `None` means that the replica is
+/// kept, because the verdict is outdated or too few of its majority are alive.
+///
+/// A verdict is outdated once this replica has hashed a slice for a later round. That later comparison may count this replica
+/// in its majority, and repair another one from it.
 fn repair_source(
     ctx: &Context,
     replicas: &Replicas,

@@ -1,9 +1,16 @@
-//! Draws the consequences of a comparison: confirms copies, orders repairs and carries out an operator's choice.
+//! Decides what happens after a partition's leader has compared the hashes of its replicas: which replicas are trusted from
+//! now on, and which are replaced from a snapshot. `leader` calls [`Judge::conclude`] at the end of each comparison.
 //!
-//! A comparison sorts a partition's replicas into *groups* that agree. The largest group is *proven* if it has all members, or
-//! a quorum with more witnesses than any other group. A *witness* is a replica that is not merely a copy of another one (see
-//! `witnesses`), and a copy in a proven group is *confirmed* as one. A *verdict* orders replicas to be replaced. Without a
-//! proven group, a difference is a *dispute*, in which an operator's *choice* names the replica to keep.
+//! A comparison sorts the replicas into *groups* that agree. A replica that was copied from another one has that one's damage
+//! too, so the two count as one *witness*. A replica's *provenance* says whether it is such a copy (see `witnesses`). The
+//! largest group is *proven* right if it has all members, or a quorum with more witnesses than any other group.
+//!
+//! - If a group is proven, its copies are *confirmed*: each counts as a witness of its own from then on. A *verdict* orders
+//!   the replicas of the other groups to be replaced.
+//! - Otherwise a difference is a *dispute*, and nothing is replaced until an operator's *choice* names the replica to keep.
+//!
+//! For example, A, B and C all differ, and the operator chooses A. The next comparison ends with a verdict against B, the one
+//! after it with a verdict against C, and the third finds all equal, which ends the choice.
 //!
 //! Invariant: a choice replaces one replica at a time, and only while all live members have their records. The chosen replica
 //! may lag and need decided entries from the others, but a replica answers nothing while it is being replaced.
@@ -35,12 +42,15 @@ struct Choice {
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     choices: BTreeMap<PartitionId, Choice>,
-    /// The confirmations that have yet to be sent to each member: a partition, and the last round of its comparison.
+    /// The confirmations that have yet to be sent to each member. Each has a partition, and the number of the last request for
+    /// hashes (the *round*), by which the member recognises the comparison.
     confirmations: BTreeMap<NodeRef, Vec<(PartitionId, u64)>>,
 }
 
 impl Judge {
+    /// Notes that an operator has chosen to keep the replica of `node`. The next comparisons carry that out.
     pub(super) fn choose(&mut self, ctx: &Context, p: &Partition, node: NodeId) {
+        // That is enough to replace each member twice.
         let steps_left = 2 * p.log.members().nodes.len();
         self.choices.insert(p.id, Choice { node, until: ctx.now + CHOICE_STEP_TIMEOUT, steps_left });
     }
@@ -53,7 +63,9 @@ impl Judge {
         }
     }
 
-    /// Judges a comparison. `Pending` means that another one has to confirm a repair. `last` is the result of the previous one.
+    /// Judges a finished comparison, tells all nodes of any difference and verdict, and returns the partition's state.
+    /// `Pending` makes the leader compare it again, to check a repair or to continue a choice. `last` is the result of the
+    /// previous comparison.
     pub(super) fn conclude(
         &mut self,
         ctx: &mut Context,
@@ -77,6 +89,7 @@ impl Judge {
         }
         // A single group that is not proven lacks members, and so neither starts nor ends a dispute.
         if is_proven || groups.len() > 1 {
+            // The dispute is open if the replicas that are kept still form several groups.
             let remaining = groups.iter().filter(|group| group.iter().any(|(n, _)| !replaced.contains(n)));
             alarms.set_disputed(ctx, p.id, remaining.count() > 1);
         }
@@ -114,7 +127,7 @@ impl Judge {
         }
     }
 
-    /// The next step of an operator's choice. The choice ends unless there is one, or a replica is being replaced.
+    /// The verdict that replaces the next replica which differs from the operator's choice, if there is a choice.
     fn chosen_verdict(
         &mut self,
         ctx: &Context,
@@ -127,6 +140,8 @@ impl Judge {
         if p.log.members().nodes.iter().any(is_missing) {
             return None;
         }
+        // The choice is put back only with a verdict. So it ends if its steps are used up, the chosen replica is in no group,
+        // or no replica differs from it.
         let choice = self.choices.remove(&p.id).filter(|choice| choice.steps_left > 0)?;
         let kept = groups.iter().find(|group| contains(group, choice.node))?;
         let others = groups.iter().filter(|group| !contains(group, choice.node)).flatten();
@@ -136,6 +151,7 @@ impl Judge {
         self.choices.insert(p.id, Choice { until, steps_left, ..choice });
         Some(Verdict {
             divergence: Divergence { partition: p.id, round, majority: ids(kept), minority: vec![node] },
+            // A copy may only have inherited the damage, so it is replaced without being reported as the origin.
             blamed: Vec::from_iter((provenance == Provenance::Independent).then_some(node)),
             is_chosen: true,
         })
@@ -157,6 +173,7 @@ fn majority_verdict(partition: PartitionId, round: u64, groups: &[Group]) -> Opt
     })
 }
 
+/// What operators are shown of a difference: the groups, the replicas that are replaced, and the items that differ.
 fn report(
     partition: PartitionId,
     comparison: Comparison,

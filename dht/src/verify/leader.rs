@@ -1,10 +1,16 @@
 //! Schedules the comparisons of the partitions that this node leads.
 //!
 //! A comparison checks that a partition's replicas have the same data (see `verify`). The members hash one *slice*, a bounded
-//! part of the state, at a time. A partition is *disputed* if its replicas differ and no majority is known to be right.
+//! part of the state, at a time. Each also says its *provenance*: whether its replica is a copy of another one, and so no
+//! independent evidence. The `Judge` then orders repairs, or finds the partition *disputed*: its replicas differ and no
+//! majority is known to be right. `Alarms` tells all nodes of either.
 //!
 //! A *cycle* compares each led partition once. It consists of *rounds*, each of which sends every member one request, for one
-//! slice of a large partition or for many small partitions. If the hashes differ, further rounds list the items.
+//! slice of a large partition or for many small partitions. One round is open at a time, and a pause follows it.
+//!
+//! For example, a partition has three slices, and one replica differs in the second. Three rounds collect the hashes. Then the
+//! *examination* begins: in a fourth round, one member of each group of equal replicas (the *listers*) sends a *listing* of
+//! the second slice's items, which shows the keys that differ. Only then is the comparison judged.
 
 use super::alarms::Alarms;
 use super::comparison::{Comparison, can_compare};
@@ -28,9 +34,11 @@ const URGENT_PAUSE: Duration = Duration::from_millis(2);
 const URGENT_FOR: Duration = Duration::from_secs(5);
 /// Between cycles, newly led partitions are looked for after this many pauses.
 const IDLE_PAUSES: u32 = 10;
-/// The size limit of a request with several slices, which travels in the control lane.
+/// The size limit of a request with several slices. It is small, because the request shares a queue with urgent control
+/// messages.
 const REQUEST_BYTES_MAX: usize = 2 << 10;
 
+/// The open round. It collects either hashes or listings.
 #[derive(Debug, Default)]
 struct HashRound {
     id: u64,
@@ -45,8 +53,9 @@ struct HashRound {
 #[derive(Debug)]
 struct ComparisonResult {
     began: Time,
+    /// The log index of the membership that was compared.
     membership: Index,
-    /// `Pending` means that a repair has to be confirmed.
+    /// `Pending` means that another comparison has to follow, for example to check a repair.
     state: ComparisonState,
 }
 
@@ -57,10 +66,12 @@ pub(super) struct Comparisons {
     /// The last comparison of each partition.
     results: BTreeMap<PartitionId, ComparisonResult>,
     judge: Judge,
+    /// A partition is due if its last comparison began before this time.
     cycle_began: Time,
     /// The next round continues after this partition, so that a large one does not delay the others.
     last_asked: Option<PartitionId>,
     round: Option<HashRound>,
+    /// Until then, rounds follow each other with only `URGENT_PAUSE` between them.
     urgent_until: Time,
     /// The end of the open round, or else the start of the next.
     due: Option<Time>,
@@ -76,14 +87,16 @@ impl Comparisons {
             .map_or(ComparisonState::Pending, |result| result.state)
     }
 
-    /// Hurries to compare every partition whose last comparison began before `since`, and returns the progress.
+    /// Serves an operator's `kvnode verify`, which calls this repeatedly. Hurries to compare every partition whose last
+    /// comparison began before `since`, and returns the state of each.
     pub(super) fn demand(
         &mut self,
         ctx: &Context,
         replicas: &Replicas,
         since: Time,
     ) -> Vec<(PartitionId, ComparisonState)> {
-        // An open round ends by itself, and a repeated demand must not cut the pauses of a cycle that serves it.
+        // Start at once, unless a round is open or a cycle already serves this demand. Its repetitions must not cut the
+        // pauses.
         if self.round.is_none() && (since > self.cycle_began || self.running.is_empty()) {
             self.due = Some(ctx.now);
         }
@@ -92,8 +105,8 @@ impl Comparisons {
         replicas.iter().filter(|p| p.log.is_serving()).map(|p| (p.id, self.state_since(p, since))).collect()
     }
 
-    /// Has a disputed partition compared again, to carry out an operator's choice. Every member notes the choice, because
-    /// leadership may move to a replica as soon as it is replaced.
+    /// Notes that an operator has chosen to keep the replica of `node` in a disputed partition, and has that compared again.
+    /// Every member notes the choice, because leadership may move to a replica as soon as it is replaced.
     pub(super) fn on_choice(&mut self, ctx: &Context, replicas: &Replicas, id: PartitionId, node: NodeId) {
         if let Some(p) = replicas.get(id) {
             self.judge.choose(ctx, p, node);
@@ -127,7 +140,8 @@ impl Comparisons {
         }
     }
 
-    /// Returns the round and the partitions of a member's request, if its answer is awaited.
+    /// Marks a member as having answered. Returns the round and the partitions of its request, or `None` if the answer is late
+    /// or a duplicate.
     fn on_answer(
         &mut self,
         ctx: &Context,
@@ -177,7 +191,8 @@ impl Comparisons {
         self.due
     }
 
-    /// Asks for the next slices. Returns false if the cycle is complete.
+    /// Asks for the next slices of the partitions that are due, until the round has about one slice's worth of data. Returns
+    /// false if the cycle is complete.
     fn begin_round(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) -> bool {
         let bytes_max = ctx.config.comparison_slice_bytes;
         let last_asked = self.last_asked;
@@ -193,6 +208,7 @@ impl Comparisons {
                 continue;
             }
             let comparison = self.running.entry(p.id).or_insert_with(|| Comparison::new(ctx, p));
+            // There is nothing to compare if fewer than two members still take part.
             if comparison.participants().len() < 2 {
                 self.conclude(ctx, alarms, p);
                 continue;
@@ -240,9 +256,10 @@ impl Comparisons {
     fn advance(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition, round: &HashRound) -> bool {
         let Some(comparison) = self.running.get_mut(&p.id) else { return true };
         if comparison.examination.next_cursor().is_some() {
+            // This round has asked for listings.
             let has_all_listings = comparison.examination.add(&round.listings);
-            let has_given_up = comparison.examination.next_cursor().is_none();
-            if !has_all_listings && !has_given_up {
+            let is_examination_over = comparison.examination.next_cursor().is_none();
+            if !has_all_listings && !is_examination_over {
                 return false;
             }
         } else {

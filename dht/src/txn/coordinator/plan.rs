@@ -1,13 +1,17 @@
-//! What a transaction asks of each partition, and which of them records its decision.
+//! Plans the two-phase commit of a transaction: groups its keys by partition, says how each key is locked, and chooses the
+//! partition that records the decision. It also computes the transaction's priority and the sessions that it needs.
 //!
-//! The partitions of a transaction's keys are its *participants*. The log of one of them, the *decision partition* (`decider`),
-//! records whether it has committed. The *client's log* lists what earlier calls have read and written, and the *steps* are the
-//! operations of this call.
+//! A transaction consists of one or more *calls*, which are the client's requests. A call carries its operations, the *steps*,
+//! and the *client's log* (`self.log`), which lists what earlier calls have read and written. The partitions of the keys are
+//! the *participants*. One of them, the *decision partition* (`decider`), records the commit in its replicated log. The others
+//! lock their keys first. The decision partition usually takes no locks, because one entry checks its keys, writes them and
+//! decides. `locks_decider` is set if it has to lock like the others.
 //!
-//! Two kinds of log positions affect the choice of the decision partition. A *read point* is the position at which an earlier
-//! call has read in a partition. A commit's *point* is a position that the client has fixed before it first sent the commit,
-//! and it names the decision partition. From either, that partition can tell whether it may have forgotten an earlier copy of
-//! the commit (`docs/design/commits.md`).
+//! A client may send a commit again, with the same *commit id*, and the decision partition remembers such ids for a limited
+//! time. Two kinds of positions in its replicated log let it tell whether it may have forgotten an earlier copy, and so affect
+//! its choice (`docs/design/commits.md`). A *read point* is the position at which an earlier call has read in a partition. A
+//! commit's *point* is a position that the client has fixed before it first sent the commit, and it names the decision
+//! partition.
 //!
 //! Invariants:
 //! 1. A key that may be written is locked exclusively from the start, so no lock is ever upgraded.
@@ -24,11 +28,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use store::transaction::access::{Access, Accesses, EVALUATED_BYTES_MAX, Evaluation, KeyAccess};
 use store::{Change, Condition, Intent, Key, ObservedState};
 
-/// An older transaction may abort a younger one that has a lock which it needs. A transaction counts as older by this time and
-/// a round trip for each of its partitions. Otherwise the small transactions that began just before a large one would always
-/// abort its first attempt to commit.
+/// An older transaction may abort a younger one that has a lock which it needs. For each of its partitions, a transaction
+/// counts as older than it is by this time and a round trip: its *head start*. Otherwise the small transactions that began
+/// just before a large one would always abort its first attempt to commit.
 const HEAD_START: Duration = Duration::from_millis(3);
-/// Further partitions add nothing, since a stream of large transactions delays small ones by that head start.
+/// Further partitions add nothing to the head start, since a stream of large transactions delays small ones by that time.
 const HEAD_START_PARTITIONS_MAX: usize = 12;
 
 /// The transaction's keys in one partition.
@@ -50,7 +54,8 @@ impl Participant {
 }
 
 impl Coordinator {
-    /// Groups the keys by partition.
+    /// Chooses the decision partition and groups the keys into `participants`. Fails if one participant's keys and values do
+    /// not fit into a log entry.
     pub(super) fn plan(&mut self) -> Result<(), Failure> {
         let keys = self.key_accesses();
         // `Access::Reserve` locks a key whose new value the coordinator computes. It then executes all steps itself, and so has
@@ -58,8 +63,7 @@ impl Coordinator {
         self.call.locks_decider |= keys.iter().any(|planned| planned.access == Access::Reserve);
         let mut by_partition: BTreeMap<PartitionId, Vec<KeyAccess>> = BTreeMap::new();
         if self.kind.point().is_some() {
-            // `start` has taken the decision partition from the point. It is a participant even if it has none of the plain
-            // keys.
+            // The point has fixed `decider` already. That partition is a participant even if it has none of the keys.
             by_partition.insert(self.decider, Vec::new());
         } else {
             let writes =
@@ -79,8 +83,8 @@ impl Coordinator {
         self.check_sizes()
     }
 
-    /// The key whose partition decides, given the sorted keys that may be written. It is a key of the client's log if
-    /// there is one, because only those have a read point.
+    /// The key whose partition decides, given the sorted keys that may be written. It prefers a key of the client's log,
+    /// because only those have a read point: first a written one, then any. Otherwise it is the first written key.
     pub(super) fn deciding_key<'a, W>(&'a self, writes: impl Fn() -> W) -> Option<&'a Key>
     where
         W: Iterator<Item = &'a Key>,
@@ -90,7 +94,8 @@ impl Coordinator {
         first_logged_write.or(logged.keys().next()).or_else(|| writes().next())
     }
 
-    /// The access to each key, in order: from the log, and from the steps unless they are executed.
+    /// What the transaction does with each of its keys, sorted by key: read it, write a known value, have the partition
+    /// compute the new value (`Update`), or lock it so that the coordinator can compute that (`Reserve`).
     fn key_accesses(&self) -> Vec<KeyAccess> {
         let logged = self.log.entries.iter().map(|(key, entry)| {
             let access = self.log.access(key);
@@ -120,6 +125,8 @@ impl Coordinator {
         keys.into_values().collect()
     }
 
+    /// Checks that each participant's part fits into one log entry. The decision partition's entry also carries the
+    /// transaction's operations on a collection, a named set of keys in that partition.
     pub(super) fn check_sizes(&self) -> Result<(), Failure> {
         let entry_bytes = |participant: &Participant| {
             let collection_bytes = if participant.id == self.decider { self.collection_bytes() } else { 0 };
@@ -132,7 +139,8 @@ impl Coordinator {
         }
     }
 
-    /// Adds the transaction's age and the limit on values to the keys of one partition.
+    /// The request for one partition: its keys, the start time that is the transaction's priority, and the size limit of the
+    /// values that the partition computes.
     pub(super) fn accesses(&self, keys: Vec<KeyAccess>) -> Accesses {
         let arrival_with_head_start_us = self.call.started_us.saturating_sub(self.head_start_us());
         Accesses {
@@ -148,8 +156,8 @@ impl Coordinator {
         per_partition_us * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX))
     }
 
-    /// The start time of a transaction that has *reserved* its keys after a conflict, to queue for them (`txn::reservations`). It
-    /// already includes a head start.
+    /// The start time of a transaction that has queued for its keys after a conflict (`txn::reservations`, which is unrelated
+    /// to `Access::Reserve`). The commit keeps that priority, which already includes a head start.
     fn reserved_at_us(&self) -> Option<u64> {
         // The time comes back from the client and can be forged. So it counts only for a call that may write, which needs the
         // permission to write.
@@ -161,11 +169,12 @@ impl Coordinator {
         in_log.into_iter().chain(in_point).min()
     }
 
-    /// The client sessions that the commit needs. A session lets a partition apply this node's retried writes only once, and a
-    /// transaction's id is a sequence number in a separate session for decisions. While the keys are being read, the result is
-    /// a guess, so that the sessions can open meanwhile.
+    /// The client sessions that the commit needs. In an *ordinary* session, a partition applies this node's retried writes
+    /// only once. A transaction that takes locks also needs a transaction id, which is a sequence number in a separate session
+    /// for decisions. Before the commit is planned, the result is a guess, so that the sessions can open during the reads.
     pub(in crate::txn) fn sessions(&self) -> SmallVec<[SessionKey; 4]> {
         if self.is_allocating_id() {
+            // The commit is planned and waits for its transaction id, so its sessions are known exactly.
             let locked = self.participants.iter().filter(|participant| self.needs_locks(participant));
             return locked
                 .map(|participant| SessionKey::ordinary(participant.id))
@@ -194,7 +203,8 @@ impl Coordinator {
     }
 }
 
-/// The access of a key's only change. Partitions evaluate only changes whose work and results are small.
+/// The access of a key's only change. An unconditional put needs no computation. A partition computes only changes whose work
+/// and results are small, so JSON patches and large changes are left to the coordinator.
 fn access_of(change: &Change) -> Access {
     if let Change::Put { value, condition: Condition::Always } = change {
         Access::Write(Intent::Put(value.clone()))
