@@ -1,9 +1,14 @@
-//! The replicated history of a partition: the changes of plain keys, and the revisions of collections, that a rule selects.
+//! The history of a partition: the recent changes of selected keys, from which a watcher can resume without missing any.
 //!
-//! A *rule* selects keys or collections by a prefix, and has a *queue* of their changes, the *events*. A *trim* discards old
-//! events. The *floor* is the log index after which a queue is complete, so a watcher can resume only from there on.
+//! An operator's *rule* selects by a prefix either *plain keys* or, by their names, *collections* (named sets of ordered keys).
+//! That choice is its *scope*. A rule *covers* everything in its scope that begins with its prefix. Each rule has a *queue* of
+//! changes, the *events*. A *trim* discards old events. The *floor* is the log index after which a queue is complete, so a watcher
+//! can resume only from there on. A key that has lost more events than the others has its own, higher floor.
 //!
-//! It is part of the partition's state, so it is in snapshots and digests. It is in no backup.
+//! The rules are set for the whole ring, and each new set of them has a higher *revision*. While a partition applies its log, it
+//! calls `record` for each change that a rule covers, and `apply` for each [`HistoryStep`].
+//!
+//! The history is replicated state, so it is in snapshots and in the digests by which replicas are compared. It is in no backup.
 //!
 //! Invariants:
 //! 1. A rule's queue has one event for each change that the entries after the key's floor have applied, in that order.
@@ -55,12 +60,12 @@ impl HistoryStep {
 /// The histories of one partition.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Ordered by [`Rule::name`].
+    /// Ordered by [`Rule::name`], which is the rule's scope and prefix.
     pub(crate) queues: Vec<Queue>,
     bytes: usize,
     /// The revision of the rules, or 0 if none were ever logged.
     pub(crate) revision: Index,
-    /// How many queues the partition has ever had.
+    /// How many queues the partition has ever had. This gives each new queue its id.
     pub(crate) started: u64,
     /// No later entry has an event.
     last_index: Index,
@@ -143,6 +148,7 @@ impl History {
             if !self.admits(rule) {
                 continue;
             }
+            // A rule that stays keeps its queue with the events. A new one starts empty, with its floor at this entry.
             let queue = match former.iter().position(|queue| queue.rule.is_same(rule)) {
                 Some(place) => Queue { rule: rule.clone(), ..former.swap_remove(place) },
                 None => {
@@ -162,7 +168,7 @@ impl History {
         self.queues.last().is_none_or(follows)
     }
 
-    /// Discards all events, because the entry at the log index `index` has replaced the data without any.
+    /// Discards all events, because a restore at the log index `index` has replaced the data without recording events.
     pub(crate) fn restart(&mut self, index: Index, garbage: &mut Garbage) {
         for queue in &mut self.queues {
             queue.restart(Floor { index, loss: Loss::Restore }, garbage);
@@ -177,7 +183,7 @@ impl History {
         self.last_index = newest.map(|event| event.index).fold(self.last_index, Index::max);
     }
 
-    /// Gives up the events, to be freed in slices.
+    /// Hands the events to `garbage`, which frees them a few at a time, so that no step of the node takes long.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         self.queues.into_iter().for_each(|mut queue| queue.clear(garbage));
     }

@@ -1,11 +1,17 @@
-//! The MVCC histories of a collection's keys.
+//! Stores the versions of a collection's keys (MVCC), and finds the one that a read at a given revision sees.
 //!
-//! A large deletion is *deferred*: it records only which keys it selects, and stores their tombstones later (see `deletion`).
-//! Until then, `KeyHistory` shows each such key with its *unstored* tombstone, as if that were its last version.
+//! A *collection* is a named set of ordered keys with etcd's data model: each write has a *revision*, watchers get its changes as
+//! *events*, and keys can be attached to a *lease*. [`KeyVersion`] is one version, and [`KeyHistory`] is a view of one key's
+//! versions. [`Histories`] has all keys in a `PackedMap`, a tree whose entries (`Stored`) have a key's oldest version and its
+//! `newer` ones.
+//!
 //!
 //! For example, a key is put at the revisions 3 and 5, and deleted at 8, which gives it a *tombstone*: a version without a value.
 //! A read at 6 sees the version of 5. A *purge* at 6 frees the version of 3, which no read from 6 on can see. A purge at 9 frees
-//! all of them, and the key.
+//! all of them, and the key. A key is *live* if its last version is no tombstone.
+//!
+//! A large deletion is *deferred*: it records only which keys it selects, and stores their tombstones later (see `deletion`).
+//! Until then, `KeyHistory` shows each such key with its *unstored* tombstone, as if that were its last version.
 //!
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 
@@ -19,10 +25,10 @@ use crate::value::{Value, ValueRef};
 use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
-/// The bytes that a version counts, excluding its value.
+/// The memory that is accounted for a version, excluding its value.
 const VERSION_BYTES: usize = 48;
-/// Set in the sub-revisions of a *joint* revision, whose commit also wrote plain keys. The mark thereby takes no memory, and
-/// travels in snapshots with the versions.
+/// Marks a *joint* revision, whose transaction also wrote keys outside the collection. It is a bit of [`KeyVersion::sub_revision`],
+/// so that it takes no memory, and travels in snapshots with the versions.
 pub(super) const JOINT_BIT: u32 = 1 << 31;
 
 /// The state of a key as written by one revision. With `V = ()`, it has only the fields that are stored beside the value.
@@ -109,7 +115,7 @@ impl<'a> VersionRef<'a> {
     }
 }
 
-/// The number of some live keys, and their size with their current versions.
+/// A count of live keys, and the bytes of those keys and their current versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeyTotals {
     pub(super) keys: usize,
@@ -147,6 +153,7 @@ pub(super) enum DeletedKeys {
 #[derive(Clone, Debug)]
 pub(super) struct Deletion {
     pub(super) keys: DeletedKeys,
+    /// The version that each selected key gets. Its `mod_revision` is the revision of the deletion.
     pub(super) tombstone: KeyVersion<()>,
     /// The keys before this one have their tombstones.
     pub(super) next: Key,
@@ -158,6 +165,7 @@ impl Deletion {
     /// Whether it may have deleted keys of this range. The keys of a lease can be anywhere.
     pub(super) fn may_touch(&self, span: &KeyRange) -> bool {
         match &self.keys {
+            // Two ranges overlap if one contains the start of the other.
             DeletedKeys::Range(own) => own.contains(&span.from) || span.contains(&own.from),
             DeletedKeys::Lease(_) => true,
         }
@@ -181,7 +189,7 @@ pub(super) struct KeyHistory<'a> {
     stored: Stored<'a, KeyVersion<()>>,
     /// The last version, if that is the tombstone of a deferred deletion.
     unstored: Option<&'a KeyVersion<()>>,
-    /// See [`Histories::restored_at`].
+    /// The revision of the collection's last restore from a backup. Older versions are shown with this revision.
     restored_at: Index,
 }
 
@@ -193,10 +201,11 @@ impl<'a> KeyHistory<'a> {
 
     #[inline]
     fn len(self) -> usize {
+        // The 1 is the oldest version, which is stored apart from the newer ones.
         1 + self.stored.newer.len() + usize::from(self.unstored.is_some())
     }
 
-    /// The version with this many older ones, as reads see it.
+    /// The version at this position, where 0 is the oldest, as reads see it.
     #[inline]
     fn version(self, number: usize) -> VersionRef<'a> {
         if let Some(tombstone) = self.unstored
@@ -300,6 +309,7 @@ impl Histories {
         self.map.len()
     }
 
+    /// Lets `heap` move allocations, from the key `from` on. Returns the key at which to continue, if it has stopped early.
     pub(super) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.map.defragment(from, heap)
     }
@@ -309,6 +319,7 @@ impl Histories {
         self.map.live_bytes()
     }
 
+    /// What the allocator adds to `live_bytes` by rounding up.
     pub(super) fn rounding_bytes(&self) -> usize {
         self.map.rounding_bytes()
     }
@@ -318,6 +329,7 @@ impl Histories {
         self.map.summary().newest
     }
 
+    /// The view of a map entry that takes deferred deletions and a restore into account.
     #[inline]
     pub(super) fn history<'a>(&'a self, stored: Stored<'a, KeyVersion<()>>) -> KeyHistory<'a> {
         let unstored = self.deletions.iter().find(|d| d.selects(stored)).map(|d| &d.tombstone);
@@ -373,6 +385,7 @@ impl Histories {
     /// The keys that a deferred deletion of a range has taken from this lease, which was granted at the index `granted`.
     pub(super) fn in_deleted_ranges(&self, lease: LeaseId, granted: Index) -> KeyTotals {
         let mut totals = KeyTotals::default();
+        // A deletion from before the grant cannot have taken any of its keys.
         for deletion in self.deletions.iter().filter(|d| d.tombstone.mod_revision > granted) {
             let DeletedKeys::Range(span) = &deletion.keys else { continue };
             let mut cursor = self.cursor(span);
@@ -422,6 +435,7 @@ impl Histories {
     pub(super) fn purge(&mut self, key: &Key, revision: Index) -> PurgedVersions {
         let Some(history) = self.get(key) else { return PurgedVersions::default() };
         // Most calls find the key purged already, so a binary search of a long history would be wasted.
+        // `current` is the version that a read at `revision` sees.
         let reached = history.since(0).take_while(|v| v.mod_revision <= revision);
         let Some((older_count, current)) = reached.enumerate().last() else {
             return PurgedVersions::default();

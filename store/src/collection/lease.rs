@@ -3,7 +3,8 @@
 use super::history::KeyTotals;
 use crate::record::Index;
 
-/// Stands for [`Lease::granted`] of a revived lease. No entry has this index.
+/// The value of [`Lease::granted`] for a *revived* lease: one that had ended, and that a restore from a backup has brought back.
+/// No log entry has this index.
 pub(super) const REVIVED: Index = 0;
 
 /// A lease.
@@ -13,11 +14,12 @@ pub struct Lease {
     pub granted: Index,
     /// The lease expires if it is not renewed for this long.
     pub ttl_s: u64,
-    /// The remaining time as last logged, unless the lease was renewed since.
+    /// The remaining time as last written to the log. `None` if it never was, or if the lease was renewed since.
     pub remaining_ms: Option<u64>,
     /// Whether it also ends when a transaction takes its last key away.
     pub ends_with_keys: bool,
-    /// Its keys, with those of deleted ranges whose tombstones are not stored yet.
+    /// The number and size of its keys. A large deletion of a range takes effect at once, but stores the deletion of each key
+    /// later. Until then, those keys still count here.
     pub(super) attached: KeyTotals,
 }
 

@@ -1,7 +1,13 @@
 //! Pages of a collection's leases, and of one lease's keys, as they were at an earlier instant.
 //!
+//! A *collection* is a named set of ordered keys with etcd's data model: each change has a *revision*, and a *lease* is a TTL whose
+//! end deletes the keys that are attached to it.
+//!
 //! A long list is read in several pages, and changes in between. No copy of it is kept. Instead a page takes the items that exist now
 //! and existed then, and adds those that were removed since, as far as the collection still knows them.
+//!
+//! For example, a reader lists the leases 1 to 8 in pages of four. After the first page, 6 is revoked and 9 is granted. The second
+//! page still has 5 to 8: it leaves out 9 by the index of its grant, and finds 6 in `EndedLeases`.
 //!
 //! Invariants:
 //! 1. A page is sorted, and has only items that existed at that instant.
@@ -14,11 +20,13 @@ use std::collections::VecDeque;
 
 /// The length of a full page of leases, or of the keys of one.
 pub const LEASE_PAGE_LEN: usize = if cfg!(test) { 4 } else { 8192 };
-/// With fewer leases, a collection keeps no record of those that end, because one page has them all.
+/// With fewer leases, a collection keeps no record of those that end, because one page has them all. It is less than a page, so
+/// that a list of two pages can lose some leases while it is read.
 const LEASES_MIN: usize = LEASE_PAGE_LEN * 7 / 8;
 /// The most changes that one page searches for keys that have left their lease.
 const CHANGES_MAX: usize = 8 * LEASE_PAGE_LEN;
 
+/// A lease that has ended, with the log indexes of its grant and its end.
 #[derive(Clone, Debug)]
 struct EndedLease {
     id: LeaseId,
@@ -26,7 +34,7 @@ struct EndedLease {
     ended: Index,
 }
 
-/// The leases that ended last, while a collection has many. Local, so not in snapshots.
+/// The leases that ended last, while a collection has many. Each replica keeps its own, and snapshots leave them out.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EndedLeases(VecDeque<EndedLease>);
 
@@ -37,8 +45,10 @@ impl EndedLeases {
     }
 }
 
-/// Adds the items that were removed meanwhile to a page of those that are left, which begins after the item `after`. They are the
-/// `candidates` that fall into the page, and for which `has_existed` holds.
+/// Completes a page with the items that were removed since the reader's instant.
+///
+/// `page` has the surviving items that follow `after`. One of the `candidates` is added if it falls into the range of the page,
+/// and `has_existed` says that it existed at that instant.
 fn add_removed<T: Ord + Clone>(
     mut page: Vec<T>,
     after: Option<T>,
@@ -94,7 +104,8 @@ impl Collection {
     /// The number of a lease's keys.
     pub fn lease_key_count(&self, id: LeaseId) -> usize {
         let Some(lease) = self.lease(id) else { return 0 };
-        // The keys of a large deletion stay attached until their tombstones are stored.
+        // A large deletion of a range takes effect at once, but stores the deletion of each key later. Until then, `attached`
+        // still counts those keys.
         let deleted = self.histories.in_deleted_ranges(id, lease.granted);
         lease.attached.without(deleted).keys
     }

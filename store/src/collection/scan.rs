@@ -1,7 +1,12 @@
-//! Scans a range of a collection at one revision. Runs of deleted keys, and of keys that are only counted, take one step.
+//! Scans a range of a collection's keys as they were at one revision, for range reads and counts.
 //!
-//! A *run* is a subtree of the map of keys. Its *summary* has its number of live keys and its newest revision, so a scan need
-//! not enter it. A *deferred* deletion has taken effect, but has not stored all its tombstones, so the summaries still count
+//! A *collection* is an ordered map that keeps old versions (MVCC). A deleted key stays in it with a *tombstone*, a version without
+//! a value. A key is *present* at a revision if it had a value then, and *live* if it has one now.
+//!
+//! The map is a tree, and a *run* is the keys of one subtree. Its *summary* has its number of live keys and its newest revision.
+//! So a scan passes a run in one step if all its keys are deleted, or if they only have to be counted.
+//!
+//! A large deletion is *deferred*: it takes effect at once, but stores its tombstones later. Until then the summaries still count
 //! its keys.
 
 use super::history::{Deletion, Histories};
@@ -28,10 +33,11 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Passes the next key, or a run with at most `run_keys_max` present keys.
+    /// Passes the next key, or a run with at most `run_keys_max` present keys. With 0, it skips only deleted keys.
     #[inline]
     pub(super) fn step(&mut self, direction: Direction, run_keys_max: usize) -> Option<Scanned<'a>> {
         let revision = self.revision;
+        // A count that may be too high is reliable only if it is 0.
         let live_max = if self.has_exact_counts { run_keys_max } else { 0 };
         // A summary counts the last versions, so it says nothing about a subtree that has changed since.
         let can_skip = |summary: Summary| summary.newest <= revision && summary.live <= live_max;
@@ -88,7 +94,8 @@ impl Collection {
         count
     }
 
-    /// The keys of a range with their versions at a readable revision. Some absent keys are included, so that each step is short.
+    /// The keys of a range with their versions at a revision that is not compacted. Some absent keys are included, with `None`,
+    /// so that one call of `next` never has to pass many of them.
     pub fn versions_at<'a>(
         &'a self,
         span: &KeyRange,
@@ -112,7 +119,7 @@ impl Collection {
     ) -> impl Iterator<Item = VersionRef<'a>> + use<'a> {
         let histories = &self.histories;
         let mut cursor = histories.cursor(span);
-        // Restored keys count as modified by the restore, which their summaries do not show.
+        // After a restore from a backup, all keys count as modified at `restored_at`, which their summaries do not show.
         let can_skip = move |run: Summary| run.live == 0 || run.newest.max(histories.restored_at) < revision;
         core::iter::from_fn(move || cursor.step(Direction::Ascending, &can_skip)).filter_map(|passed| {
             match passed {

@@ -1,7 +1,11 @@
-//! What an action touches, besides its locks.
+//! Classifies actions: which collection one changes, whether it may start a TTL, and so on.
 //!
-//! Quotas, history limits, work bounds and TTL timers apply only to the actions that they recognise. They ask these accessors, whose
-//! matches name every variant, so that a new action does not compile until it is classified.
+//! An [`Action`] is a write in a partition's log. It changes *plain keys*, which are hashed over all partitions, or a
+//! *collection*, a named set of ordered keys in one partition. An *edit* is a client's write to a collection. A *conclusion*
+//! (`Conclude`, `ConcludeOnce`) is the action that commits a transaction. `ConcludeOnce` can carry both plain keys and an edit.
+//!
+//! The code that enforces quotas, history limits and work bounds, or starts TTL timers, calls these accessors instead of matching
+//! on actions itself. Their matches name every variant, so that a new action does not compile until it is classified.
 
 use super::Action;
 use crate::admin::AdminStep;
@@ -55,7 +59,7 @@ impl Action {
         }
     }
 
-    /// Like [`Action::edit`], for a leader that completes the edit before it proposes it.
+    /// Like [`Action::edit`], but mutable. A leader runs an edit's long comparisons ahead, and notes their results in the edit.
     #[inline]
     pub fn edit_mut(&mut self) -> Option<(&Key, &mut CollectionEdit)> {
         match self {
@@ -79,7 +83,7 @@ impl Action {
         }
     }
 
-    /// The collection and the step, if it may replace a whole collection or its quota.
+    /// The collection and the step, if it is an operator's step, which may replace a whole collection or its quota.
     #[inline]
     pub fn admin_step(&self) -> Option<(&Key, &AdminStep)> {
         match self {
@@ -129,11 +133,11 @@ impl Action {
         match self {
             Action::Change { change, .. } => change.ttl_effect().may_start(),
             Action::Conclude(_) | Action::ConcludeOnce(_) => true,
-            // Its writes are installed later, by `Command::FinishTx`.
+            // It only takes locks. Its writes are installed later, by `Command::FinishTx`.
             Action::Prepare { .. } => false,
-            // Only stored logs have these with keys. Such transactions could not set a TTL.
+            // `Prepare` and `Conclude` have replaced these, so they have keys only in old logs. They could not set a TTL.
             Action::Commit { .. } | Action::Lock { .. } | Action::Decide { .. } => false,
-            // The leader starts all timers when the restore opens the partition.
+            // The leader starts all timers at the end of the restore, when the partition opens to clients.
             Action::Restore { .. } => false,
             Action::Edit { .. }
             | Action::Abort { .. }
@@ -145,12 +149,13 @@ impl Action {
         }
     }
 
-    /// Whether it may add to the plain keys beside an edit. What exempts that edit from a limit does not exempt those keys.
+    /// Whether it is a conclusion that may add data to plain keys, besides any edit. A full node still accepts some edits, such
+    /// as deletions, and uses this to keep plain keys from getting in with them.
     pub fn adds_plain_data_to_edit(&self) -> bool {
         matches!(self, Action::ConcludeOnce(conclusion) if !conclusion.accesses.adds_no_data())
     }
 
-    /// Whether it is an edit of the ring's own collection.
+    /// Whether it is an edit of the internal collection that holds the cluster's users and definitions.
     pub fn edits_ring_collection(&self) -> bool {
         self.edit().is_some_and(|(collection, _)| collection.is_ring_collection())
     }

@@ -1,4 +1,8 @@
-//! The events of a history, and why earlier ones are missing.
+//! The events of a partition's history, which watchers read, and the reasons why older ones are missing.
+//!
+//! An operator's *rule* selects keys by a prefix. Each partition then keeps their changes as *events*, up to the rule's limits on
+//! age and bytes. A rule covers *plain keys*, which are hashed over all partitions, or *collections*, which are named sets of
+//! ordered keys in one partition. A collection's *revision* is the version of its last change.
 
 use crate::key::Key;
 use crate::record::Index;
@@ -6,13 +10,13 @@ use crate::transaction::TxId;
 use crate::value::Value;
 use serde::{Deserialize, Serialize};
 
-/// The memory of an event besides its key and value. A rule's limit counts it, so it is frozen.
+/// The memory of an event besides its key and value. It must never change: replicas discard events by this count, and must agree.
 pub(crate) const EVENT_BYTES: usize = 160;
 
 /// A change that a log entry has applied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The log index of that entry. It is no version, and several events can have the same.
+    /// The log index of that entry, which can differ from `version`. One entry can have several events.
     pub index: Index,
     /// The plain key, or the collection's name.
     pub key: Key,
@@ -20,7 +24,7 @@ pub struct Event {
     pub version: Index,
     /// The new value of a plain key. A deletion has none, and neither has the event of a collection.
     pub value: Option<Value>,
-    /// The whole TTL of that value, if it has one.
+    /// The TTL of that value, if it has one: its full length, not the time that is left.
     pub ttl_ms: Option<u64>,
     /// What made the change.
     pub cause: Cause,
@@ -53,7 +57,7 @@ pub enum Cause {
     CollectionRestored,
 }
 
-/// Why a history lacks the changes up to its floor.
+/// Why a history lacks the changes up to its [`Floor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Loss {
     /// The rule did not exist yet.
@@ -71,7 +75,7 @@ pub enum Loss {
 /// Where a history begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Floor {
-    /// The history has every change of the entries after this one. A position at this index is still valid.
+    /// The history has every change of the entries after this one. A watcher that has read up to this index can still continue.
     pub index: Index,
     /// Why it does not reach further back.
     pub loss: Loss,

@@ -1,10 +1,17 @@
-//! Chooses and applies the trims that discard old events.
+//! Chooses and applies the *trims* that discard the oldest events of a queue.
 //!
-//! A queue's *floor* is the log index after which no event is missing. A *gap* is a higher floor for one key. The *spared*
-//! events are those of other keys that a trim of hot keys has passed over.
+//! A [`Queue`] has the changes, or *events*, of the keys that one *rule* selects in one partition, for watchers to read. The rule
+//! limits its bytes. Its *floor* is the log index after which no event is missing. `push` trims a queue that exceeds the limit. For
+//! other limits, a node chooses a [`Trim`] with `trim_for` and has it logged, and every replica applies it with `trim`.
 //!
-//! If a few keys hold most of a queue's bytes, a trim for bytes or memory discards only their events. So a hot key costs its own
-//! history, and not that of the other keys in its partition. See [`super::queue`] for an example.
+//! If a few *hot* keys hold most of a queue's bytes, a trim for bytes or memory discards only their events. So a hot key costs its
+//! own history, and not that of the other keys in its partition. The events that such a trim passes over move to the list
+//! `spared`, and each hot key gets a *gap*, which is a higher floor for that key. After a trim of `hot` up to entry 14:
+//!
+//! ```text
+//! before  floor 10                  events: 11 hot, 12 quiet, 13 hot, 14 hot, 15 hot
+//! after   floor 10, gap (hot, 14)   spared: 12 quiet                  events: 15 hot
+//! ```
 
 use super::event::{Event, Floor, Loss};
 use super::queue::{Gap, Queue, gap_name};
@@ -32,13 +39,14 @@ const KEY_LENGTH_BYTES: usize = 8;
 /// Discards the oldest events of one queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trim {
-    /// See [`Queue::id`].
+    /// The [`Queue::id`] of the queue to trim.
     pub queue: u64,
     /// The last entry whose events are discarded.
     pub up_to: Index,
     /// The reason, which a watcher that needed them gets to see.
     pub loss: Loss,
-    /// If there are any, only these keys lose their events. A long key is given by its beginning.
+    /// If there are any, only these keys lose their events. A long key is cut to a prefix (`gap_name`), and stands for all keys
+    /// that share it.
     pub hot_keys: Vec<Key>,
 }
 
@@ -50,7 +58,8 @@ impl Trim {
 }
 
 impl Queue {
-    /// The next trim towards freeing `bytes`, unless it is empty. One of hot keys can free less, so the caller checks again.
+    /// The next trim towards freeing `bytes`, or `None` if the queue is empty. A trim of hot keys can free less, so the caller
+    /// checks again.
     pub fn trim_for(&self, bytes: usize, loss: Loss) -> Option<Trim> {
         if let Some(trim) = self.choose_hot_key_trim(bytes, loss) {
             return Some(trim);
@@ -60,6 +69,7 @@ impl Queue {
 
     /// The last entry whose events have to go so that at least `bytes` are freed, or all that there are.
     pub(crate) fn trim_point(&self, bytes: usize) -> Option<Index> {
+        // The spared events are older than all others, so they go first.
         let last = if bytes <= self.spared.bytes() || self.events.oldest().is_none() {
             self.spared.at_bytes(bytes)
         } else {
@@ -75,6 +85,7 @@ impl Queue {
             return None;
         }
         let mut up_to = self.events.at_bytes(bytes)?.index;
+        // Events are numbered consecutively, so this is the count of those up to `up_to`.
         let visited = self.events.number_after(up_to) - self.events.first();
         if loss == Loss::Memory && visited > MEMORY_TRIMS_MAX * VISITED_EVENTS_MAX {
             return None;
@@ -103,8 +114,9 @@ impl Queue {
         counts.into_keys().map(Key::new).collect()
     }
 
-    /// Appends an event. If this partition alone then exceeds the limit of a node, the oldest entries make room at once, because a
-    /// burst of small patches to a large value can outrun any request for a trim.
+    /// Appends an event. The rule's limit in bytes holds for all queues of a node together, and logged trims normally keep it.
+    /// But if this queue alone exceeds it, its oldest events go at once: each small patch of a large value adds the whole value as
+    /// an event, so a burst of them can outrun any logged trim. `garbage` takes the discarded events, to free them later.
     pub(crate) fn push(&mut self, event: Event, garbage: &mut Garbage) {
         let index = event.index;
         self.events.push(event);
@@ -120,7 +132,8 @@ impl Queue {
         self.trim(&trim, garbage);
     }
 
-    /// Applies a trim. A floor rises only to the last event that is discarded, so that an idle position stays valid.
+    /// Applies a trim. A floor rises only to the last discarded event and not to `up_to`, so that a watcher which has read that
+    /// event can still continue.
     pub(crate) fn trim(&mut self, trim: &Trim, garbage: &mut Garbage) {
         if trim.hot_keys.is_empty() {
             self.trim_all_keys(trim.up_to, trim.loss, garbage);
@@ -137,6 +150,7 @@ impl Queue {
         }
     }
 
+    /// Sets the floor of all keys, and drops the gaps that it covers.
     fn raise_floor(&mut self, floor: Floor) {
         self.floor = floor;
         self.gaps.retain(|gap| gap.floor.index > floor.index);

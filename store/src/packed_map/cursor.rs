@@ -1,7 +1,9 @@
 //! A scan of a packed map from either end, which can pass over whole subtrees.
 //!
-//! A *rank* is an entry's position in the whole map. Each subtree has a *summary* of its entries, from which the caller decides
-//! whether to skip it.
+//! A `PackedMap` is an ordered map in a tree, whose leaves have the *entries*: keys with their versions. `F` is the type of the
+//! fixed fields of a version. A *rank* is an entry's position in the whole map. Each subtree has a *summary*: the number of its
+//! entries, how many of those are not deleted, and their newest revision. From that, the caller decides whether to skip the
+//! subtree, for example to count keys without visiting them.
 
 use super::leaf::Leaf;
 use super::tree::{Node, Summary, Tree};
@@ -26,9 +28,9 @@ pub(crate) enum Passed<'a, F> {
 #[derive(Clone)]
 pub(crate) struct Cursor<'a, F> {
     root: &'a Tree<F>,
-    /// Their positions in the whole map.
+    /// The ranks of those entries.
     ranks: Range<usize>,
-    /// The last leaf that was entered, with the rank of its first entry.
+    /// The last leaf that was entered, with the rank of its first entry. Steps within it need no descent from the root.
     leaf: Option<(&'a Leaf<F>, usize)>,
 }
 
@@ -37,7 +39,7 @@ impl<'a, F: Fields> Cursor<'a, F> {
         Cursor { root, ranks, leaf: None }
     }
 
-    /// The scan of one key never leaves its leaf, so its ranks are counted from there.
+    /// A scan of one key, which is empty if the key is missing. It never leaves its leaf, so its ranks count from the leaf's start.
     pub(super) fn of_key(root: &'a Tree<F>, key: &Key) -> Cursor<'a, F> {
         let leaf = root.leaf(key);
         let ranks = match leaf.search(key) {

@@ -1,12 +1,18 @@
 //! Takes and releases the locks of transactions.
 //!
-//! A *holder* is a transaction that has locked a plain key during its commit. An exclusive lock carries a *write intent*: the
-//! write that is installed if the transaction commits (`crate::transaction`). `TxState` has the shared locks and the other
-//! state that was added with feature level 4, the version of the command set that introduced `Action::Prepare`.
+//! `Records` is the replicated state of one partition, and calls these functions while it applies log entries. Only *plain keys*,
+//! those outside collections, have locks. A *holder* is a transaction that has locked such a key during its commit. An exclusive
+//! lock carries a *write intent*: the write that is installed if the transaction commits (`crate::transaction`).
+//!
+//! The exclusive locks are in `Records::locks`. The shared locks and the holders' start times are in `Records::tx_state`. They were
+//! added with `Action::Prepare` in feature level 4, a version of the command set. The older `Action::Lock` has neither.
+//!
+//! For example, T locks `a` with the intent to put 5, and then the TTL of `a` runs out. `expire` only notes that. If T commits,
+//! `finish_tx` installs the 5. If T aborts, `finish_tx` deletes `a`.
 //!
 //! Invariants:
 //! 1. A key has one exclusive lock, or any number of shared ones.
-//! 2. `TxState` exists only after a command of feature level 4, so released commands keep their effects before that.
+//! 2. `tx_state` is `None` until a command of feature level 4 is applied, so an older log still yields the same state.
 //! 3. A key that expires under a lock gets no new holder, and is deleted when the last one releases it.
 
 use super::Records;
@@ -45,12 +51,12 @@ impl Records {
         self.locks_bytes == 0
     }
 
-    /// When the holder of a lock first started. That of an [`Action::Lock`] has no age.
+    /// When the holder of a lock first started, by which older transactions win conflicts. `None` after an [`Action::Lock`].
     pub fn started_us(&self, tx: &TxId) -> Option<u64> {
         Some(self.tx_state.as_ref()?.holders.get(tx)?.started_us)
     }
 
-    /// The latest time of the coordinators' clock that this partition has seen.
+    /// The latest time that this partition has seen of the Lamport clock from which transactions take their start times.
     pub fn clock_us(&self) -> u64 {
         self.tx_state.as_ref().map_or(0, |tx_state| tx_state.clock_us)
     }
@@ -114,7 +120,7 @@ impl Records {
         }
     }
 
-    /// Deletes a key whose TTL has expired. A locked key stays, because a transaction has validated it.
+    /// Deletes a key whose TTL has expired. A locked key stays until its release, because the holder relies on its state.
     pub(super) fn expire(&mut self, version: Index, key: &Key) {
         if !self.is_locked(key) {
             self.delete_expired(version, key);
@@ -123,11 +129,12 @@ impl Records {
         }
     }
 
+    /// Deletes the key, and records an expiry in its history if it has one.
     fn delete_expired(&mut self, version: Index, key: &Key) {
         self.with_event(key, Cause::Expiry, |records| records.write(version, key, None));
     }
 
-    /// Releases a transaction's locks, and installs its write intents if it `commits`.
+    /// Releases a transaction's locks, and installs its write intents if it `commits`. `version` is that of the current entry.
     pub(super) fn finish_tx(&mut self, version: Index, tx: &TxId, commits: bool) {
         let exclusive: PerKey<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
@@ -172,7 +179,7 @@ impl Records {
         }
     }
 
-    /// Whether the key's TTL has run out while the key was locked, and it still is.
+    /// Whether the key's TTL has run out under a lock that is still held.
     pub fn has_expired(&self, key: &Key) -> bool {
         self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }

@@ -1,6 +1,7 @@
-//! Recognises the writes that replace plain values without making them larger.
+//! Recognises the writes that replace the values of *plain keys*, those outside collections, without making them larger.
 //!
-//! A node that is short of memory uses this to tell such writes from those that add data (`dht::replication::memory`).
+//! A node that is short of memory makes writes that add data wait, and uses this to let the others pass
+//! (`dht::replication::memory`).
 
 use super::Records;
 use crate::change::{Change, ValueChange};
@@ -31,7 +32,7 @@ impl Records {
         } else if let Action::Commit { keys, .. } | Action::Lock { keys, .. } = action {
             keys.iter().all(|(key, _, intent)| fits(key, intent.size_bytes()))
         } else if let Some(accesses) = action.accesses() {
-            // A conclusion can also edit a collection, whose history grows with every write.
+            // A transaction prepares or commits. A commit can also edit a collection, which keeps old versions and so always grows.
             action.edit().is_none() && accesses.keys.iter().all(|k| fits(&k.key, k.access.size_bytes()))
         } else {
             false

@@ -1,8 +1,15 @@
-//! The commit with a point. It is applied at most once under any delay, and may include one collection.
+//! The logged form and the results of a *commit with a point*: a transaction's commit that is applied at most once, however late
+//! a copy of it arrives. Besides *plain keys*, which can be in any partition, it may include one *collection*, a named set of
+//! ordered keys in one partition. The collection's *revision* is the version of its last change.
 //!
 //! A client sends such a commit again and again until it has an answer. The *decision partition* records the outcome under the
 //! commit's ID, but keeps IDs only for a while. The *point* is a position of that partition's log from before the first sending. If
 //! no ID after the point was dropped, an unknown ID is certainly new. Otherwise the commit is refused as forgotten.
+//!
+//! For example, a commit has the point 100. If the partition has dropped only IDs from entries before 100, it can still apply the
+//! commit. Once it has dropped an ID from entry 120, that may have been this commit's, so it refuses.
+//!
+//! The *conclusion* is the log entry that decides the commit. It either applies it or *denies* it, and a denial is final too.
 //!
 //! Source: `docs/design/commits.md`.
 
@@ -37,7 +44,7 @@ pub struct OnceTicket {
 pub struct OnceConclusion {
     /// The commit's ID and point.
     pub ticket: OnceTicket,
-    /// The transaction, unless it has taken no locks.
+    /// The ID under which the transaction holds locks, or `None` if it has taken none.
     pub tx: Option<TxId>,
     /// The partitions of its plain keys, and this one.
     pub participants: Vec<PartitionId>,
@@ -52,11 +59,11 @@ pub struct OnceConclusion {
 pub struct CollectionPart {
     /// The collection's name.
     pub name: Key,
-    /// What must be held.
+    /// The locks, leases and unchanged ranges on which the commit depends.
     pub guards: Vec<Guard>,
     /// The keys that were read, each with the revision that had last modified it. That of a missing key is 0.
     pub reads: Vec<(Key, Index)>,
-    /// The change, which is a transaction whose failure branch only reads.
+    /// The change to the collection: an etcd-style `Txn` of comparisons and two branches. Its failure branch only reads.
     pub edit: Option<CollectionEdit>,
 }
 
@@ -86,20 +93,20 @@ impl CollectionPart {
     }
 }
 
-/// Something that must be held when a transaction commits.
+/// A condition in the collection that must still hold when a transaction commits.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guard {
-    /// A lock, which is held for as long as its holder's key exists.
+    /// A client's distributed lock, which is held for as long as its holder's key exists.
     Lock {
         /// The holder's key.
         key: Key,
         /// The revision that created the key.
         token: Index,
     },
-    /// A lease.
+    /// A lease, which must not have ended.
     Lease(LeaseId),
     /// A range that the transaction has read. If it has changed, the denial is [`CollectionDenial::Changed`] with its first bound.
-    /// Needs feature level 7.
+    /// Needs feature level 7 of the ring's command set.
     Range(Box<RangeGuard>),
 }
 
@@ -116,7 +123,7 @@ impl Guard {
 /// Why a collection has kept a transaction from committing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CollectionDenial {
-    /// This is no longer held.
+    /// This guard no longer holds.
     GuardLost(Guard),
     /// Keys have changed since they were read. These are the first of them.
     Changed(Vec<Key>),
@@ -148,6 +155,7 @@ impl Concluded {
 
     /// An upper bound of the encoded keys and values in it.
     pub fn size_bytes(&self) -> usize {
+        // The keys that a denial names. Each changed key also takes up to 4 bytes for its length.
         let named_bytes = match &self.collection {
             Err(CollectionDenial::GuardLost(guard)) => guard.size_bytes(),
             Err(CollectionDenial::Changed(keys)) => keys.iter().map(|key| 4 + key.as_bytes().len()).sum(),
@@ -156,7 +164,7 @@ impl Concluded {
         self.evaluated.size_bytes() + named_bytes + self.edited().map_or(0, EditResult::size_bytes)
     }
 
-    /// The same outcome, without the results of the edit and the changed keys.
+    /// The same outcome, without the results of the edit and the changed keys. It replaces a result that is too large to cache.
     pub(crate) fn truncated(&self) -> Concluded {
         let without_results = |edited: &EditResult| EditResult { revision: edited.revision, txn: None };
         let collection = match &self.collection {
