@@ -1,14 +1,19 @@
 //! The node: routes each input to the component that handles it, and passes results between components.
 //!
-//! Among the components, the `gateway` takes clients' operations to the leaders of their partitions, and `replicas` are this
-//! node's copies of partitions. `ctx` has the state that all components share, and the queue of *effects*: the messages,
-//! replies and events that the caller has to carry out. ARCHITECTURE.md has a map of the rest.
+//! [`DhtNode`] does no IO. Its caller, the server or the simulator, passes inputs to the `handle_*` methods, and then takes the
+//! *effects* from `poll_effect`: the messages, replies and events that it has to carry out. The second half of the file checks
+//! each kind of client request against its limits, and starts it in its component.
+//!
+//! A *ring* is a cluster, whose data is divided into *partitions*, each with its own Paxos log. *Plain keys* are hashed over all
+//! partitions. A *collection* is a named set of ordered keys in one partition, and an *edit* is a write to one. The ring's *feature
+//! level* says which logged commands it may use. A *durable* node has a data directory. The fields of [`DhtNode`] introduce the
+//! components, and ARCHITECTURE.md has a map.
 //!
 //! Invariants:
 //! 1. Nothing here blocks. Each input is handled to completion, including messages from this node to itself;
 //!    work beyond a fixed budget continues at an immediate timeout.
-//! 2. The proposals and leadership checks of a batch of inputs are sent together, at the first
-//!    [`DhtNode::poll_effect`].
+//! 2. The Paxos proposals of a batch of inputs, and the leadership checks by which a quorum confirms its reads, are sent
+//!    together, at the first [`DhtNode::poll_effect`].
 
 mod claims;
 mod configurations;
@@ -99,44 +104,96 @@ use store::{Action, Change, CollectionEdit, Key, StoreError};
 /// The sans-IO core of one node.
 #[derive(Debug)]
 pub struct DhtNode {
+    /// The state that all components share, and the queue of effects.
     pub(crate) ctx: Context,
+    /// This node's copies of partitions.
     pub(crate) replicas: Replicas,
+    /// Takes clients' operations to the leaders of their partitions.
     pub(crate) gateway: Gateway,
+
+    // Moving replicas between nodes.
+    /// The snapshots that this node receives.
     pub(crate) snapshots: SnapshotTransfers,
     pub(crate) snapshot_sender: SnapshotSender,
+    /// Changes the members of the partitions that this node leads, towards the nodes that should hold them.
     pub(crate) rebalancer: Rebalancer,
+    /// Moves replicas and leaders away from this node if it is short of memory or busy.
     balancer: LoadBalancer,
+
+    // This node's life in its ring, and the ring's settings.
     pub(crate) joining: Joining,
     leaving: Leaving,
+    /// Decides when the process may exit after its stop signal.
     stopping: Stopping,
+    /// A *greeting* tells another member this node's release and feature level, and the nodes that were removed.
     greetings: Greetings,
+    /// Keeps this node from serving (`Phase::Held`) while the ring's feature level is too old for this release.
     hold: Hold,
+    /// Raises the feature level on an operator's command.
     upgrade: Upgrade,
+    /// The pending requests about the *layout*: the number of copies of each partition, and the rule that places them.
     layout_requests: BTreeMap<RequestId, LayoutStep>,
+
+    // Backups, and a durable node's write-ahead log.
     backups: Backups,
     wal: WalWriter,
+
+    // Finding other nodes.
+    /// Proves that a silent member is dead, by finding a new process at its address.
     death_proofs: DeathProofs,
+    /// Chord's lookups.
     pub(crate) routing: Routing,
+
+    // Transactions.
+    /// Coordinates those of this node's clients.
     pub(crate) tx: Transactions,
+    /// Resolves the locks of those whose coordinator is slow or gone.
     pub(crate) tx_recovery: TxRecovery,
+
+    // Reports for operators.
+    /// Asks each replica for its state of one key.
     inspections: Inspections,
+    /// Asks all members for the names of their collections.
     listings: Listings,
+    /// Counts the operations of this node's clients for each collection.
     rates: CollectionRates,
+
+    // Reads of many keys, watches, and reads without a quorum.
+    /// A *find* is a query for the keys whose JSON documents match a filter.
     pub(crate) finds: Finds,
+    /// A *sweep* reads all partitions, with one request to each node.
     sweeps: Sweeps,
+    /// A *cut* is the states of all partitions at one instant, which a client reads as a snapshot.
     pub(crate) cuts: Cuts,
+    /// Answers the polls for changed keys from this node's replicas.
     publisher: Publisher,
+    /// Sends such polls for the watches of this node's clients.
     subscriber: Subscriber,
+    /// A *stale read* is answered by one replica, which may be behind.
     stale_reads: StaleReads,
+    /// Measures how far each replica may be behind.
     freshness: FreshnessChecks,
+
+    // Repair and upkeep.
+    /// Revives partitions that have lost their quorum, on an operator's command.
     recovery: ForcedRecovery,
+    /// Removes nodes for good, on an operator's command.
     removals: Removals,
+    /// Frees log and history when memory is short.
     reclaim: Reclaim,
+    /// Keeps the history of changes, from which watches read, within its configured limits.
     history: HistoryKeeper,
+    /// Compares the replicas of each partition, and repairs those that differ.
     verifier: Verifier,
+    /// Notices *stalls*, the times in which this process did not run.
     stalls: Stalls,
+    /// Measures this node's disk, CPU and links, and tells the other members how well it would lead.
     monitor: Monitor,
+
+    // Gossip and periodic checks.
+    /// A *claim* is a node's gossiped statement that it leads a partition, with that partition's members.
     claim_history: ClaimHistory,
+    /// When this node next updates its own claims.
     next_claims: Time,
     next_load_report: Time,
     /// The number of members that were gone at the last periodic check.
@@ -145,6 +202,8 @@ pub struct DhtNode {
     was_full: bool,
     /// The last periodic search for abandoned client sessions, or the start.
     sessions_swept_at: Time,
+
+    /// Whether an input was handled since the last `flush` (invariant 2).
     needs_flush: bool,
 }
 
@@ -225,7 +284,7 @@ impl DhtNode {
         }
     }
 
-    /// Sets the trace context of the next input only.
+    /// Sets the context for distributed tracing, which holds for the next input only.
     pub fn set_trace(&mut self, trace: Option<Trace>) {
         self.ctx.trace = trace;
     }
@@ -248,7 +307,8 @@ impl DhtNode {
         self.snapshots.buffered_bytes() + self.snapshot_sender.ahead_bytes() + self.replicas.waiting_bytes()
     }
 
-    /// Whether to accept this message from a sender in `ring`. From outside, only cross-ring messages pass.
+    /// Whether to accept this message from a sender in `ring`. From outside, only *cross-ring* messages pass, such as a request
+    /// to join.
     pub fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
         message.is_cross_ring() || ring.is_some() && ring == self.ctx.ring
     }
@@ -325,9 +385,10 @@ impl DhtNode {
     /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
     fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
         let ctx = &mut self.ctx;
-        // A retired sender was removed or has left for good. A durable node accepts only greetings from a member until that
-        // member has confirmed that the node's data directory is current. Any node accepts only greetings from a durable sender
-        // at an unexpected address, which may be a second process with its id.
+        // Messages are dropped in three cases. In the last two, greetings still pass, because they resolve the doubt.
+        // 1. The sender is *retired*: it was removed, or has left for good.
+        // 2. This node is durable, and the sender has yet to confirm that this node's data is current (`is_ungreeted`).
+        // 3. The sender is durable and at an unexpected address, so it may be a second process with its id (`is_displaced`).
         let needs_greeting = || ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from);
         let is_greeting = matches!(message, Message::Greeting(_));
         let is_dropped = ctx.peers.retired.contains(&from.id) || (needs_greeting() && !is_greeting);
@@ -346,6 +407,7 @@ impl DhtNode {
     /// Handles a request from a client or from the server process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.begin_input(now);
+        // A new ring can be kept closed to clients until a backup has been restored into it.
         if self.ctx.awaits_restore()
             && let Some(refusal) = restore_wait::refusal(&self.ctx, &request)
         {
@@ -353,6 +415,7 @@ impl DhtNode {
         } else {
             self.route_request(id, request);
         }
+        // The time that a request has waited before it reached the core counts for that request only.
         self.ctx.waited = Duration::ZERO;
         self.drain_queues();
     }
@@ -475,7 +538,8 @@ impl DhtNode {
 
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
-        // Sending snapshots delays any node. If that counted, a join would make the old nodes give up all their leaderships.
+        // A node whose timers fire late may give up its leaderships. But sending snapshots delays any node, so that does not
+        // count, or a join would make the old nodes give up all of theirs.
         if self.snapshot_sender.count() == 0
             && let Some(due) = self.next_timeout()
         {
@@ -506,7 +570,7 @@ impl DhtNode {
         self.pop_effect()
     }
 
-    /// It runs once for a batch of inputs. Inlined, it would add to the cost of polling each effect.
+    /// Sends what a batch of inputs has accumulated (invariant 2). Inlined, it would add to the cost of polling each effect.
     #[inline(never)]
     fn flush(&mut self) {
         self.needs_flush = false;
@@ -533,6 +597,7 @@ impl DhtNode {
     /// When [`DhtNode::handle_timeout`] is to be called next.
     pub fn next_timeout(&self) -> Option<Time> {
         let ctx = &self.ctx;
+        // Work that one component has queued for another is left over, and continues at once (invariant 1).
         if !ctx.loopback.is_empty()
             || !ctx.local_results.is_empty()
             || !self.gateway.completed.is_empty()
@@ -540,6 +605,7 @@ impl DhtNode {
         {
             return Some(ctx.now);
         }
+        // The node has not been started yet.
         if ctx.phase == Phase::Idle {
             return None;
         }
@@ -620,6 +686,8 @@ impl DhtNode {
         self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
     }
 
+    /// Starts to read a *point*: a position in the log of the partition that will decide a client's commit. With it, that
+    /// partition can apply the commit at most once.
     fn begin_point(&mut self, id: RequestId, request: PointRequest) {
         if let Some(failure) = self.admission_failure().or_else(|| points::check(&self.ctx, &request)) {
             return self.ctx.reply(id, Reply::Failed(failure));
@@ -647,6 +715,7 @@ impl DhtNode {
             let query = Query::Txn(Box::new(core::mem::take(txn)));
             return self.begin_operation(id, invalid, partition, GatewayOp::Query(collection, query));
         }
+        // Deleted keys in a range are not to count towards the limit on the keys that the edit visits.
         edit.ignore_deleted_keys();
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
     }
@@ -670,7 +739,8 @@ impl DhtNode {
         let invalid = limits::check_query(&self.ctx, &collection, &query);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
-        // A follower read fails while the ring is restored, and the ring's own collection must not.
+        // In a *follower read*, the leader only names a log index, and the local replica supplies the keys. That fails during a
+        // restore, when the ring's internal collection of users and definitions has to stay readable.
         let is_follower_read = !collection.is_ring_collection()
             && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
         let operation = if is_follower_read {
@@ -685,7 +755,7 @@ impl DhtNode {
         if let StaleTarget::Page(name, range, _) = &target {
             self.rates.count_range(name, range);
         }
-        // A gateway that is full of operations which wait for a quorum can still serve this.
+        // Not `admission_failure`: a gateway that is full of operations which wait for a quorum can still serve a stale read.
         if let Some(failure) = self.not_ready() {
             return self.ctx.reply(id, Reply::Failed(failure));
         }
@@ -810,6 +880,7 @@ impl DhtNode {
         if let Some(failure) = self.admission_failure().or(invalid) {
             return self.ctx.reply(id, Reply::Failed(failure));
         }
+        // Finds run in shorter time slices while the node has other operations.
         if !matches!(operation, GatewayOp::Find(_)) {
             self.finds.on_other_operation(self.ctx.now);
         }

@@ -1,15 +1,22 @@
-//! Frees retained log, change logs, the history of collections and the events of rules when memory is short.
+//! Frees the memory that a node spends on the past, when its data needs the room.
 //!
-//! A *change log* is a replica's local list of recent changes, which serves watches of plain keys. A *rule* selects keys whose
-//! changes are kept as *events*, in one *queue* for each partition. A *compaction* discards old revisions of a collection, and a
-//! *trim* discards old events of a queue.
+//! There are four kinds of such memory. The last two are called *history*:
+//!
+//! - The *retained log* is the applied Paxos entries, from which a lagging member can catch up without a snapshot.
+//! - A *change log* is a replica's local list of recently changed keys, which serves watches.
+//! - A *collection*, a named set of keys in one partition, keeps its old revisions. A *compaction* discards them.
+//! - An operator's *rule* selects keys whose changes are kept as *events*, in one *queue* for each partition. A *trim* discards
+//!   the oldest events of a queue.
+//!
+//! A timer runs a *pass* while the node is over its limit. It shortens the change logs, then the retained log, then history.
 //!
 //! Each node enforces its own limit, as leader or follower. It trims its logs by itself. History is
 //! replicated state, so the node asks the partition's leader for a compaction or a trim.
 //!
 //! Invariants:
 //! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`], and the
-//!    change logs within their own limit, except history that keeps a new replica from fitting its node.
+//!    change logs within their own limit. The exception is a partition that is to move, and fits its new node only with less
+//!    history. The rebalancer then calls `compact`.
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
 //!    a quiet one its history. All events of a rule count as one history.
 //!
@@ -33,7 +40,7 @@ use store::{Action, CollectionEdit, Key};
 
 /// The least time between two passes over the replicas.
 const PASS_INTERVAL: Duration = Duration::from_millis(10);
-/// The collections that one pass compacts, and the queues of one rule that it trims.
+/// The most collections that one pass compacts, and the most queues of one rule that it trims.
 const COMPACTIONS_MAX: usize = 64;
 /// Enough log for the elections of a rolling restart in every partition.
 const SPARED_LOG_BYTES_MAX: usize = 4 << 20;
@@ -47,7 +54,7 @@ fn spared_log_bytes(ctx: &Context, replicas: &Replicas) -> usize {
     replicas.log_bytes().min(SPARED_LOG_BYTES_MAX).min(ctx.config.memory_bytes_max / 16)
 }
 
-/// A collection whose history exceeds its share.
+/// A collection whose history exceeds the cap that `fair_share` has computed for all histories.
 #[derive(Debug)]
 struct Oversized {
     partition: PartitionId,
@@ -85,10 +92,11 @@ impl Reclaim {
         }
         self.next_pass = ctx.now + PASS_INTERVAL;
         let bytes_max = replicas.reclaimable_bytes_max(ctx);
-        // These demands for room are now part of `bytes_max`. A write that still lacks room sets its demand again when it is
-        // retried.
+        // A write or a transaction that lacked memory has recorded its need in these two fields, and `bytes_max` has just taken
+        // that into account. One that still lacks room records it again when it is retried.
         replicas.deferred_bytes = 0;
         ctx.memory.history_bytes_max = None;
+        // The change logs always keep their minimum, which does not count as reclaimable, and get up to a quarter of the budget.
         trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4));
         if replicas.reclaimable_bytes() <= bytes_max {
             return;
@@ -97,7 +105,7 @@ impl Reclaim {
         let change_bytes = replicas.change_log_bytes().saturating_sub(CHANGE_LOG_BYTES_MIN);
         let target = (bytes_max / 4 * 3).saturating_sub(change_bytes);
         // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
-        // gets the smaller share.
+        // gets what history leaves, but at least a quarter.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
         let log_bytes_max =
             target.saturating_sub(history_bytes).max(target / 4) + spared_log_bytes(ctx, replicas);
@@ -150,7 +158,8 @@ impl Reclaim {
         }
     }
 
-    /// Asks for some of these trims, in partitions that have no other under way. Returns whether it has asked for any.
+    /// Asks for the first [`COMPACTIONS_MAX`] of these trims whose partitions have no request under way. Returns whether there
+    /// were any.
     pub(crate) fn trim(
         &mut self,
         ctx: &mut Context,
@@ -177,7 +186,8 @@ impl Reclaim {
             .collect();
         all.sort_by_key(|(bytes, ..)| Reverse(*bytes));
         all.into_iter()
-            // A collection whose last compaction is still under way has to wait.
+            // A collection has to wait while its last compaction is under way: unanswered, or with versions left to discard
+            // (`needs_purge`) or to free (`is_settled`, which also covers a large deletion).
             .filter(|(_, id, _, collection)| {
                 !self.in_flight.contains(id) && !collection.needs_purge() && collection.is_settled()
             })

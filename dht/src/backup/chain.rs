@@ -1,11 +1,17 @@
-//! Turns a cut into a base or a delta, and probes whether a ring has changed since a position.
+//! Incremental backups: opens the stream of the next backup in a chain, and *probes* whether there is anything new to back up.
 //!
-//! A *cut* is the states that all partitions had at one instant, which their leaders keep in frozen views called *pins*. A
-//! *base* is a full backup of a cut, and a *delta* has the changes since an earlier cut. A *position* says where each
-//! partition's log stood at a cut, in one *mark* per partition. One position *leads to* another if the ring got there by its
-//! logs alone: without a restore, a forced recovery or the repair of a replica, which change data without new versions.
+//! A *cut* is the states that all partitions had at one instant, which their leaders keep in frozen views called *pins*. A *chain*
+//! consists of *links*: first a *base*, which is a full backup of a cut, and then *deltas*, each with the changes since the
+//! previous cut. A *position* says where each partition's log stood at a cut, in one *mark* per partition. The client gets it with
+//! each link, and passes it back as `since` for the next one.
 //!
-//! Invariant: a delta begins, and a probe denies a change, only if the earlier position leads to the present one.
+//! One position *leads to* another if the ring got there by its logs alone. A restore, the forced recovery of a lost quorum, and
+//! the *repair* of a replica that differed from the others change data without new versions, so a delta would miss that.
+//!
+//! For example, the base has the marks 10 and 20 for two partitions, and a client then writes in the second. The delta skips the
+//! first partition, and reads from the second what has changed after entry 20.
+//!
+//! Invariant: a delta begins, and a probe answers "unchanged", only if the earlier position leads to the present one.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 
@@ -30,7 +36,8 @@ pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosit
     ChainPosition::decode(&position.0).filter(is_own).ok_or(BackupError::PositionInvalid)
 }
 
-/// The position of a ring whose partitions have reported this, as the next of a chain if there is an earlier one.
+/// Builds the present position from the partitions' reports, and the repairs that their leaders know of. Fails if `since` is given
+/// and does not lead to it.
 fn next_position(
     ctx: &Context,
     since: Option<&ChainPosition>,
@@ -42,6 +49,7 @@ fn next_position(
     if !partitions.keys().copied().eq(ctx.partitions.all()) {
         return Err(BackupError::Lost);
     }
+    // A partition is closed to clients while backups are being loaded into it, in a restore or on a standby.
     if partitions.values().any(|progress| progress.restore.is_closed()) {
         return Err(BackupError::Restoring);
     }
@@ -57,7 +65,7 @@ fn next_position(
     }
 }
 
-/// The nodes that have pinned any partition.
+/// The nodes that have pinned any partition, each with one of those partitions, to which a message for that node is addressed.
 fn holders(cut: &ChainCut) -> Holders {
     let with_first_partition = cut.nodes.iter().filter_map(|(node, pins)| {
         let (partition, _) = pins.partitions.first()?;
@@ -115,7 +123,7 @@ pub(super) fn open(
     })
 }
 
-/// Reads the progress of every partition, unless a replica on this node already shows a change.
+/// Begins a probe: asks every leader where its partition stands, unless a replica on this node already shows a change.
 pub(super) fn probe(ctx: &Context, replicas: &Replicas, since: ChainPosition) -> Next {
     let has_changed = replicas.iter().any(|replica| {
         let changed = replica.records.progress(replica.log.chosen()).changed;
@@ -127,6 +135,7 @@ pub(super) fn probe(ctx: &Context, replicas: &Replicas, since: ChainPosition) ->
     Next::Run(Phase::Probe(since), on_all_leaders(ctx, &BackupOp::Progress))
 }
 
+/// Answers a probe from the leaders' reports.
 pub(super) fn end_probe(
     ctx: &Context,
     since: &ChainPosition,
@@ -140,6 +149,7 @@ pub(super) fn end_probe(
         partitions.insert(partition, progress);
         repairs.extend(repair);
     }
+    // Only the check that `since` leads to the present position is needed.
     next_position(ctx, Some(since), &partitions, repairs)?;
     let has_changed = partitions.values().zip(&since.marks).any(|(now, since)| now.has_changed_since(since));
     Ok(BackupReply::Probed { has_changed })

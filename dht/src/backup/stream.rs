@@ -1,10 +1,15 @@
-//! Reads the pinned states of a cut, a few pages per request.
+//! Streams a backup to a client through this node: each of the client's requests reads a few pages from the partitions.
 //!
-//! A *cut* is the states that all partitions had at one instant. Each is kept in a *pin*, a frozen view on the node that led
-//! the partition. Those nodes are the *holders*, and drop the pins unless they are kept alive. A page is *late* if its read has
-//! missed its deadline or met a busy node.
+//! A backup reads a *cut*: the states that all partitions had at one instant. Each is kept in a *pin*, a frozen view on the node
+//! that led the partition. Those nodes are the *holders*, and drop the pins unless they are kept alive. A stream's *sources* track
+//! which page of which partition comes next.
 //!
-//! Invariant: a backup reads a late page again, and ends if it cannot read one, so `is_last` follows only a complete sequence.
+//! The parent module calls `open` once the cut is pinned. For each request it calls `read`, runs the page reads that this returns,
+//! and passes their results to `on_pages`, which builds the reply. A page is *late* if its read has missed its deadline or met a
+//! busy node.
+//!
+//! Invariant: a backup reads a late page again, and fails if it cannot read one, so a reply marked as the last one follows only a
+//! complete sequence.
 
 use super::sources::{EntrySources, Sources};
 use super::{Holders, Next, Phase, Results, backup_answer};
@@ -31,7 +36,7 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The partitions of a cut.
 pub(super) struct Pinned {
     pub(super) pins: BTreeMap<PartitionId, (NodeRef, PinSummary)>,
-    /// Those that are left out.
+    /// The partitions that a partial backup leaves out, because they are unavailable or were to be skipped.
     pub(super) missing: PartitionSet,
 }
 
@@ -44,6 +49,7 @@ struct Stream {
     pages: usize,
     /// How many of the latest requests in a row had a page that missed its deadline.
     late_requests: u32,
+    /// Whether a request is in progress. A stream serves one at a time.
     is_reading: bool,
     read_at: Time,
     kept_alive_at: Time,
@@ -54,6 +60,7 @@ struct Stream {
 pub(super) struct Streams(BTreeMap<u64, Stream>);
 
 impl Streams {
+    /// Opens the stream of a backup of the whole ring, or of only `collection`, and returns the reply that announces it.
     pub(super) fn open(
         &mut self,
         ctx: &Context,
@@ -80,6 +87,7 @@ impl Streams {
         for (partition, (node, mut pin)) in pins {
             version_max = version_max.max(pin.version_max);
             entries_estimate = entries_estimate.saturating_add(pin.entries);
+            // The holder adds the values in these transactions' locks to its pages, so a partition without entries may have data.
             pin.locked_by.retain(|tx| committed.contains(tx));
             if pin.entries > 0 || !pin.locked_by.is_empty() {
                 sources.add(partition, node, pin.index, pin.locked_by);
@@ -113,6 +121,7 @@ impl Streams {
         self.0.contains_key(&backup)
     }
 
+    /// Begins a client's request: returns the page reads to run, or an error to reply with.
     pub(super) fn read(&mut self, ctx: &mut Context, gateway: &mut Gateway, backup: u64) -> Next {
         let Some(stream) = self.0.get_mut(&backup) else { return Next::Reply(Err(BackupError::Lost)) };
         if stream.is_reading {
@@ -127,6 +136,7 @@ impl Streams {
         Next::Run(Phase::Pages(backup), stream.sources.next_pages(stream.id, stream.pages))
     }
 
+    /// Builds the reply from the results of those reads. The stream ends after its last page, or if a page is lost.
     pub(super) fn on_pages(
         &mut self,
         ctx: &mut Context,
@@ -137,7 +147,8 @@ impl Streams {
         let stream = self.0.get_mut(&backup).ok_or(BackupError::Lost)?;
         stream.is_reading = false;
         stream.pages = (stream.pages + 1).min(PAGES_PER_REQUEST);
-        // A page holds at least one value, so it can be far larger than a chunk.
+        // A request is meant to carry this much. A page is normally at most the size of a snapshot chunk, but holds at least one
+        // value, so it can be far larger. The next request then reads fewer pages.
         let request_bytes = ctx.config.snapshot_chunk_bytes_max.saturating_mul(PAGES_PER_REQUEST);
         let mut has_late_page = false;
         for (partition, result) in results {
@@ -145,6 +156,7 @@ impl Streams {
             // Several pages can take longer than their deadline on a slow link, above all while replicas move over it.
             if matches!(answer, Err(BackupError::Failed(Failure::Unavailable { .. } | Failure::Busy)))
                 && stream.sources.node(partition).is_some_and(|node| ctx.member(node.id).is_live())
+                // The count does not include this request yet.
                 && stream.late_requests + 1 < LATE_REQUESTS_MAX
             {
                 has_late_page = true;
@@ -173,6 +185,7 @@ impl Streams {
         }
     }
 
+    /// Forgets the backups whose client has stopped reading. Their pins expire by themselves.
     pub(super) fn expire(&mut self, ctx: &Context) {
         self.0.retain(|_, stream| ctx.now.since(stream.read_at) < IDLE_TIMEOUT);
     }

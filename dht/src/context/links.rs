@@ -1,8 +1,15 @@
-//! What the core knows about its links, from the transport's reports: their backlog, their rate, and what is in transit.
+//! Flow control: tracks how full the connection to each peer is, so that the node produces no more than it can send.
+//!
+//! The node does no IO itself. The *transport* does, and reports each connection's send queue and the large messages that are
+//! arriving. Between two reports, the node adds what it sends. Replication, snapshot transfers and clients' operations ask here
+//! whether there is room.
 //!
 //! A *link* is the connection to one peer, and its *backlog* is the bytes in its send queue. A *lane* is a sequence of messages
 //! that stay in order, such as those of one partition's log. A *class* is a group of messages that gets a share of the link:
 //! control, small, medium, large or snapshot (`messages::link`).
+//!
+//! For example, a link sends 1 MB/s, so each class may have a backlog of 200 kB. A leader whose next log entry does not fit
+//! *defers* it (`defer`). After a report shows room, `pop_resumable` returns the partition, and it sends again.
 //!
 //! Invariants:
 //! 1. Entries and snapshot chunks are produced only while their class has room, so a slow link holds about
@@ -23,8 +30,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A class has room while the link sends its backlog within this time.
 const BACKLOG_TIME: Duration = Duration::from_millis(200);
+/// The backlog that a class may always have, however slow the link is.
 const BACKLOG_BYTES_MIN: usize = 64 << 10;
-/// The upper bound, which also holds until the link's capacity is known.
+/// The most backlog that a class may have. This limit also applies until the link's *capacity*, its top rate, is known.
 const BACKLOG_BYTES_MAX: usize = 1 << 20;
 /// A link is full when it has had a backlog for this long.
 const FULL_AFTER: Duration = Duration::from_secs(1);
@@ -55,6 +63,7 @@ impl RateMeter {
         }
     }
 
+    /// How many bytes pass in this time at the measured rate, if there is one.
     fn bytes_within(&self, time: Duration) -> Option<usize> {
         let bytes_per_second = self.bytes_per_second?.max(BYTES_PER_SECOND_MIN);
         usize::try_from(u128::from(bytes_per_second) * time.as_millis() / 1000).ok()
@@ -63,21 +72,30 @@ impl RateMeter {
 
 #[derive(Debug, Default)]
 struct PeerLink {
+    // The backlog.
     /// The reported backlog, and what was sent since.
     backlog_bytes: PerClass<usize>,
     /// The part of the backlog that is log messages. Entries wait only for that part, or reads could starve replication.
     log_backlog_bytes: PerClass<usize>,
+    /// When the backlog is forgotten, unless it is reported again (invariant 2).
     valid_until: Time,
+    /// The lanes that have a medium or large message in the backlog.
     busy_lanes: Vec<Lane>,
     reported_at: Time,
     /// Since when every report has had a backlog.
     backlog_since: Option<Time>,
+
+    // The rates.
     /// The rate while there was a backlog.
     capacity: RateMeter,
+    /// The rate over all time, for status reports.
     throughput: RateMeter,
     sent_bytes: u64,
+
+    // The deferred log entries.
     /// The partitions whose entries wait for room, in turn, each with the size of its next entry.
     deferred: VecDeque<(PartitionId, usize)>,
+    /// The same partitions, as a set.
     is_deferred: BTreeSet<PartitionId>,
 }
 
@@ -97,13 +115,13 @@ impl PeerLink {
         self.backlog_bytes[class.index()] < self.backlog_bytes_max()
     }
 
-    /// What a leader may send; `None` for anything.
+    /// The largest log entry and batch that a leader may send over this link, or `None` if there is no limit.
     fn room_for_entries(&self) -> Option<LinkRoom> {
         let bytes_max = self.backlog_bytes_max();
         if !self.has_backlog() && bytes_max == BACKLOG_BYTES_MAX {
             return None;
         }
-        // An entry has to stay below the smallest class that is full.
+        // A message's size determines its class, so an entry has to be too small for the smallest class that is full.
         let is_full = |class: Class| self.log_backlog_bytes[class.index()] >= bytes_max;
         let entry_bytes_max = if is_full(Class::Small) {
             0
@@ -114,7 +132,7 @@ impl PeerLink {
         } else {
             usize::MAX
         };
-        // A half, so that a batch stays in its class with its headers.
+        // A batch gets only half of the limit, so that its headers do not push it into the next class.
         let batch_bytes = entry_bytes_max.min(MEDIUM_BYTES_MAX).min(bytes_max) / 2;
         Some(LinkRoom { entry_bytes_max, batch_bytes })
     }
@@ -174,12 +192,12 @@ impl Links {
         self.all.get(&id).is_some_and(|link| link.busy_lanes.contains(&lane))
     }
 
-    /// Whether such a message is arriving from a node.
+    /// Whether a medium or large message of this lane has partly arrived from a node.
     pub(crate) fn is_arriving(&self, id: NodeId, lane: Lane) -> bool {
         self.arriving.contains_key(&(id, lane))
     }
 
-    /// A fragment does not name the lane of a reply, which then counts as [`Lane::Other`].
+    /// Whether a reply may be arriving from a node. The first part of a reply may not show its lane, so [`Lane::Other`] counts too.
     pub(crate) fn is_reply_arriving(&self, id: NodeId) -> bool {
         self.is_arriving(id, Lane::Other)
             || self.arriving.range((id, Lane::Replies(0))..=(id, Lane::Replies(u32::MAX))).next().is_some()
@@ -233,7 +251,8 @@ impl Context {
     pub(crate) fn count_for_link(&mut self, id: NodeId, lane: Lane, size_bytes: usize) {
         let Some(link) = self.links.all.get_mut(&id) else { return };
         let class = Class::of(lane, size_bytes);
-        // No report follows a small message that is written at once, nor one that takes another link.
+        // Two kinds of messages are not counted, because no report would clear them: a small one that is written at once, and one
+        // that is relayed through another member because the direct link is broken.
         let is_written_at_once = class <= Class::Small && !link.has_backlog();
         if is_written_at_once || self.members.relay_to(id).is_some() {
             return;
@@ -273,6 +292,7 @@ impl Context {
     pub(crate) fn link_statuses(&self) -> Vec<LinkStatus> {
         let status = |(id, link): (&NodeId, &PeerLink)| {
             let member = self.members.get(*id).filter(|m| m.is_in_ring())?;
+            // Without a recent report the link is idle, and its last rate no longer holds.
             let is_current = self.now.since(link.reported_at) < 3 * FULL_AFTER;
             Some(LinkStatus {
                 peer: member.info.node,
@@ -303,7 +323,7 @@ impl Context {
         })
     }
 
-    /// Whether an attempt or a reply of this size would wait for a third of its operation's deadline. Sending it would
+    /// Whether a client's operation or a reply of this size would wait for a third of the operation's deadline. Sending it would
     /// only make later ones miss theirs too.
     #[inline]
     pub(crate) fn is_link_overloaded(&self, id: NodeId, size_bytes: usize) -> bool {

@@ -1,7 +1,14 @@
-//! The memory that this node uses outside its replicas, and the writes that were refused for lack of memory.
+//! Divides this node's memory limit between data and clients' calls, and counts the writes that were refused for lack of memory.
+//!
+//! The *core* is the node's state machine, which holds the data. It reports its use to the server process as [`MemoryUsage`], and
+//! gets back what the rest of the process needs as [`ExternalMemory`]. The limits at the end of the file follow from both.
 //!
 //! The memory limit consists of the *memory for data* and a *reserve*, which data never gets, so that a full node still serves
-//! reads and deletes. A *change log* names the keys that a replica has changed lately. A *pin* is a frozen view of a replica.
+//! reads and deletes. For example, with a limit of 1,000 MiB and a reserve of 100, data may take 900. While it takes 600, calls may
+//! use 400, of which 300 are *borrowed* from the memory for data.
+//!
+//! *History* is old versions and events of keys. A *change log* names the keys that a replica has changed lately, for watches and
+//! incremental backups. A *pin* is a frozen view of a replica.
 
 use super::Context;
 use crate::config::{CHANGE_LOG_BYTES_MAX, CHANGE_LOG_BYTES_MIN};
@@ -16,7 +23,8 @@ const CHANGE_LOG_DIVISOR: usize = 64;
 /// The memory of a node's core.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryUsage {
-    /// The records without their history, and the room for changes of health.
+    /// The records without their history, and the memory that is set aside so that a full node can still record which
+    /// registered services are healthy.
     pub live_bytes: usize,
     /// History, retained log, change logs, indexes and the pins of snapshots and backups, which are freed when memory is short.
     pub reclaimable_bytes: usize,
@@ -46,9 +54,9 @@ pub struct ExternalMemory {
     pub withheld_bytes: usize,
     /// What clients, peers and the disk hold at the moment.
     pub granted_bytes: usize,
-    /// What large transactions have to leave to the program itself at the moment.
+    /// The free memory that large transactions may not take at the moment, because the process needs it for its own overhead.
     pub margin_bytes: usize,
-    /// The most of [`MemoryUsage::history_bytes`] that may stay, while a request needs the rest.
+    /// Set while a request needs memory that history holds: [`MemoryUsage::history_bytes`] has to shrink to this.
     pub history_bytes_max: Option<usize>,
 }
 
@@ -63,7 +71,7 @@ pub(crate) struct MemoryState {
     pub(crate) history_bytes_max: Option<usize>,
     /// Whether the writes that add data have to wait, because the process is larger than its limit.
     pub(crate) is_growth_paused: bool,
-    /// Whether any gateway has asked this node for changed keys, for a watch or a chain of backups.
+    /// Whether any node has asked this one for changed keys, for a watch or an incremental backup.
     pub(crate) is_watched: bool,
     /// Refused writes per second of the node's clock, for at most [`WINDOW_S`] seconds.
     refusals: VecDeque<(u64, u64)>,
@@ -74,7 +82,7 @@ fn second(now: Time) -> u64 {
 }
 
 impl MemoryState {
-    /// Bytes held by inputs that wait for a time slice, and by incomplete incoming snapshots.
+    /// Bytes held by inputs whose handling is put off to a later step of the event loop, and by snapshots in transit.
     pub(crate) fn in_flight_bytes(&self) -> usize {
         self.in_flight_bytes
     }
@@ -83,12 +91,13 @@ impl MemoryState {
         self.in_flight_bytes = bytes;
     }
 
-    /// What clients, peers and the disk have borrowed from the memory for data. It makes a node busy, but never full.
+    /// What clients, peers and the disk hold beyond the reserve. They give it back soon, so it can make a write be refused as
+    /// busy, but never as full.
     pub(crate) fn borrowed_bytes(&self) -> usize {
         (self.external.granted_bytes + self.transaction_bytes).saturating_sub(self.external.reserve_bytes)
     }
 
-    /// Counts a write that was refused by this node as leader, or to this node as gateway.
+    /// Counts a refused write: one that this node has refused as leader, or one of its own clients that a leader has refused.
     pub(crate) fn record_refusal(&mut self, now: Time) {
         let now = second(now);
         while self.refusals.pop_front_if(|(at, _)| *at + WINDOW_S <= now).is_some() {}
@@ -105,7 +114,8 @@ impl MemoryState {
 }
 
 impl Context {
-    /// The limit on the change logs of all replicas together. Without watches and deltas, they only have to bridge a change of leaders.
+    /// The limit on the change logs of all replicas together. Until a watch or a backup reads them, they get only the minimum,
+    /// which is enough to bridge a change of leaders.
     pub(crate) fn change_log_bytes_max(&self) -> usize {
         let bytes_max = if self.memory.is_watched { CHANGE_LOG_BYTES_MAX } else { CHANGE_LOG_BYTES_MIN };
         bytes_max.min(self.config.memory_bytes_max / CHANGE_LOG_DIVISOR)

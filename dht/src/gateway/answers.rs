@@ -1,7 +1,8 @@
-//! Which partitions have just shown this gateway that they have a quorum.
+//! Remembers which partitions have just shown that they have a quorum, by answering an operation of this node.
 //!
-//! A transaction that sends its decision to a partition without a quorum keeps its locks for the whole outage, so it first
-//! tests that partition with a read. A recent answer only saves that read. No result depends on it.
+//! The *gateway* is the part of a node that takes operations to the partitions' leaders. A transaction locks its keys, and then
+//! logs its decision to commit in one partition. If that partition has no quorum, the locks stay for the whole outage, so the
+//! transaction first tests the partition with a read. A recent answer only saves that read. No result depends on it.
 
 use super::{Gateway, OperationResult};
 use crate::context::Context;
@@ -18,6 +19,7 @@ const RECENT_DIVISOR: u32 = 5;
 pub(super) struct RecentAnswers(Vec<Time>);
 
 impl RecentAnswers {
+    /// Notes the result of an operation that has ended.
     #[inline]
     pub(super) fn on_end(&mut self, ctx: &Context, partition: PartitionId, result: &OperationResult) {
         if !proves_quorum(result) {
@@ -31,7 +33,7 @@ impl RecentAnswers {
 }
 
 /// Whether a result shows that its partition had a quorum just now. Conflicts do not, because a leader reports some without
-/// asking its followers. Queries do not, because a long poll was confirmed only when it began.
+/// asking its followers. Queries do not, because one may be a long poll, whose leader checked its quorum only when it began.
 fn proves_quorum(result: &OperationResult) -> bool {
     let OperationResult::Answered(answer) = result else { return false };
     if let AttemptResult::Applied(applied) = answer {

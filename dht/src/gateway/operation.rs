@@ -1,9 +1,16 @@
 //! The operations that a gateway executes, their waiters and their results.
 //!
-//! A gateway is the node that received a request, and sends each operation to its partition's leader. Several operations serve
-//! transactions (`docs/design/transactions.md`, `docs/design/commits.md`). A *write intent* is the write that a locked key gets
-//! if its transaction commits. A *point* is a position in a log from before a commit was first sent, by which the commit is
-//! applied at most once. After a conflict, a transaction *reserves* its keys, and waits for its *turn* at them.
+//! A *gateway* is the node that received a request. It sends each operation ([`GatewayOp`]) to its partition's leader, and hands
+//! the [`OperationResult`] to the [`Waiter`]: a client, or a component of this node. It numbers its writes in a *session* with each
+//! partition, whose replicas cache the results until the gateway *acknowledges* them, so that a repeated write is applied once.
+//! *Plain keys* are hashed over all partitions, and a *collection* is a named set of ordered keys in one partition.
+//!
+//! Several operations serve transactions (`docs/design/transactions.md`, `docs/design/commits.md`):
+//!
+//! - A *write intent* is the write that a locked key gets if its transaction commits. One partition logs that *decision*.
+//! - A *point* is a position in that partition's log from before a commit was first sent. It tells the partition whether it may
+//!   have forgotten the commit's id, so that the commit is applied at most once.
+//! - After a conflict, a transaction *reserves* its keys: it queues for them by its start time, and waits for its *turn*.
 
 use super::SessionKey;
 use super::sessions::Opening;
@@ -26,9 +33,9 @@ pub(crate) enum Waiter {
     Client(messages::api::RequestId),
     /// A client's edit of a collection that only reads, and runs as a query.
     ReadOnlyEdit(messages::api::RequestId),
-    /// A client's request for the point of this partition, with the age of the reservation that it makes.
+    /// A client's request for the point of this partition, with its transaction's start time if it also reserves keys.
     Point(messages::api::RequestId, PartitionId, Option<u64>),
-    /// A transaction coordinator on this node: the id of its job, and the index of the operation in it.
+    /// A transaction coordinator on this node: the id of its *job* (one attempt at a request), and the operation's index in it.
     Coordinator(u64, usize),
     /// The job with this id, which asks whether another copy of its commit's request was applied.
     Inquiry(u64),
@@ -38,35 +45,39 @@ pub(crate) enum Waiter {
     TxRecovery(PartitionId, TxId, Time),
     /// Transaction recovery, to finish a committed transaction without a coordinator in this partition.
     Orphan(TxId, PartitionId),
-    /// This node, which holds too much history, for a compaction or a trim in this partition.
+    /// This node, which has asked this partition to discard old revisions or events, because they take too much memory.
     Compaction(PartitionId),
-    /// This gateway, to acknowledge large responses.
+    /// This gateway, for an empty write that only acknowledges large cached results.
     Ack,
-    /// This gateway, to acknowledge the decisions before this id.
+    /// This gateway, for an empty write that lets a partition drop the decisions before this id.
     DecisionAck(TxId),
     /// A phase of a backup or restore that this node coordinates, and the operation's partition.
     Backup(u64, PartitionId),
-    /// The stale read with this id, which also accepts a current answer.
+    /// The read with this id, which would accept a stale answer from one replica, but has also asked the leader.
     StaleRead(u64),
-    /// A request that reads or changes the layout.
+    /// A request that reads or changes the *layout*: the number of copies of each partition, and the rule that places them.
     Layout(messages::api::RequestId),
 }
 
 /// An operation on one partition.
 #[derive(Clone, Debug)]
 pub(crate) enum GatewayOp {
+    /// Read a plain key.
     Read(Key),
     /// Like `Read`, with a read point: the place in the partition's log at which the key was read. It may wait for the decision
     /// about a write intent.
     TxRead {
         key: Key,
+        /// Whether to wait for the decision about a write intent, instead of returning the old value while it is pending.
         waits_for_locks: bool,
         /// The leader omits a larger value.
         value_bytes_max: usize,
         /// If set, the read reserves the key.
         turn: Option<Turn>,
     },
+    /// Ask whether a transaction is pending, committed or aborted.
     TxStatus(TxId),
+    /// Ask whether the commit with this client-chosen id was applied.
     CommitStatus(CommitId),
     /// Read the point for a commit.
     Point(Box<PointRead>),
@@ -74,7 +85,9 @@ pub(crate) enum GatewayOp {
     Query(Key, Query),
     /// Query plain keys at their leader.
     Keys(Box<KeyQuery>),
+    /// Query for the keys whose JSON documents match a filter.
     Find(Box<FindQuery>),
+    /// Read the partition's history of changes, or discard its oldest events.
     History(Box<HistoryOp>),
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
@@ -82,7 +95,7 @@ pub(crate) enum GatewayOp {
     FinishTx {
         tx: TxId,
         commits: bool,
-        /// Whether the leader may keep it back for its next entry.
+        /// Whether the leader may delay it, to replicate it together with its next entry.
         is_deferrable: bool,
     },
     OpenSession(Opening),
@@ -121,8 +134,8 @@ impl GatewayOp {
             || matches!(self, GatewayOp::Point(read) if read.reservation.is_some())
     }
 
-    /// Whether it decides a commit that its client may send again to another node, and that is applied at most once only if it
-    /// does not arrive too late. The `Once` actions rely on their point instead.
+    /// Whether it decides a commit that only its id protects from being applied twice. The client may send it again to another
+    /// node, and partitions forget ids, so it must not arrive late. `ConcludeOnce` and `FenceOnce` are protected by their point.
     pub(super) fn is_commit_with_id(&self) -> bool {
         self.action().is_some_and(|action| match action {
             Action::Conclude(conclusion) => conclusion.ticket.is_some(),

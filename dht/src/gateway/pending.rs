@@ -1,7 +1,12 @@
-//! An operation that has no result yet: what its next attempt carries, and how long that may take.
+//! The gateway's state of an operation that has no result yet: what its next attempt carries, and how long that may take.
 //!
-//! An *attempt* is one transmission of the operation to the presumed leader of its partition. A *probe* asks that leader
-//! whether it already has a large write, so that the write need not be sent again.
+//! The *gateway* is the part of a node that takes operations to the partitions' leaders. An *attempt* is one transmission of the
+//! operation to the presumed leader. The gateway repeats attempts until it has a result or the deadline passes. It numbers its
+//! writes in a *session* with each partition, so that a repeated write is applied once.
+//!
+//! A *probe* asks the leader whether it already has a large write, so that the write need not be sent again. For example, attempt
+//! 1 carries a write of 1 MiB, and is not answered. Attempt 2 is a probe. If the leader lacks the write, it asks for it, and
+//! attempt 3 carries it again.
 
 use super::{GatewayOp, LARGE_BYTES, OperationResult, Waiter};
 use crate::context::Context;
@@ -17,14 +22,18 @@ use store::SessionSeq;
 
 /// The minimum throughput assumed for large operations.
 const BYTES_PER_MS: usize = 4 << 10;
-/// A restore saturates the ring, and each retry would put its entries into the log again.
+/// The steps of a restore get this many times the timeout. A restore saturates the ring, and each retry would put its entries
+/// into the log again.
 const RESTORE_TIMEOUT_FACTOR: u32 = 4;
-/// A write is probed before it is repeated if its size times this number counts as large. That is from 16 KiB by default.
+/// A write is probed before it is repeated if it has at least the size of a large write (`Config::is_large`) divided by this.
+/// That is 16 KiB by default.
 const PROBED_WRITES_PER_LARGE: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct PendingOperation {
+    // The operation.
     pub(super) id: u64,
+    /// The client or component that gets the result.
     pub(super) waiter: Waiter,
     pub(super) partition: PartitionId,
     pub(super) operation: GatewayOp,
@@ -32,9 +41,11 @@ pub(super) struct PendingOperation {
     pub(super) size: usize,
     /// A write's number in its client session, by which it is applied at most once.
     pub(super) seq: Option<SessionSeq>,
+
+    // Its attempts, and what their replies have said.
     /// The number of the latest attempt, or 0 before the first.
     pub(super) attempt: u32,
-    /// The attempts up to this one were sent before their session was known to be open.
+    /// The attempts up to this one were sent right behind the request that opens their session, without waiting for its reply.
     pub(super) early_attempts: u32,
     /// Whether the next attempt waits until its session is open, because an earlier one has overtaken the request that opens
     /// it, or because a member is silent.
@@ -42,22 +53,28 @@ pub(super) struct PendingOperation {
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
     pub(super) unanswered: SmallVec<[u32; 2]>,
+    /// The node to which the latest attempt went.
     pub(super) target: Option<NodeRef>,
+    /// How often it has paused before another attempt.
     pub(super) backoffs: u32,
     /// Whether it last had to wait because its partition was overloaded.
     pub(super) is_overloaded: bool,
-    /// Whether a leader has reported that this read waits behind other transactions that have reserved its keys.
+    /// Whether a leader has reported that this read is queued behind other transactions that want the same keys.
     pub(super) is_queued: bool,
     /// How often a node has named another as the leader.
     pub(super) redirects: usize,
     /// Whether the next attempt ignores the cached leader.
     pub(super) distrusts_hints: bool,
+
+    // Its timing.
     pub(super) began: Time,
+    /// The time for all attempts together.
     pub(super) timeout: Duration,
     /// When the last attempt was sent, or was last seen in the send queue.
     pub(super) sent_at: Time,
     /// The leader that has answered a probe by asking for the write itself.
     pub(super) wanted_by: Option<NodeId>,
+    /// When the gateway next looks at it, to send an attempt or to give up.
     pub(super) wake_at: Time,
     pub(super) trace: Option<Trace>,
 }
@@ -97,9 +114,11 @@ impl PendingOperation {
                 | GatewayOp::FollowerRead(..)
                 | GatewayOp::Backup(..)
         );
+        // A large reply is still arriving from one of the partition's nodes, and this operation's reply may be behind it.
         let waits_behind_replies =
             || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
-        // While a leader checks a long comparison, it refuses the repetitions and leaves the first attempt unanswered.
+        // A read-only transaction can compare a large range, which takes the leader many steps. Meanwhile it refuses the
+        // repetitions as overload, and leaves the first attempt unanswered.
         let is_comparing = matches!(self.operation, GatewayOp::Query(_, Query::Txn(_)));
         let was_refused_as_overload = self.is_overloaded && (self.unanswered.is_empty() || is_comparing);
         // A ring that is only slow must not be reported as one without a quorum.
@@ -124,7 +143,7 @@ impl PendingOperation {
         if self.attempt == 0 {
             return false;
         }
-        // A leader's request holds for one attempt, which may be lost in turn.
+        // The leader has asked for the write once. If that attempt is lost too, the next one is a probe again.
         let wanted_by = self.wanted_by.take();
         let probes = wanted_by != Some(target) && target != ctx.me.id && self.is_probed(ctx);
         if probes {
@@ -137,6 +156,7 @@ impl PendingOperation {
     #[inline]
     pub(super) fn attempt_timeout(&self, ctx: &Context) -> Duration {
         let mut timeout = ctx.config.attempt_timeout;
+        // This is a watch's long poll, which the leader holds until there is a change.
         if matches!(self.operation, GatewayOp::Query(_, Query::Changes { .. })) {
             timeout += ctx.config.watch_poll_timeout;
         }
@@ -149,7 +169,8 @@ impl PendingOperation {
         timeout
     }
 
-    /// The later time at which an unanswered attempt is overdue, if its link is long or has not sent it yet.
+    /// Called when an attempt's timer fires. Returns a later time until which to wait for the reply, if the link has a long round
+    /// trip or has not sent the attempt yet. `None` means that there is no reason to wait.
     pub(super) fn extended_timeout(&mut self, ctx: &Context) -> Option<Time> {
         let target = self.target.filter(|target| ctx.member(target.id).is_live())?.id;
         let timeout = self.attempt_timeout(ctx);
@@ -167,6 +188,8 @@ impl PendingOperation {
     }
 
     fn may_be_in_send_queue(&self, ctx: &Context, target: NodeId) -> bool {
+        // The transport reports the larger messages that it has yet to send, by partition. For smaller ones, only a full queue
+        // is a sign. The smallest are cheap enough to repeat anyway.
         if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition)) {
             return true;
         }

@@ -1,8 +1,11 @@
 //! Joining or bootstrapping a ring, and bringing restarted nodes back into it.
 //!
+//! A *ring* is a cluster. This file has a node's way into one: from `start` through the phase `Joining` or `Probation` to `Member`.
+//! The submodules admit other nodes (`admission`), send and answer probes (`rejoin`), and track the join addresses (`seeds`).
+//!
 //! To *bootstrap* is to create a ring, and the nodes with which it is created are its *founders*. The *join addresses*, or
 //! seeds, come from `--join`. *Probation* is a short wait in which a node has an empty ring but serves no client. A *rejoin
-//! probe* invites the node at an address to join the sender's ring.
+//! probe* invites the node at an address to join the sender's ring. The ring's *feature level* says which commands it may log.
 //!
 //! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, until its other
 //! join addresses have answered, and so that a ring which has lost it can reclaim it: members send rejoin probes to
@@ -17,6 +20,9 @@
 //! 3. The new A asks B to join. When B accepts, A abandons its empty ring and enters B's.
 //!
 //! If no probe had arrived, A would have ended its probation as the first member of a new ring.
+//!
+//! A node that is alone in an empty ring does not simply admit the next nodes. It schedules a *rebootstrap*, which shortly
+//! afterwards replaces its ring with a new one. They are founders of that, and so get their replicas without a transfer.
 //!
 //! Invariants:
 //! 1. A ring ends only while no other node can hold any of it: its single member has all replicas, and no
@@ -58,12 +64,15 @@ pub(crate) struct ForeignRing {
     pub(crate) last_contact: Time,
 }
 
-/// What later protocols add to a [`JoinGrant`].
+/// What newer versions of the protocol add to a [`JoinGrant`], the message that admits a node.
 #[derive(Debug, Default)]
 pub(crate) struct JoinTerms {
     pub(crate) feature_level: Level,
+    /// The founders' settings, such as their zones.
     pub(crate) founder_profiles: Vec<(NodeId, Profile)>,
+    /// The *layout* with which the ring was created: the number of copies of each partition, and the rule that places them.
     pub(crate) founding_layout: Option<Layout>,
+    /// The versions of the ring's keys start after this one.
     pub(crate) first_version: paxos::Index,
 }
 
@@ -72,6 +81,9 @@ pub(crate) struct JoinTerms {
 pub(crate) struct Joining {
     seeds: Vec<SocketAddr>,
     replication_factor: Option<u8>,
+
+    // Timers and deadlines.
+    /// When the next round of join requests or rejoin probes is due.
     next_probe: Option<Time>,
     /// There is no address to probe, so `next_probe` sets no timer and is only checked when another fires.
     is_probing_idle: bool,
@@ -81,20 +93,27 @@ pub(crate) struct Joining {
     defer_until: Time,
     /// Until this time a request to join another ring is pending, and a lone member admits no node.
     join_pending_until: Time,
+
+    // What is known about other addresses and rings.
     /// Join addresses that were learned rather than configured. They are kept until this node joins a ring.
     learned_seeds: Vec<SocketAddr>,
     /// Where the next round of rejoin probes continues in the list of addresses.
     probe_cursor: usize,
+    /// Another ring with data that the rejoin probes have found.
     foreign: Option<ForeignRing>,
+    /// Other rings that were noticed in other ways.
     sightings: Sightings,
+    /// The refusals of this node's join requests that were reported to the operator, so that each is reported once.
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
     /// The last node that was reported as refused for its old release.
     last_old_joiner: Option<NodeId>,
-    /// Pending operations have prevented a new bootstrap, so the next node is admitted to the ring as it is.
+    /// Pending operations have prevented a rebootstrap, so the next node is admitted to the ring as it is.
     keeps_ring: bool,
+    /// What each join address has answered.
     seed_states: SeedStates,
-    /// Whether some join name does not resolve.
+    /// Whether some host name in `--join` does not resolve.
     pub(crate) has_unresolved_seeds: bool,
+    /// Creates rings, and keeps the nodes that wait to become founders.
     pub(crate) bootstrap: Bootstrap,
 }
 
@@ -107,7 +126,8 @@ fn probation_period(ctx: &Context) -> Duration {
 /// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
 pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
     matches!(ctx.phase, Phase::Probation | Phase::Member)
-        // A node that was admitted but never confirmed its join has joined another ring.
+        // An admitted node confirms its join by raising its incarnation above 1. One that never did, and is silent, has joined
+        // another ring and does not count.
         && ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.member(m.info.node.id).is_live())
         && knows_no_data(ctx, replicas)
         // None of the co-founders ever took part.
@@ -125,7 +145,8 @@ impl Joining {
         replication_factor: Option<u8>,
     ) {
         if matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none() {
-            // The node is back from its disk. It never sends `Join`, and never bootstraps.
+            // The node has recovered its membership from its data directory. It never sends `Join`, and never bootstraps. It only
+            // announces itself to the join addresses. (`Held` is a member that does not serve yet: see `become_member`.)
             self.set_seeds(ctx, seeds.clone());
             self.seeds.iter().for_each(|addr| greetings::greet_address(ctx, *addr));
             self.next_probe = Some(ctx.now);
@@ -156,7 +177,7 @@ impl Joining {
         self.probation_until = ctx.now + probation_period(ctx);
     }
 
-    /// Extends the probation by the length of a stall, during which no rejoin probe could be received.
+    /// Extends the probation by the length of a *stall*, in which this process did not run and so could receive no rejoin probe.
     pub(crate) fn on_stall(&mut self, ctx: &Context, stall: Duration) {
         if ctx.phase == Phase::Probation {
             self.probation_until = self.probation_until + stall;
@@ -188,6 +209,7 @@ impl Joining {
     }
 
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
+        // A node with a data directory stores its membership before it sends anything further.
         ctx.barrier();
         // Below the oldest level that this release supports, a member is *held*: it does not serve until `hold` has raised the
         // ring's level.
@@ -200,6 +222,7 @@ impl Joining {
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
     fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
+        // `others` have asked to join too, but have stopped asking, or have a ring of their own and a lower id. They are invited.
         let (waiting, others) = self.bootstrap.take_pending_joins(ctx);
         if !waiting.is_empty() {
             self.bootstrap.create_ring(ctx, replicas, waiting);
@@ -268,6 +291,7 @@ impl Joining {
     ) -> bool {
         let JoinTerms { feature_level, founder_profiles, founding_layout, first_version } = terms;
         let JoinGrant { info, position, members, founders } = grant;
+        // An obsolete ring is an empty one that a rebootstrap has replaced.
         if self.bootstrap.is_obsolete(&info) {
             return false;
         } else if self.bootstrap.was_founder_of(info.ring) {
@@ -301,9 +325,10 @@ impl Joining {
         }
         ctx.set_feature_level(feature_level);
         ctx.partitions = partitions;
-        // A grant has no layout below feature level 5, where every ring is scattered.
+        // A grant has no layout below feature level 5, where `Scattered` is the only placement rule.
         let founding =
             founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
+        // The layout may have changed since the founding, and the members gossip the latest that they know.
         let highest = members.iter().filter_map(|m| m.layout).fold(founding, Layout::max);
         ctx.enter_layout(founding, highest);
         ctx.enter_ring(info.ring, info.has_data);
@@ -367,8 +392,8 @@ impl Joining {
         ctx.send(NodeRef { id: NodeId::ANY, addr }, Message::Join { info, replication_factor, has_ring });
     }
 
-    /// Sends due probes and join requests, and runs a scheduled bootstrap if `is_idle` (no client operation
-    /// is pending). Returns whether that bootstrap replaced this node's ring.
+    /// Sends due probes and join requests, and runs a rebootstrap that is due, if `is_idle` (no client operation is pending).
+    /// Returns whether a rebootstrap has replaced this node's ring.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -391,6 +416,8 @@ impl Joining {
         has_new_ring
     }
 
+    /// Runs the periodic round: a node that is not a member yet asks its join addresses or ends its probation, and a member sends
+    /// rejoin probes.
     fn probe_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let now = ctx.now;
         if self.next_probe.is_none_or(|t| t > now) {

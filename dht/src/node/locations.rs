@@ -1,7 +1,12 @@
-//! Reports where partitions and keys are, and scans the keys of this node's replicas.
+//! Answers three requests that inspect the ring: `Ring` (`partition_views`) lists the members of all partitions, `Locate` says
+//! where one key is, and `Scan` lists the keys of this node's replicas by position.
 //!
-//! The ring's key space has R *slots*, each a copy of the same range of *offsets*. A key hashes to an offset, and so has one
-//! *position* in each slot (`ring::space`). The reports assign each member of a partition to a slot.
+//! The ring's key space has R *slots*, where R is the number of copies with which the ring was created. Each slot is a copy of the
+//! same range of *offsets*. A key hashes to an offset, and so has one *position* in each slot (`ring::space`). A partition is a
+//! range of offsets, its *extent*. The reports assign each member of a partition to a slot.
+//!
+//! A partition's *targets* are the nodes that should hold it, in the order of the slots. Its members differ from them while
+//! replicas move. A node *claims* a partition by gossiping that it leads it, and with which members.
 
 use super::DhtNode;
 use super::configurations::claimants;
@@ -16,38 +21,41 @@ const SCAN_MAX: usize = 1000;
 const SCAN_BYTES_MAX: usize = 1 << 20;
 
 /// A scan drops the records beyond its page whenever it holds this many.
-const HELD_MAX: usize = 4 * SCAN_MAX;
+const FOUND_MAX: usize = 4 * SCAN_MAX;
 
 /// A record that a scan has found.
-struct HeldRecord<'a> {
+struct FoundRecord<'a> {
     position: Position,
     key: &'a Key,
     partition: &'a Partition,
     record: RecordRef<'a>,
 }
 
-impl<'a> HeldRecord<'a> {
+impl<'a> FoundRecord<'a> {
     fn sort_key(&self) -> (Position, &'a Key) {
         (self.position, self.key)
     }
 }
 
 /// Drops all but the first [`SCAN_MAX`] records, which it leaves in any order. Returns whether there were more.
-fn keep_first_page(held: &mut Vec<HeldRecord<'_>>) -> bool {
-    let has_more = held.len() > SCAN_MAX;
+fn keep_first_page(found: &mut Vec<FoundRecord<'_>>) -> bool {
+    let has_more = found.len() > SCAN_MAX;
     if has_more {
-        held.select_nth_unstable_by_key(SCAN_MAX, HeldRecord::sort_key);
-        held.truncate(SCAN_MAX);
+        found.select_nth_unstable_by_key(SCAN_MAX, FoundRecord::sort_key);
+        found.truncate(SCAN_MAX);
     }
     has_more
 }
 
 impl DhtNode {
-    /// A partition's members, arranged by the slots of the target placement. Those beyond the slots come last.
+    /// A partition's members, arranged by the slots of its targets. Those beyond the slots come last.
+    ///
+    /// For example, the targets A, B, C and the members A, C, D give A, D, C.
     fn members_by_slot(&self, id: PartitionId) -> Vec<NodeRef> {
         let targets = self.ctx.target_members(id);
         let members = match self.replicas.get(id) {
             Some(p) => p.log.members().nodes.iter().map(|n| self.ctx.resolve(*n)).collect(),
+            // Without a replica, the targets are the best guess. But they leave out a member that is down, which a claim shows.
             None => self.claim_history.members_in_outage(&self.ctx, id).unwrap_or_else(|| targets.clone()),
         };
         let mut others = members.iter().filter(|n| !targets.contains(n));
@@ -77,6 +85,7 @@ impl DhtNode {
         in_slot.any(|n| *n == self.ctx.me)
     }
 
+    /// The members and the leader of each partition. Without a local replica, the node that claims it counts as its leader.
     pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
         let with_state = |n: NodeRef| (n, self.ctx.member(n.id).is_live());
         let view = |(id, claimant)| PartitionView {
@@ -88,6 +97,7 @@ impl DhtNode {
         self.ctx.partitions.all().zip(claimants(&self.ctx)).map(view).collect()
     }
 
+    /// A key's partition, and the position and the member of each of its copies.
     pub(crate) fn locate(&self, key: &Key) -> KeyLocation {
         let (partition, _, offset) = self.ctx.partitions.locate(key.as_bytes());
         let space = self.ctx.partitions.space();
@@ -96,6 +106,7 @@ impl DhtNode {
             (space.position(copy % space.factor(), offset), members.get(usize::from(copy)).copied())
         };
         let replicas = (0..copies.get()).map(replica).collect();
+        // The slot of the preferred leader rotates with the partition, so that the leaders spread over the nodes.
         let preferred_slot = Slot::try_from(partition.index() % copies.count()).unwrap_or(0);
         let position = self.ctx.partitions.chord_position(partition);
         let round_trip = members.iter().map(|n| self.ctx.round_trip(n.id)).max().unwrap_or_default();
@@ -111,7 +122,7 @@ impl DhtNode {
         after: Option<&(Position, Key)>,
     ) -> (Vec<ScannedKey>, bool) {
         let space = self.ctx.partitions.space();
-        let mut held: Vec<HeldRecord<'_>> = Vec::new();
+        let mut found: Vec<FoundRecord<'_>> = Vec::new();
         let mut has_more = false;
         for slot in space.slots() {
             for p in self.replicas.iter() {
@@ -122,8 +133,8 @@ impl DhtNode {
                 if is_out_of_range || !self.answers_for(p.id, slot) {
                     continue;
                 }
-                if held.len() >= SCAN_MAX {
-                    // Partitions are visited in the order of their positions.
+                if found.len() >= SCAN_MAX {
+                    // The page is full. Partitions are visited in the order of their positions, so this one cannot belong to it.
                     has_more = true;
                     break;
                 }
@@ -136,18 +147,18 @@ impl DhtNode {
                     if position < from || position > to || after.is_some_and(is_on_earlier_page) {
                         continue;
                     }
-                    held.push(HeldRecord { position, key, partition: p, record });
+                    found.push(FoundRecord { position, key, partition: p, record });
                     // A partition's keys are not in the order of their positions, so all are visited. This bounds the memory
                     // for that.
-                    if held.len() >= HELD_MAX {
-                        has_more |= keep_first_page(&mut held);
+                    if found.len() >= FOUND_MAX {
+                        has_more |= keep_first_page(&mut found);
                     }
                 }
             }
         }
-        has_more |= keep_first_page(&mut held);
-        held.sort_unstable_by_key(HeldRecord::sort_key);
-        let view = |HeldRecord { position, key, partition, record }: HeldRecord<'_>| {
+        has_more |= keep_first_page(&mut found);
+        found.sort_unstable_by_key(FoundRecord::sort_key);
+        let view = |FoundRecord { position, key, partition, record }: FoundRecord<'_>| {
             let ttl = partition.ttl(&self.ctx, key);
             Some(ScannedKey {
                 position,
@@ -159,7 +170,7 @@ impl DhtNode {
         };
         let mut page = Vec::new();
         let mut bytes = 0;
-        for scanned in held.into_iter().filter_map(view) {
+        for scanned in found.into_iter().filter_map(view) {
             bytes += scanned.key.as_bytes().len() + scanned.value.as_bytes().len();
             if bytes > SCAN_BYTES_MAX && !page.is_empty() {
                 return (page, true);

@@ -1,7 +1,10 @@
 //! The timers of a node: when each is due, and what it does.
 //!
-//! A component keeps its own deadlines and reports the earliest, so no copy here can become stale. To add a timer, add it
-//! to the table below. The compiler then asks for its deadline and its handler.
+//! A node (`DhtNode`) consists of components. Each keeps its own deadlines and reports the earliest, so no copy here can become
+//! stale. `DhtNode::next_timeout` gives the earliest of all to the *driver*, the event loop that runs the node, and
+//! `DhtNode::handle_timeout` calls `fire_timers`.
+//!
+//! To add a timer, add it to the table below. The compiler then asks for its deadline and its handler.
 //!
 //! Invariants:
 //! 1. Every timeout calls all handlers, in the order of the table. Each one checks what is due, because an earlier
@@ -14,7 +17,7 @@ use crate::stale::Components;
 use messages::api::Phase;
 use ring::Time;
 
-/// Declares [`Timer`], and the list of deadlines without a loop, because the driver asks for it in every iteration.
+/// Declares [`Timer`] and `DhtNode::timers`. The latter is unrolled, because the driver calls it in every iteration.
 macro_rules! timers {
     ($($timer:ident,)*) => {
         /// The timer of one component.
@@ -38,36 +41,51 @@ macro_rules! timers {
 }
 
 timers! {
+    // Membership: failure detection, joining a ring, proving that a silent member is dead, exchanging versions, and waiting
+    // for the ring's feature level (the version of its command set) to be raised.
     Members,
     Joining,
     DeathProofs,
     Greetings,
     Hold,
+    // The check of this node's disk.
     Disk,
+    // Chord's lookups.
     Routing,
+    // This node's copies of partitions, and their Paxos logs.
     Replicas,
+    // Reads of many keys: snapshots of all partitions at one instant, queries by a filter, and reads of all partitions.
     Cuts,
     Finds,
     Sweeps,
+    // Freeing log and history when memory is short, and keeping the history of changes within its configured limits.
     Reclaim,
     History,
+    // Clients' operations on their way to the partitions' leaders.
     Gateway,
+    // Moving replicas: receiving snapshots, sending them, and changing a partition's members.
     SnapshotTransfers,
     SnapshotSender,
     Rebalancer,
+    // Coordinating transactions, and resolving the locks of those whose coordinator is gone.
     Transactions,
     TxRecovery,
+    // Diagnosis: one key's state in each replica, the comparison of replicas, and the list of all collections.
     Inspections,
     Verifier,
     Listings,
+    // Watches of keys: answering other nodes' polls for changes, and polling for this node's clients.
     Publisher,
     Subscriber,
+    // Reads without a quorum: measuring how far each replica may be behind, and serving the reads.
     Freshness,
     StaleReads,
+    // Operators' commands: reviving partitions without a quorum, raising the feature level, leaving the ring, and exiting.
     ForcedRecovery,
     Upgrade,
     Leaving,
     Stopping,
+    // Wakes the node only so that it can tell whether its process was paused.
     Stalls,
 }
 
@@ -97,7 +115,7 @@ impl DhtNode {
         }
     }
 
-    /// Each call has a constant argument, so inlining leaves one arm of the match.
+    /// When a timer is due, if it is set. Each call has a constant argument, so inlining leaves one arm of the match.
     #[inline(always)]
     fn deadline(&self, timer: Timer) -> Option<Time> {
         let ctx = &self.ctx;
@@ -147,6 +165,7 @@ impl DhtNode {
             }
             Timer::Joining => {
                 let is_idle = gateway.count() == 0 && self.tx.is_idle() && self.tx_recovery.is_idle();
+                // True means that this node has replaced its empty ring with a new one.
                 if self.joining.handle_timeout(ctx, replicas, is_idle) {
                     self.forget_ring();
                 }
@@ -166,8 +185,10 @@ impl DhtNode {
             Timer::SnapshotTransfers => self.snapshots.handle_timeout(ctx),
             Timer::SnapshotSender => self.snapshot_sender.handle_timeout(ctx, replicas),
             Timer::Rebalancer => {
+                // The partitions whose replicas differ, without a majority that shows which is right.
                 let disputed = self.verifier.alarms.disputed();
                 self.rebalancer.handle_timeout(ctx, replicas, &mut self.snapshot_sender, &disputed);
+                // These partitions would fit on their new nodes if they had less history.
                 while let Some((id, bytes_max)) = self.rebalancer.shortages.pop_due() {
                     self.reclaim.compact(ctx, replicas, gateway, [id], bytes_max);
                 }
@@ -183,7 +204,7 @@ impl DhtNode {
             Timer::StaleReads => self.stale_reads.handle_timeout(Components { ctx, replicas, gateway }),
             Timer::ForcedRecovery => self.recovery.handle_timeout(ctx, replicas),
             Timer::Upgrade => self.upgrade.handle_timeout(ctx),
-            // The guards only avoid a search of the pending operations.
+            // Here and for `Stopping`, the `if` only saves calling `has_no_writes`, which searches the pending operations.
             Timer::Leaving => {
                 if ctx.phase == Phase::Leaving {
                     self.leaving.handle_timeout(ctx, replicas, has_no_writes());
@@ -194,7 +215,7 @@ impl DhtNode {
                     self.stopping.handle_timeout(ctx, replicas, &mut self.leaving, has_no_writes());
                 }
             }
-            // The call itself is the probe, and `advance_clock` has recorded it.
+            // Being woken is all that this timer is for. `DhtNode::advance_clock` has already noted how late that was.
             Timer::Stalls => {}
         }
     }

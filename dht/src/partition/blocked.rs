@@ -1,8 +1,15 @@
 //! Reads of a plain key, which a transaction's write intent may block.
 //!
+//! This runs at a partition's leader, after the read's *leadership check*, in which a quorum confirms that it still leads. A
+//! *plain key* is one outside any collection.
+//!
 //! A *write intent* is the new value that a transaction stores in its lock on a key. Whether that value counts is recorded in
 //! the log of the transaction's *decision partition*, `tx.partition`. If that is another partition, the read waits here while
 //! `txn::recovery` asks for the transaction's status.
+//!
+//! For example, `a` is 1, and T has locked it with the intent 2. A read of `a` waits, and `on_tx_status` gets T's status. If T has
+//! committed, the read returns 2. If T is pending, it returns 1, unless its caller has asked to wait for the outcome. If T has
+//! aborted, it returns 1 once the lock is released.
 //!
 //! Invariant: a read that meets a write intent returns the old value only if the transaction was still undecided after the
 //! read arrived, or once the log has dropped the intent.
@@ -24,7 +31,8 @@ pub(super) struct KeyRead {
     pub(super) wants_point: bool,
     /// Such a reply omits a value that is larger than this.
     pub(super) value_bytes_max: u64,
-    /// The start of the reading transaction, if this read has reserved the key (see `reservations`). A lower value is older.
+    /// The start time of the reading transaction, if it is retrying after a conflict, and this read has therefore queued for the
+    /// key (see `reservations`). A lower value is older, and older transactions have priority.
     pub(super) started_us: Option<u64>,
 }
 
@@ -46,6 +54,7 @@ impl Partition {
         let status = match writer {
             Some(tx) if self.is_committing(tx) => TxStatus::Committed,
             Some(tx) if tx.partition != self.id => {
+                // This makes `txn::recovery` look at the partition, and ask for the status.
                 ctx.lock_waits.push(self.id);
                 return self.pending.blocked.push(BlockedRead { caller, read, tx, since: ctx.now });
             }
@@ -60,6 +69,7 @@ impl Partition {
     /// Whether this leader is about to apply a transaction's writes, which it does only after the commit.
     fn is_committing(&self, tx: TxId) -> bool {
         let finish = EntryPayload::Apply(Command::FinishTx { tx, commits: true });
+        // The entry that releases the locks is either kept back to travel with the next entry, or proposed and not yet decided.
         self.has_deferred_finish(tx)
             || self.is_finishing(tx) && self.log.undecided().any(|(_, entry)| entry.command == finish)
     }
@@ -71,6 +81,7 @@ impl Partition {
             (Some(lock), _) if status == TxStatus::Committed && state.is_write_locked() => {
                 match lock.intent.value() {
                     Some(value) => (lock.version, Some(value.clone())),
+                    // A missing key reports the version of the partition's last removal, and this intent is a removal.
                     None => (state.removed.max(lock.version), None),
                 }
             }
@@ -102,8 +113,9 @@ impl Partition {
 
     /// Handles the result of a transaction status check, and answers the reads that arrived before the check.
     ///
-    /// A commit that all participants have applied is forgotten, and then counts as aborted. A deposed leader may still have its
-    /// locks, so after an abort the reads wait until the release is decided.
+    /// `checked_at` is when the check began. The status `Aborted` answers no read: the decision partition also reports it for a
+    /// commit that it has forgotten, after all partitions had applied it. If this leader was deposed, it may still have the locks
+    /// of such a commit. So the reads wait until this partition's log has decided the release.
     pub(crate) fn on_tx_status(&mut self, ctx: &mut Context, tx: TxId, status: TxStatus, checked_at: Time) {
         // While the transaction is pending, the old value is correct, but a caller that waits for locks wants the outcome. The
         // status says nothing about a read that arrived after the check began.

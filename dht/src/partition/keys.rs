@@ -1,7 +1,7 @@
-//! Queries of the plain keys in one replica.
+//! Looks up, lists and counts the *plain keys*, those outside collections, in one replica of a partition.
 //!
 //! A transaction stores a key's new value, the *intent*, in its lock on the key. It may already have committed in another
-//! partition, so a key with such a lock is reported as locked or uncertain, and the caller has to resolve it.
+//! partition, so a key with such a lock is reported as locked or uncertain. The caller learns its true state by an ordinary read.
 //!
 //! Invariants:
 //! 1. The work and the size of a page are bounded, whatever the query asks for.
@@ -26,6 +26,7 @@ impl Partition {
                 let value = state.record.and_then(RecordRef::to_value);
                 let info = KeyInfo { value, ..self.key_info(ctx, key, &state) };
                 // A committed transaction may be creating a missing key (invariant 2).
+                // The version of a missing key is 0.
                 let keys = if info.version > 0 || info.is_locked { vec![info] } else { Vec::new() };
                 KeyPage { keys, has_more: false }
             }
@@ -67,12 +68,15 @@ impl Partition {
         (count, uncertain)
     }
 
+    /// Takes keys until the client's budget or this node's limits are reached (invariant 1).
     fn key_page<'a>(
         &self,
         ctx: &Context,
         keys: impl Iterator<Item = (&'a Key, KeyView<'a>)>,
         budget: PageBudget,
     ) -> KeyPage {
+        // Both limits are at least 1, so that every page makes progress. A page ends only after the key that crosses the limit in
+        // bytes, so that limit stays well below the size of a message.
         let keys_max = budget.keys_max.clamp(1, PAGE_KEYS_MAX);
         let bytes_max = budget.bytes_max.min(ring::to_u64(ctx.config.payload_bytes_max() / 2)).max(1);
         let (mut page, mut bytes) = (KeyPage::default(), 0);
@@ -88,6 +92,7 @@ impl Partition {
         page
     }
 
+    /// Describes a key, with the size of its value but not the value itself.
     fn key_info(&self, ctx: &Context, key: &Key, state: &KeyView<'_>) -> KeyInfo {
         let value = state.record.and_then(|record| record.value);
         KeyInfo {

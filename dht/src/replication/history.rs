@@ -1,7 +1,8 @@
-//! The histories of all replicas of a node.
+//! Sums up and maintains the histories of all replicas of a node, for status reports and for the timer in `crate::history`.
 //!
-//! A *rule* selects keys whose changes a partition keeps as *events* (`store::history`). A *step* is a log entry that maintains
-//! that history, for example by setting new rules.
+//! A partition's *history* is the recent changes, or *events*, of some of its keys, which watches read (`store::history`). An
+//! operator's *rule* selects those keys, and limits the age and the bytes of their events. A *step* is a log entry that maintains
+//! the history: it sets new rules, or discards events that are too old. Only a leader has steps to propose.
 
 use super::Replicas;
 use crate::context::Context;
@@ -33,6 +34,7 @@ impl Replicas {
                 && let Some(step) = replica.due_history_step(ctx)
             {
                 steps += 1;
+                // Unlike `get_mut`, `change` also updates the node's accounting of the replica.
                 self.change(id, |replica| replica.propose_history_step(ctx, step));
             }
         }

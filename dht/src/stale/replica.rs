@@ -1,10 +1,12 @@
 //! Answers a stale read from this node's replica.
 //!
 //! A *stale read* asks no quorum. Its answer has the replica's *age*: the time since the replica was last known to be current,
-//! or `None` if that is unknown. The client can set a limit on the age.
+//! or `None` if that is unknown. The client can set a limit on the age. The read's *target* is either plain keys, or a page or the
+//! leases of a *collection*, which is a named set of ordered keys in one partition.
 //!
-//! Invariant: only a voting member with a complete state answers. A learner, a replica that is being restored and a replica of
-//! a new ring that has never seen a leader do not. Damaged replicas and incomplete snapshots are not in [`Replicas::get`].
+//! Invariant: only a voting member with a complete state answers. A future member that is still catching up, a replica that is
+//! being restored from a backup, and a replica of a new ring that has never seen a leader do not. [`Replicas`] does not return
+//! damaged replicas or incomplete snapshots in the first place.
 
 use crate::context::Context;
 use crate::partition::Partition;
@@ -17,7 +19,7 @@ use paxos::Index;
 use ring::PartitionId;
 use store::{Intent, Lock, Records, StoreError};
 
-/// The replica that may serve a stale read, with its age, or else the answer to that read.
+/// Checks that this node's replica may serve a stale read, and returns it with its age. The error is the refusal to send.
 pub(crate) fn admit<'a>(
     ctx: &Context,
     replicas: &'a mut Replicas,
@@ -25,6 +27,7 @@ pub(crate) fn admit<'a>(
     target: &StaleTarget,
     age_max: Option<Duration>,
 ) -> Result<(&'a Partition, Option<Duration>), StaleAnswer> {
+    // A replica is stopped after it has violated an invariant.
     let replica = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process) && !p.is_stopped);
     // During a restore, only pages of the ring's own collection, which has the users and settings, stay readable.
     let is_closed = |p: &Partition| {
@@ -38,6 +41,7 @@ pub(crate) fn admit<'a>(
     let Some(p) = replica.filter(|p| p.log.chosen() > 0 && !is_closed(p)) else {
         return Err(StaleAnswer::NoReplica);
     };
+    // If a lock may hide a committed write, the data was current only before that lock was taken.
     let age = p.age(ctx, oldest_write_lock(&p.records, target));
     if age_max.is_some_and(|max| age.is_none_or(|age| age > max)) {
         return Err(StaleAnswer::Behind(age));
@@ -58,7 +62,7 @@ pub(crate) fn answer(
         Err(answer) => return answer,
     };
     let data = read(ctx, p, target);
-    // The revision may be in the future of this replica only.
+    // The read asks for a revision that this replica has not reached. Others may have, so that is no error.
     if matches!(&data, StaleData::Queried(result) if matches!(**result, Err(StoreError::FutureRevision(_)))) {
         return StaleAnswer::Behind(age);
     }

@@ -1,7 +1,14 @@
-//! The memory and the operations that this node's transactions may use together.
+//! Limits the memory and the concurrent operations of the transactions that this node coordinates.
+//!
+//! A *call* is one request of a client's transaction, and consists of *steps* such as reads and writes. A *run* is one attempt at
+//! a call. It sends *operations* to the partitions' leaders through the node's *gateway*, which holds at most `operations_max`.
+//! The coordinator checks and adds a run's [`Charge`] when it starts, and removes it when it ends.
 //!
 //! A call is charged for its keys when it starts, and for large values before it reads them. The values that it writes
-//! are part of its request, for which the server has charged it.
+//! are part of its request, for which the server has charged it. It is *large* if its charge exceeds [`SMALL_BYTES_MAX`].
+//!
+//! For example, with 100 MiB free, a single large call may take all of it. Further large calls start only while all calls
+//! together stay within 50 MiB. Small calls can always use [`UNCOUNTED_BYTES`].
 //!
 //! Invariants:
 //! 1. Transactions leave half of the free memory and of the gateway's operations to other calls, except that one large
@@ -14,12 +21,13 @@ use messages::api::{Failure, TxRequest};
 
 /// The reads that one call has in flight. More would only wait in queues, until they seemed to have no quorum.
 pub(super) const READS_IN_FLIGHT_MAX: usize = 2048;
-/// Values of this size for each step, and of this size more in total, are read without asking for their size first.
+/// A call is charged in advance for values of this size for each step, plus [`CALL_VALUE_BYTES`]. It reads that much without
+/// asking for the sizes first.
 pub(super) const STEP_VALUE_BYTES: usize = 1 << 10;
 pub(super) const CALL_VALUE_BYTES: usize = 16 << 10;
-/// The memory for a key in the log, its copies and its operation, apart from the key's own bytes.
+/// The memory for a key in the transaction's record of reads and writes, its copies and its operation, without the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 1 << 10;
-/// The same for a key that was read in a collection, which is only copied into the conclusion.
+/// The same for a key that was read in a collection. It needs no operation, and is only copied into the entry that commits.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 /// A call that needs more than this is large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
@@ -64,7 +72,7 @@ impl Charge {
 pub(super) struct Quota {
     small: Charge,
     large: Charge,
-    /// The memory that the rest of the core used when the latest call arrived.
+    /// The memory that the node's data and other operations used when the latest call arrived.
     pub(super) core: MemoryUsage,
 }
 
@@ -90,6 +98,7 @@ impl Quota {
     pub(super) fn check_memory(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;
+        // `granted_bytes` is what the server's connections and disk hold. The margin is kept for the process's own overhead.
         let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
         let free_bytes =
             ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(external.granted_bytes + margin_bytes);
@@ -110,6 +119,7 @@ impl Quota {
             // No other large call will return memory, so old revisions have to be discarded to make room for the retry.
             let lacking_bytes =
                 (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
+            // This asks `reclaim` to shrink the history by that much. It is `None` if all history would not be enough.
             ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
         }
         // Other calls end and history can be discarded, so only live data limits what a later call can get.
@@ -120,7 +130,8 @@ impl Quota {
         Err(Failure::Busy)
     }
 
-    /// Whether the runs in progress could double without delaying a call.
+    /// Whether the runs in progress could double without delaying a call. Only then may a run keep its charge longer than it must,
+    /// in order to release its locks more cheaply.
     pub(super) fn is_half_free(&self, ctx: &Context) -> bool {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;

@@ -1,4 +1,6 @@
-//! What the result of an operation means for its transaction.
+//! Interprets the results of a transaction's operations, for the code that coordinates it.
+//!
+//! An *operation* is one read or write that the gateway takes to a partition's leader. A transaction consists of several.
 
 use crate::gateway::OperationResult;
 use messages::api::Failure;

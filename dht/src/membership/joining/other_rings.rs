@@ -1,10 +1,14 @@
-//! Notices other rings at this ring's addresses that the rejoin probes do not report.
+//! Handles the transport's reports on addresses, and warns the operator if a second ring (cluster) runs at an address of this one.
 //!
-//! A *rejoin probe* invites the node at the address of a lost member, or at a join address (seed), to join this ring. A
-//! *sighting* is any other evidence of a second ring at such an address. One that lasts is reported to the operator.
+//! A ring sends *rejoin probes* to the addresses of lost members and to its join addresses (seeds), which invite the node there to
+//! join. Another ring with data declines, and `Joining::foreign_ring` then names it. This file finds the rings that probes miss:
 //!
-//! A ring of an older release or with another name cannot answer a probe, and an empty one does not decline it. The
-//! transport still sees its id. Two sides that have removed each other share a ring id, and are two rings all the same.
+//! - A ring of an older release or with another name cannot answer a probe, and an empty one does not decline it. The transport
+//!   still sees its id.
+//! - Two sides that have removed each other share a ring id, and are two rings all the same. Their *greetings*, the messages in
+//!   which members list the removed nodes, show that.
+//!
+//! Such evidence is a *sighting*. One that lasts for [`REPORT_AFTER`] is reported.
 
 use super::{FOREIGN_RING_TTL, Joining};
 use crate::context::Context;
@@ -17,7 +21,7 @@ use ring::{NodeRef, RingId, Time};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// An empty ring that can join this one does so sooner than this.
+/// A shorter sighting is not reported, because the node of an empty ring that can join this one does so within this time.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// The most addresses at which another ring is tracked.
 const SIGHTINGS_MAX: usize = 64;
@@ -44,13 +48,16 @@ impl Sighting {
 pub(super) struct Sightings(BTreeMap<SocketAddr, Sighting>);
 
 impl Joining {
-    /// Handles the transport's report on an address.
+    /// Handles the transport's report on an address. Only `OtherRing` is a sighting, and the other reports are passed on.
     pub(crate) fn on_address(&mut self, ctx: &mut Context, addr: SocketAddr, report: AddressReport) {
         match report {
             AddressReport::Vacant => self.record_occupancy(addr, false),
             AddressReport::Occupied => self.record_occupancy(addr, true),
+            // A ring whose release or security settings do not match this node's is in contact.
             AddressReport::LockedOut => self.on_locked_out(ctx),
+            // A member of this ring speaks no protocol that this release does.
             AddressReport::TooOld(id) => hold::on_old_member(ctx, NodeRef { id, addr }),
+            // A restarted node is still reading its data directory.
             AddressReport::Loading { node, loaded_bytes } => {
                 ctx.members.record_loading(ctx.now, node, loaded_bytes, ctx.config.replace_after);
             }
@@ -74,6 +81,7 @@ impl Joining {
         }
     }
 
+    /// Notes that the node `by` was seen in `ring`, and reports that ring once the sighting has lasted.
     fn record_sighting(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
         let (all, now) = (&mut self.sightings.0, ctx.now);
         // If the address now has yet another ring, its sighting starts over.

@@ -1,10 +1,15 @@
-//! What is known about the join addresses, and what a node may do because of it.
+//! Tracks what a starting node has heard from its join addresses, and decides from that whether it may create a ring (a cluster),
+//! or accept an invitation to one.
 //!
-//! The *join addresses*, or seeds, come from `--join`, and a node learns more from rings that it has met. A node that may
-//! create (*bootstrap*) a ring first waits on *probation*. A *rejoin probe* is an existing ring's invitation to join it.
+//! The *join addresses*, or seeds, come from `--join`, and a node learns more from rings that it has met. A node may create
+//! (*bootstrap*) a ring if `--join` is empty or has its own address. It first waits on *probation*, without serving clients, in
+//! case a ring exists already. A *rejoin probe* is an existing ring's invitation to join it.
 //!
 //! The join addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from elsewhere may
 //! come from a foreign ring.
+//!
+//! For example, A has the join addresses A and B. While B is silent, A starts its probation over, because B may have a ring with
+//! data. Once B refuses A's request to join with `NotReady`, which means "I am in no ring", the probation can end.
 //!
 //! Invariants:
 //! 1. A joining node follows a rejoin probe from another address only if none of its join addresses is in a ring.
@@ -21,7 +26,8 @@ use ring::Time;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-/// A ring probes the address of a lost member several times within this period, even over a slow link.
+/// How long a probation lasts after the latest contact with a ring that this node cannot join (invariant 3). A ring probes the
+/// address of a lost member several times within this period, even over a slow link.
 const LOCKOUT_QUIET: Duration = Duration::from_secs(5);
 
 /// The latest news from one join address.
@@ -52,6 +58,7 @@ pub(super) struct SeedStates {
 impl SeedStates {
     /// Sets the configured join addresses, which may include this node's own.
     pub(super) fn configure(&mut self, ctx: &Context, seeds: &[SocketAddr]) {
+        // Only the first call decides this. Later ones bring the same names, resolved again.
         if self.asked_since.is_none() {
             self.asked_since = Some(ctx.now);
             self.may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
@@ -70,6 +77,7 @@ impl SeedStates {
         }
     }
 
+    /// The address's last refusal, if that is younger than one probation.
     fn recent_refusal(&self, ctx: &Context, addr: SocketAddr) -> Option<JoinRefusal> {
         let (refusal, at) = self.by_address.get(&addr)?.refusal?;
         (ctx.now.since(at) < probation_period(ctx)).then_some(refusal)
@@ -109,8 +117,8 @@ impl Joining {
         self.seeds.contains(&prober) || states.configured.iter().all(is_outside)
     }
 
-    /// Whether this member is configured only to join, and is in a ring with one of its join addresses, while `prober` is not
-    /// one of them. It is then where it was meant to be, even if that ring has no data yet.
+    /// Whether this member is in the ring that it was meant for, even if that has no data yet, so that a probe from `prober` is no
+    /// reason to move. That holds if it may not bootstrap, a live member is at one of its join addresses, and `prober` is not.
     pub(super) fn is_with_seed(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let SeedStates { configured, may_bootstrap, .. } = &self.seed_states;
         let mut members = ctx.members.iter().map(|m| m.info.node);
@@ -119,7 +127,7 @@ impl Joining {
             && members.any(|n| configured.contains(&n.addr) && ctx.member(n.id).is_live())
     }
 
-    /// Extends the probation, because a ring that this node cannot join was just in contact (invariant 3).
+    /// Extends the probation, because a ring was just in contact whose release or security settings do not match (invariant 3).
     pub(super) fn on_locked_out(&mut self, ctx: &Context) {
         if ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + LOCKOUT_QUIET);
@@ -132,13 +140,14 @@ impl Joining {
         let is_durable = ctx.me.id.is_durable();
         let is_awaited = |addr: &SocketAddr| {
             let is_occupied = states.by_address.get(addr).is_some_and(|s| s.is_occupied == Some(true));
-            // A memory-only node does not wait for a learned address at which no process listens. That address had only an
-            // empty ring of one node, which has ended with its process.
+            // A node without a data directory does not wait for a learned address at which no process listens. That address had
+            // only an empty ring of one node, which has ended with its process.
             let is_expected = is_durable || is_occupied || states.configured.contains(addr);
             // Invariant 2. Only `NotReady` says that an address has no ring with data.
             is_expected && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
         };
         let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
+        // A name that does not resolve yet may belong to a ring too.
         if awaited.is_empty() && !self.has_unresolved_seeds {
             return;
         }

@@ -1,8 +1,19 @@
-//! One outgoing snapshot: its unacknowledged chunks, its probes, and whether its remainder shrinks.
+//! Sends the snapshot of one partition to one node in numbered chunks, and repeats the chunks that are lost.
 //!
-//! The *remainder* is the data that is not in a chunk yet. It grows when a key that was sent is written again. A *probe* is an
-//! empty chunk that asks how many chunks have arrived. The *window* limits the unacknowledged bytes to one node. A *last copy* is
-//! a replica without which the partition's data would be lost.
+//! `SnapshotSender` owns the transfers, and decides which one sends next. The receiver is a member that has fallen behind, or a
+//! *learner*, which is a future member. All transfers to one node share a *lane*, whose *window* limits the unacknowledged bytes.
+//!
+//! The receiver takes chunks only in order, and acknowledges how many it has. If it is silent, the sender asks for that number
+//! with a *probe*, an empty chunk. For example, the chunks 0 to 4 are sent, and 2 is lost. The receiver acknowledges two chunks,
+//! and drops 3 and 4. A probe gets the answer "two" again, so the sender repeats chunk 2, and after its ack 3 and 4.
+//!
+//! Writes go on during a transfer. The *remainder* is the data that is not in a chunk yet, and it grows when a key that was sent
+//! is written again. If it does not shrink, the transfer does one of three things:
+//!
+//! - It *builds ahead*, if the link is faster than the log grows: it builds all remaining chunks without waiting for the link.
+//!   That fixes the snapshot at one log index, and the receiver gets later writes from the log.
+//! - It throttles the writes, if it carries a *last copy*: a replica without which the partition's data would be lost.
+//! - Otherwise it fails as *outrun*.
 
 use super::chase::Chase;
 use super::{CHECK_INTERVAL, PROBE_NUMBER, Purpose, silence_max};
@@ -36,7 +47,7 @@ pub(super) enum TransferFault {
     Interrupted,
     /// The receiver does not take it now.
     Refused,
-    /// Much was sent, and the receiver has not answered.
+    /// The receiver has not answered, and at least [`EXPENSIVE_BYTES`] are unacknowledged.
     TimedOut,
     /// Writes add to the remainder as fast as chunks take from it.
     Outrun,
@@ -45,6 +56,7 @@ pub(super) enum TransferFault {
 /// The stream of snapshot messages to one node. A *position* is the number of bytes up to the end of a message.
 #[derive(Debug)]
 pub(super) struct SnapshotLane {
+    /// The receiver.
     pub(super) to: NodeRef,
     position: usize,
     /// The position of the chunk that was acknowledged last.
@@ -53,7 +65,7 @@ pub(super) struct SnapshotLane {
     acked_at: Time,
     pub(super) acked_bytes: usize,
     pub(super) unacked_bytes: usize,
-    /// The part of the window that the unacknowledged chunks take.
+    /// The part of the window that the unacknowledged chunks take. It can be less than their size (see `open_chunk`).
     pub(super) window_used_bytes: usize,
     /// The size of the chunks that were built ahead, and are not sent yet.
     pub(super) ahead_bytes: usize,
@@ -87,6 +99,7 @@ impl SnapshotLane {
         self.position - position < ctx.links.backlog_bytes(self.to.id, Class::Snapshot)
     }
 
+    /// Gives back the part of the window that a chunk has taken.
     fn release(&mut self, chunk: &UnackedChunk) {
         self.unacked_bytes -= chunk.size_bytes;
         self.window_used_bytes -= chunk.window_bytes;
@@ -115,9 +128,11 @@ struct Probe {
 struct RemainderSample {
     at: Time,
     bytes: usize,
-    /// Progress is a new minimum, or a remainder that merely fluctuates would seem to shrink.
+    /// The smallest remainder so far. Only a new minimum counts as progress, or a fluctuating remainder would seem to shrink.
     least_bytes: usize,
+    /// The measurements in a row that have found no new minimum.
     times_above_least: u32,
+    /// The size of the partition's records at that time.
     partition_bytes: usize,
     chase: Chase,
 }
@@ -125,30 +140,41 @@ struct RemainderSample {
 /// The transfer of one partition to one node.
 #[derive(Debug)]
 pub(super) struct OutgoingTransfer {
+    // What is sent, and why.
     pub(super) id: u64,
     partition: PartitionId,
     pub(super) began: Time,
     pub(super) purpose: Purpose,
+    /// Whether a `LastCopy` message tells the receiver that the data would be lost without this transfer.
     is_last_copy: bool,
+
+    // The chunks that are built.
+    /// Those that were sent and are not acknowledged, oldest first. They are kept for a repetition.
     unacked: VecDeque<UnackedChunk>,
     /// Whether it builds its chunks before the link has room for them. See [`super::chase`].
     builds_ahead: bool,
-    /// Those chunks, with their sizes.
+    /// The chunks that were built ahead and are not sent yet, with their sizes.
     ahead: VecDeque<(SnapshotChunk, usize)>,
     chase: Chase,
     /// An upper bound of the snapshot's size when it began.
     initial_bytes: usize,
     /// The state of the log when the last chunk was built. `None` means that there are further chunks to build.
     snapshot: Option<LogSnapshot>,
-    /// The numbers of chunks that are acknowledged, and that are sent. A loss moves the latter back.
+
+    // Acknowledgements and losses.
+    /// How many chunks are acknowledged.
     acked: u32,
+    /// The number of the next chunk to send. A loss moves it back to `acked`.
     sent: u32,
     /// After a loss, one chunk has to arrive before others follow, since the receiver may still be dropping them.
     is_recovering: bool,
-    /// The position of the last message.
+    /// The position of this transfer's last message in the lane.
     position: usize,
+    /// Since when the receiver could have answered, and has not.
     silent_since: Time,
     probe: Option<Probe>,
+
+    // The remainder.
     /// The size of the chunks that are not built yet, approximately.
     pub(super) unbuilt_bytes: usize,
     measured: RemainderSample,
@@ -189,6 +215,7 @@ impl OutgoingTransfer {
         }
     }
 
+    /// Frees what the transfer holds in the lane and in the replica, and lifts any throttling of writes.
     pub(super) fn end(self, replicas: &mut Replicas, lane: &mut SnapshotLane) {
         for chunk in &self.unacked {
             lane.release(chunk);
@@ -267,7 +294,8 @@ impl OutgoingTransfer {
         p: &mut Partition,
         to: NodeRef,
     ) -> Option<(SnapshotChunk, usize)> {
-        // The first chunk of a large snapshot is empty, so that it follows a `LastCopy` or a request before that expires.
+        // The receiver waits only briefly for the first chunk after a `LastCopy` or its own request. That of a large snapshot is
+        // therefore empty, so that it arrives in time.
         let is_opening =
             self.sent == 0 && !self.builds_ahead && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
         let bytes_max = if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max };
@@ -276,6 +304,7 @@ impl OutgoingTransfer {
         self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
         self.chase.on_built(size_bytes);
         self.measured.chase.on_built(size_bytes);
+        // The chunks have outgrown the initial data plus the logged writes: small writes keep making it send large values again.
         self.builds_ahead |= self.chase.is_amplified(p, self.initial_bytes);
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
@@ -381,7 +410,8 @@ impl OutgoingTransfer {
     ) -> Result<(), TransferFault> {
         let to = lane.to.id;
         let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
-        // A learner no longer needs this snapshot if another node leads, or if the placement no longer chooses it.
+        // A learner no longer needs this snapshot if another node leads, or if the learner is no longer meant to hold the
+        // partition.
         let is_obsolete = || {
             p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
                 || (ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to))
@@ -394,8 +424,8 @@ impl OutgoingTransfer {
         self.check_silence(ctx, lane)
     }
 
-    /// Gives up after a long silence, and probes after a short one. A transfer that waits for its turn keeps itself alive by
-    /// those probes.
+    /// Gives up after a long silence, and probes after a short one. While other transfers take up the lane, these probes also
+    /// keep the receiver from dropping this one.
     fn check_silence(&mut self, ctx: &mut Context, lane: &mut SnapshotLane) -> Result<(), TransferFault> {
         let (now, to) = (ctx.now, lane.to.id);
         let oldest = self.unacked.front().map_or(self.position, |first| first.position);
@@ -444,6 +474,7 @@ impl OutgoingTransfer {
         if !is_due || has_built_nothing {
             return Ok(());
         }
+        // The estimate is used only if the remainder has too many keys to measure.
         let estimate = self.unbuilt_bytes + partition_bytes.saturating_sub(last.partition_bytes);
         let bytes = p.records.snapshot_remainder_bytes(self.id, MEASURED_KEYS_MAX).unwrap_or(estimate);
         let times_above_least =

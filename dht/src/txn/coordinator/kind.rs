@@ -1,9 +1,11 @@
-//! The kinds of commits. They differ in how they keep a repeated request from being applied twice, so each has its own conclusion
-//! and its own denial.
+//! The three kinds of commits, which differ in how they keep a repeated request from being applied twice.
 //!
-//! Each copy of a commit's request is a *sending*. The *conclusion* is the log entry that tries to commit, in the *decision
-//! partition*. A *denial* is the reply that the commit is not applied. A *point* is a position that this partition's log had
-//! reached before the first sending, from which the partition can tell whether it may have forgotten the commit's id.
+//! The `Coordinator` runs one request, or *call*, of a client's transaction. A client or a proxy may repeat a commit's request, and
+//! each copy is a *sending*. This file builds the two things that depend on the kind: the *conclusion*, which is the log entry
+//! that tries to commit, and the *denial*, which is the reply that the commit is not applied.
+//!
+//! The conclusion is logged in the *decision partition*, which remembers the commit's id for a while. A *point* is a position that
+//! its log had reached before the first sending. If the partition has forgotten no id after the point, an unknown id is new.
 
 use super::resolving::OtherSendings;
 use super::{Coordinator, CoordinatorOutput};
@@ -26,13 +28,14 @@ pub(super) enum CommitKind {
 }
 
 impl CommitKind {
-    /// The kind of a call. `txn::admission` has already given every commit of `Transactions.Commit` its point.
+    /// The kind of a call. A request with `once` asks for a commit with a point, and `txn::admission` has already filled that in.
     pub(super) fn of(request: &TxRequest) -> CommitKind {
         if let Some(once) = &request.once
             && let Some(point) = once.point
         {
             return CommitKind::WithPoint { id: once.id, point };
         }
+        // `op` is the id of a commit without a point.
         match request.op {
             Some(id) if request.commit => CommitKind::WithId { id, is_repeated: request.is_retry },
             Some(_) | None => CommitKind::WithoutId,
@@ -55,7 +58,7 @@ impl CommitKind {
 }
 
 impl Coordinator {
-    /// The action that decides the commit. `accesses` are those in the decision partition.
+    /// The action that decides the commit. `accesses` are the transaction's reads and writes in the decision partition.
     pub(super) fn conclusion(&self, accesses: Accesses) -> Action {
         let tx = self.tx;
         let participants = self.participants.iter().map(|participant| participant.id).collect();
@@ -67,6 +70,7 @@ impl Coordinator {
                 return Action::ConcludeOnce(Box::new(conclusion));
             }
             CommitKind::WithId { id, is_repeated } => {
+                // `read` is the log position at which the transaction has read in the decision partition, if it has.
                 Some(CommitTicket { id, read: self.read_point(self.decider), is_repeated })
             }
             CommitKind::WithoutId => None,
@@ -74,14 +78,16 @@ impl Coordinator {
         Action::Conclude(Box::new(Conclusion { tx, participants, ticket, accesses }))
     }
 
-    /// Replies that the call has applied nothing, once that is certain for all of its sendings.
+    /// Replies that the call has applied nothing, once that is certain for all of its sendings. Another sending may have
+    /// committed, so the first two arms may have to ask the decision partition before they reply.
     pub(super) fn deny(&mut self, denial: Reply, sendings: OtherSendings) {
         match self.kind {
             CommitKind::WithPoint { id, point } => {
                 self.deny_once(OnceTicket { id, point: point.position }, denial)
             }
             CommitKind::WithId { id, is_repeated: false } => self.deny_with_id(id, denial, sendings),
-            // `resolve` checks the earlier sendings of a declared repetition. Without an id, there is nothing to look up.
+            // For a declared repetition, `Coordinator::resolve` checks the earlier sendings instead. Without an id, there is
+            // nothing to look up.
             CommitKind::WithId { is_repeated: true, .. } | CommitKind::WithoutId => {
                 self.outputs.push_back(CoordinatorOutput::Reply(denial));
             }
