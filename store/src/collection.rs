@@ -1,7 +1,11 @@
 //! A collection: a named, ordered MVCC key space that lives in one partition.
 //!
-//! One log entry must not take long, so a large deletion stores its tombstones later, and compacted history is *purged* (freed)
-//! later. The replica does that work in bounded slices, and a collection without such work is *settled*.
+//! This file has the `Collection` struct, the edits that log entries apply to it, and the accounting of its size. The
+//! submodules have its reads, transactions, leases and snapshots.
+//!
+//! Applying one log entry must not take long, so two kinds of work are *deferred*: a large deletion stores its tombstones
+//! later, and compacted history is freed later. For that, log entries first *purge* the compacted revisions, that is, hand them
+//! over to be freed in batches. The replica does deferred work in bounded slices, and a collection without any is *settled*.
 //!
 //! The collection's revision is the index of the log entry that last changed it. Earlier revisions stay
 //! readable until they are compacted, and so do their events, from which watches are served.
@@ -74,11 +78,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use txn::ScanLimit;
 use write::PendingRevision;
 
-/// The bytes that a key counts, excluding its own bytes and its versions. Quotas depend on it, so it never changes.
+/// The fixed size that is counted for each key and lease, on top of its bytes and versions. Quotas depend on it, so it never
+/// changes.
 const KEY_BYTES: usize = 100;
-/// Approximate memory of one key in the change log.
+/// Approximate memory of one entry of `Collection::changes`.
 const CHANGE_BYTES: usize = 48;
-/// The keys that a deletion or a purge handles while its entry is applied. Unit tests get beyond it with few keys.
+/// The most keys that a deletion or a purge handles while its entry is applied. It is small in unit tests, so that they reach
+/// the deferred work with few keys.
 pub(crate) const IMMEDIATE_KEYS_MAX: usize = if cfg!(test) { 8 } else { 512 };
 /// The memory of a lease beyond [`KEY_BYTES`]. Most of it is its timer, which any replica needs when it leads.
 const LEASE_OVERHEAD_BYTES: usize = 290;
@@ -153,7 +159,8 @@ pub enum CollectionEdit {
         /// The oldest revision that stays readable.
         revision: Index,
     },
-    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`].
+    /// Like [`CollectionEdit::Txn`], but deleted keys do not count towards [`KEYS_MAX`], the most keys that it may scan. It is
+    /// a separate variant because a logged `Txn` must keep its result when it is applied again.
     LiveTxn(Txn),
     /// Grants a lease that only gives keys a TTL, and so also ends when a transaction takes its last key away. A deletion
     /// of more keys than are deleted at once may leave it to expire.
@@ -163,8 +170,9 @@ pub enum CollectionEdit {
         /// The lease's TTL.
         ttl_s: u64,
     },
-    /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes plain keys. It marks its revision as *joint*, because the
-    /// collection's history shows only a part of that commit. Needs feature level 7.
+    /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes *plain* keys, which are those outside any collection. It
+    /// marks its revision as *joint*, because the collection's history shows only a part of that commit. Needs feature level 7,
+    /// that is, a ring whose nodes all support it.
     JointTxn(Txn),
     /// Like [`CollectionEdit::LiveTxn`] or [`CollectionEdit::JointTxn`], and grants the leases for its TTLs. Needs feature level 7.
     GrantingTxn(Box<GrantingTxn>),
@@ -318,28 +326,38 @@ pub struct HistoryLimits {
 /// The keys of one collection with their history, and its leases.
 #[derive(Clone, Debug, Default)]
 pub struct Collection {
+    // The data. `histories` has the retained versions of each key.
     histories: Histories,
     /// The keys that each retained revision has changed.
     changes: RevisionLog,
     leases: BTreeMap<LeaseId, Lease>,
+    /// Leases that have ended lately, which a list of leases that is read in pages may still have to include.
     ended_leases: EndedLeases,
     /// The keys whose last stored version has a lease.
     attachments: BTreeSet<(LeaseId, Key)>,
+
+    // The revisions that can be read, and the history that waits to be freed.
+    /// The revision of the last change.
     revision: Index,
     /// The compaction revision. Earlier revisions are not readable.
     compacted: Index,
     /// The revisions before this one are purged, though `purges` may have yet to free them.
     purged: Index,
     purges: VecDeque<Purge>,
-    /// The totals of the keys whose last stored version has a value.
+
+    // Sizes, and the limits on them.
+    /// The number and the size of the keys whose last stored version has a value.
     stored: KeyTotals,
     /// The bytes that all stored keys and versions count.
     versions_bytes: usize,
     pub(crate) quota: CollectionQuota,
+
+    // A *release* frees the values that the latest revision has replaced, which a purge leaves.
     /// The revision at which this replica last had no more history to free. Local, so not in snapshots.
     released: Index,
     /// The next change whose replaced value is to be freed, see [`Collection::release`].
     releasing: Option<ChangedKey>,
+
     /// The first invariant that an edit or a snapshot has violated.
     pub(crate) violation: Option<&'static str>,
 }
@@ -356,6 +374,7 @@ impl PartialEq for Collection {
 }
 
 impl Collection {
+    /// Offers the allocations of the keys from `from` on to `heap`. Returns the key at which the next step continues, if any.
     pub(crate) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.histories.defragment(from, heap)
     }
@@ -382,7 +401,8 @@ impl Collection {
         self.live().keys
     }
 
-    /// The totals of the live keys, without those that a deferred deletion has yet to store as deleted.
+    /// The number and the size of the live keys. `stored` still counts the keys whose tombstones are deferred, so they are
+    /// subtracted.
     fn live(&self) -> KeyTotals {
         self.stored.without(self.histories.unstored())
     }
@@ -394,12 +414,12 @@ impl Collection {
 
     /// Approximate memory use, including history.
     pub(crate) fn memory_bytes(&self) -> usize {
-        // For the live keys, the map's estimate of their memory replaces the size that clients see.
+        // `bytes` counts the live keys at a nominal size. That part is replaced by the memory that `histories` uses for them.
         let counted_live_bytes = self.stored.bytes + KEY_BYTES * self.stored.keys;
         self.bytes().saturating_sub(counted_live_bytes) + self.histories.live_bytes()
     }
 
-    /// The memory that it takes beyond that, see [`crate::Records::overhead_bytes`].
+    /// The memory that `memory_bytes` leaves out, see [`crate::Records::overhead_bytes`].
     pub(crate) fn overhead_bytes(&self) -> usize {
         COLLECTION_BYTES
             + self.histories.rounding_bytes()
@@ -438,7 +458,7 @@ impl Collection {
             && !self.quota.is_set()
     }
 
-    /// Applies the edit of the log entry at `index`.
+    /// Applies the edit of the log entry at `index`. If deferred work was already waiting, it also does some of that.
     pub(crate) fn edit(
         &mut self,
         index: Index,
@@ -520,6 +540,7 @@ impl Collection {
         self.violation.get_or_insert(invariant);
     }
 
+    /// Subtracts the size of freed versions from `versions_bytes`.
     fn release_bytes(&mut self, bytes: usize) {
         match self.versions_bytes.checked_sub(bytes) {
             Some(left) => self.versions_bytes = left,
@@ -533,13 +554,15 @@ impl Collection {
         !self.is_deleting() && self.purges.is_empty() && self.releasing.is_none()
     }
 
-    /// See [`crate::Records::settle`]. Each kind of work gets steps only when those before it are done.
+    /// Does deferred work until `steps` is used up ([`crate::Records::settle`]). Each kind gets steps only when those before it
+    /// are done.
     pub(crate) fn settle(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
         self.continue_deletions(steps, observer);
         self.continue_purges(steps, observer);
         self.continue_release(steps);
     }
 
+    /// Hands the contents to `garbage`, which frees them in slices.
     pub(crate) fn discard(self, garbage: &mut Garbage) {
         self.histories.discard(garbage);
         self.changes.discard(garbage);

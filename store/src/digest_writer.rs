@@ -1,7 +1,9 @@
-//! The encoding of the items that [`crate::digest`] hashes, and the end of a slice.
+//! Encodes a partition's state into a CRC-32, by which replicas find out whether they have diverged.
 //!
-//! Replicas detect divergence by hashing their state as a sequence of named *items*. A *slice* is the items that one step
-//! hashes, and a *listing* shows the items of a slice whose hashes differ.
+//! [`crate::digest`] walks the state as an ordered sequence of named *items*, such as a key with its value, and passes each to
+//! a `DigestWriter`. The writer takes items until its budget of bytes is used up. Those items are one *slice*, and the name of
+//! the next item is the *cursor* at which the next slice begins. If the replicas' hashes of a slice differ, the slice is walked
+//! again for a *listing*, which has the name and the state of each item.
 
 use crate::key::Key;
 use crate::value::Value;
@@ -10,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// Small fields are collected up to this size, because the CRC instructions need long inputs.
 const BUFFER_BYTES: usize = 4 << 10;
-/// A slice is given up after this many keys that only wait to be purged.
+/// A slice is given up after this many calls of `DigestWriter::skip`, because they take time but use none of its budget.
 const SKIPPED_MAX: usize = 500_000;
 /// A listing has only the size and the hash of a larger value.
 const LISTED_VALUE_BYTES_MAX: usize = 16 << 10;
@@ -19,9 +21,9 @@ const CURSOR_FIELDS_BYTES: usize = 40;
 /// The most bytes that the state of an item encodes to, without its value.
 const STATE_FIELDS_BYTES: usize = 32;
 
-/// The key of an item that numbers alone name.
+/// The `key` of an item that is named only by its `id`.
 pub(crate) const NO_KEY: &[u8] = b"";
-/// The numbers of an item that its key alone names.
+/// The `id` of an item that is named only by its `key`.
 pub(crate) const NO_ID: [u64; 3] = [0; 3];
 /// The value of an item that has only fields.
 pub(crate) const NO_VALUE: &[u8] = b"";
@@ -55,9 +57,9 @@ impl DigestCursor {
 /// The contents of one item at one replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ItemState {
-    /// The CRC-32 of its numbers and its value.
+    /// The CRC-32 of its numeric fields and its value.
     pub hash: u32,
-    /// The first of those numbers.
+    /// The first of those fields, or 0 if it has none.
     pub first_field: u64,
     /// The size of its encoded value, which is 0 if it has none.
     pub value_bytes: usize,
@@ -89,18 +91,21 @@ impl ItemState {
 pub(crate) enum SliceEnd {
     /// It is full, and the next one begins here.
     Full(Box<DigestCursor>),
-    /// It has too many keys that wait to be purged.
+    /// More than `SKIPPED_MAX` of its keys were skipped.
     GivenUp,
 }
 
 /// Hashes the items of one slice.
 pub(crate) struct DigestWriter {
+    /// The `section` and the `collection` in the names of the following items. The caller sets them as it walks the state.
     pub(crate) section: u8,
     pub(crate) collection: Key,
     /// The items so far, if they are to be listed.
     pub(crate) listed: Option<Vec<(DigestCursor, ItemState)>>,
     crc: crc32fast::Hasher,
+    /// Encoded items that `crc` has yet to get.
     buffer: Vec<u8>,
+    /// What is left of the slice's budget. It starts above 0, so that each slice has at least one item.
     left_bytes: usize,
     skipped: usize,
 }
@@ -155,13 +160,15 @@ impl DigestWriter {
         Ok(())
     }
 
-    /// Counts a key that other replicas may have purged. It must not move the end of the slice.
+    /// Counts something that is not hashed because other replicas may have freed it already: an emptied collection, or a key
+    /// with only compacted history. It uses none of the budget, since the slice must end at the same item on every replica.
     pub(crate) fn skip(&mut self) -> Result<(), SliceEnd> {
         self.skipped += 1;
         if self.skipped > SKIPPED_MAX { Err(SliceEnd::GivenUp) } else { Ok(()) }
     }
 
-    /// The hash includes `has_more`, because a replica may have lost exactly the items after a full slice.
+    /// Returns the slice's hash. That includes `has_more`, whether any item follows the slice, because a replica may have lost
+    /// exactly the items after a full slice.
     pub(crate) fn finish(mut self, has_more: bool) -> u32 {
         self.buffer.push(u8::from(has_more));
         self.crc.update(&self.buffer);

@@ -1,10 +1,13 @@
-//! The state of a partition other than its keys and values, and its two encodings in a snapshot.
+//! A partition's *metadata*, which is its state other than keys and values, and the two ways in which a snapshot carries it.
 //!
 //! A snapshot copies a replica to another node in chunks (`crate::snapshot`). Small metadata travels *whole* in the last chunk,
 //! which every release can read. Otherwise the metadata becomes a *table* of named items, and travels in *parts*, one in each
 //! chunk. The state keeps changing meanwhile, so the sender works in *rounds*. In each round, it compares the current table
 //! with the one that it has sent, and sends the difference. The snapshot ends when a difference is small enough for the last
 //! chunk.
+//!
+//! For example, a first round sends 100,000 items in many parts. Meanwhile 20 of them change. The second round finds those 20,
+//! which fit into one chunk, so they are the last part.
 //!
 //! Leases are a special case. The sender lists them in its table, unless there are so many that `crate::snapshot` streams them
 //! like keys. The receiver installs each lease in its collection on arrival, so its table never has a lease, and invariant 1 is
@@ -13,7 +16,8 @@
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
-//! 2. Parts are used only if the metadata or a collection is large, or for state that needs feature level 2 or later.
+//! 2. Parts are used only if the metadata or a collection is large, or for state that the whole form cannot encode
+//!    (`Whole::needs_parts`).
 
 use crate::collection::{CollectionMetadata, CollectionQuota, LeaseId};
 use crate::command::CommandResult;
@@ -49,6 +53,7 @@ pub(crate) enum Form {
 }
 
 impl SnapshotMetadata {
+    /// Whether it completes the metadata: it is whole, or the last part.
     pub(crate) fn is_last(&self) -> bool {
         !matches!(self.0, Form::Part(Part { is_last: false, .. }))
     }
@@ -62,8 +67,9 @@ impl SnapshotMetadata {
     }
 }
 
-/// All metadata of a partition. Its encoding is frozen, so the fields with `serde(skip)` travel in other ways: `versioning` and
-/// `placement_override` in the variants of `encoding`, and the others only in parts.
+/// All metadata of a partition. Older releases read its encoding, which therefore cannot change. The fields with `serde(skip)`
+/// were added later, and travel in other ways: `versioning` and `placement_override` in the variants of the module `encoding`
+/// below, and the others only in parts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Whole {
     /// The open client sessions, by ID.
@@ -78,18 +84,24 @@ pub(crate) struct Whole {
     /// Each key with a TTL, with the version that started the TTL and the TTL in milliseconds.
     pub(crate) expiring: Vec<(Key, (Index, u64))>,
     pub(crate) collections: Vec<CollectionMetadata>,
-    /// The revision at which new collections start, from `Collections::encoded_start`.
+    /// The revision at which new collections start, from `Collections::encoded_start`. It rises when a collection is dropped.
     pub(crate) collections_dropped: Index,
+    /// What restores have changed, such as the offset between log indexes and versions.
     #[serde(skip)]
     pub(crate) versioning: Versioning,
+    /// The members that replace the partition's computed placement, if any.
     #[serde(skip)]
     pub(crate) placement_override: Vec<NodeId>,
+    /// How much of the keys' TTLs has passed, as last logged.
     #[serde(skip)]
     pub(crate) key_ages: Vec<KeyAge>,
+    /// Further state of transactions, such as shared locks and how far commit IDs are forgotten.
     #[serde(skip)]
     pub(crate) tx_state: Option<Box<TxState>>,
+    /// The names of client sessions that must not be opened again.
     #[serde(skip)]
     pub(crate) spent_names: Option<Box<SpentNames>>,
+    /// The history of changes that watches read (`crate::history`), without its events.
     #[serde(skip)]
     pub(crate) history: Option<Box<Outline>>,
 }
@@ -130,7 +142,7 @@ pub(crate) enum ItemName {
     /// The ID of a commit that `records::once` applies at most once.
     OnceCommit(CommitId),
     History,
-    /// Events of the queue with this ID. They are in no table.
+    /// Events of the history's queue with this ID. They travel in parts like items, but neither side keeps them in its table.
     Events(u64),
 }
 
@@ -186,6 +198,7 @@ fn decision_bytes(decision: &Decision) -> usize {
     if let Decision::Committed(participants) = decision { PARTITION_ID_BYTES * participants.len() } else { 0 }
 }
 
+/// An upper bound of the encoded size of a change.
 pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
     let of_name = match name {
         ItemName::Lock(key)
@@ -482,7 +495,8 @@ impl PartSender {
         Some(Part { changes: vec![(name, Some(item))], is_last: false })
     }
 
-    /// Starts a round, or returns it as the last part if it is no larger than `last_bytes_max`.
+    /// Compares `current` with what was sent. Returns the difference as the last part if it is no larger than `last_bytes_max`.
+    /// Otherwise it returns `None` and starts a round, whose parts come from `next_part`.
     pub(crate) fn begin_round(&mut self, current: Whole, last_bytes_max: usize) -> Option<Part> {
         let sent = core::mem::replace(&mut self.table, current.into_table());
         let removed =

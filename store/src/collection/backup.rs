@@ -1,7 +1,10 @@
 //! Reading a collection for a backup, and loading one from it.
 //!
-//! A restore loads the backup into a new collection, which then replaces the former one. A lease is *revived* if it had ended
-//! and the restore brings it back. It keeps its keys, but a commit that requires it is refused.
+//! A *collection* is an MVCC key space with leases, as in etcd. A restore loads the backup's keys and leases into a new
+//! collection, which then replaces the former one (`records::admin`).
+//!
+//! A lease is *revived* if it had ended and the restore brings it back. It keeps its keys, but a commit that requires the lease
+//! to be held is refused, because its holder had already lost it.
 
 use super::history::KeyTotals;
 use super::lease::REVIVED;
@@ -14,7 +17,7 @@ use core::ops::Bound;
 const UNKNOWN_LEASE_TTL_S: u64 = 60;
 
 impl Collection {
-    /// The keys after `after` that have a history, each with its state at `revision` unless it was absent.
+    /// For a full backup: the stored keys after `after`, each with its state at `revision`, or `None` if it did not exist then.
     pub(crate) fn items_after(
         &self,
         after: Option<&Key>,
@@ -25,8 +28,8 @@ impl Collection {
         histories.map(move |(key, history)| (key, history.live_at(revision).map(|version| version.item(key))))
     }
 
-    /// The keys after `after`, each with its last version or tombstone up to `revision`. Most of those that have not changed
-    /// since the revision `floor` are left out.
+    /// For an incremental backup: the keys after `after`, each with its last version or tombstone up to `revision`. Subtrees
+    /// without a change since the revision `floor` are skipped, so the caller still gets some unchanged keys.
     pub(crate) fn versions_newer(
         &self,
         after: Option<&Key>,
@@ -42,13 +45,14 @@ impl Collection {
         self.compacted = revision;
     }
 
-    /// Makes all loaded keys count as modified at `revision`.
+    /// Makes all loaded keys count as modified at `revision`, so that no condition on a revision from before the restore holds.
     pub(crate) fn set_mod_revisions(&mut self, revision: Index) {
         self.histories.restored_at = revision;
     }
 
+    /// Adds a lease, or sets the TTL of one that a loaded key has already named.
     pub(crate) fn load_lease(&mut self, lease: LeaseId, ttl_s: u64) {
-        if let Some(lease) = self.loaded_lease(lease) {
+        if let Some(lease) = self.lease_for_loading(lease) {
             lease.ttl_s = ttl_s;
         }
     }
@@ -59,7 +63,8 @@ impl Collection {
             return;
         }
         let version = KeyVersion {
-            // A later revision would have to be in the change log.
+            // A key's version at the collection's current revision, or a later one, would need an event, and a loaded key has
+            // none.
             mod_revision: item.mod_revision.min(self.revision.saturating_sub(1)),
             create_revision: item.create_revision,
             version: item.version,
@@ -68,7 +73,7 @@ impl Collection {
             value: item.value.clone(),
         };
         let totals = KeyTotals::of(&item.key, version.borrowed());
-        if let Some(lease) = self.loaded_lease(item.lease) {
+        if let Some(lease) = self.lease_for_loading(item.lease) {
             lease.attached = lease.attached.and(totals);
             self.attachments.insert((item.lease, item.key.clone()));
         }
@@ -77,7 +82,9 @@ impl Collection {
         self.histories.push(&item.key, |_, _| version);
     }
 
-    /// Adds the keys by which clients hold or await locks in `former`, and marks the leases that `former` lacks as revived.
+    /// Keeps the clients' locks across a restore. It copies the keys by which clients hold or await a lock in `former`, the
+    /// collection that is being replaced. It then marks each lease as revived that `former` lacks, or that is revived there
+    /// too.
     pub(crate) fn take_over_locks(&mut self, former: &Collection) {
         for (id, key) in &former.attachments {
             if id.lock_name(key.as_bytes()).is_some()
@@ -97,7 +104,7 @@ impl Collection {
 
     /// Returns a lease, which is created if it is missing. Every loaded key and lease passes here, so this also makes the
     /// collection's revision readable, which `Collection::new` counts as compacted.
-    fn loaded_lease(&mut self, lease: LeaseId) -> Option<&mut Lease> {
+    fn lease_for_loading(&mut self, lease: LeaseId) -> Option<&mut Lease> {
         self.compacted = self.revision;
         if lease == LeaseId::NONE {
             return None;

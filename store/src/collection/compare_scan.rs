@@ -1,4 +1,7 @@
-//! Checking comparisons of ranges in slices.
+//! Checks a transaction's comparisons of key ranges ahead of its log entry, a bounded amount at a time.
+//!
+//! As in etcd, a *comparison* is a condition that chooses a transaction's branch, and may have to hold for every key of a
+//! range. The leader calls [`Collection::check_compares`] (from `dht::replication::compares`) until that returns true.
 //!
 //! Applying a log entry must not take long. So before a leader proposes a transaction, it checks a comparison of many keys in
 //! *slices* of bounded work, and adds a *note* to the transaction on how far the comparison holds. Applying the transaction
@@ -22,7 +25,7 @@ enum CompareProgress {
 }
 
 impl Txn {
-    /// Its own comparisons, each with its note.
+    /// Its comparisons without those of nested transactions, each with its note. Notes are stored as extra items of `compares`.
     pub(super) fn noted_compares(&self) -> impl Iterator<Item = (&Compare, Option<&CompareNote>)> {
         CompareNote::read(&self.compares)
     }
@@ -46,8 +49,9 @@ impl Txn {
 }
 
 impl Collection {
-    /// Checks a transaction's comparisons of ranges until the work is used up, and notes how far they hold. Returns whether
-    /// the branches that it would take now are known.
+    /// Runs one slice: checks a transaction's comparisons of ranges until `work_bytes` is used up, and notes how far they hold.
+    /// Returns whether the check is complete, so that it is known which branches the transaction and its nested ones would take
+    /// now.
     pub fn check_compares(&self, txn: &mut Txn, work_bytes: &mut usize) -> bool {
         let mut compares = Vec::new();
         let mut progress = CompareProgress::AllHold;
@@ -104,10 +108,12 @@ impl Collection {
         Some(CompareNote { revision: self.revision, rest: Some(compare.span.from.clone()) })
     }
 
-    /// Checks further keys, and moves the note past them. Returns whether it has reached the end of the range, or a key that violates the comparison.
+    /// Checks further keys, and moves the note past them. Returns true if it has reached the end of the range or a key that
+    /// violates the comparison, and false if the work has run out first.
     fn advance(&self, compare: &Compare, note: &mut CompareNote, work_bytes: &mut usize) -> bool {
         let Some(from) = note.rest.take() else { return true };
         for (key, version) in self.versions_at(&KeyRange { from, ..compare.span.clone() }, Index::MAX) {
+            // `None` is a deleted key whose history is still stored. It is not in the range, but visiting it costs work.
             let is_violated = version.is_some() && !compare.holds_for(version);
             if is_violated || *work_bytes == 0 {
                 note.rest = Some(key.clone());
@@ -128,7 +134,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_slice_leaves_no_earlier_write_to_finished_and_unstarted_comparisons() {
+    fn a_slice_moves_the_notes_of_finished_and_unstarted_comparisons_to_its_revision() {
         let (good, mut log) = (Value::string("good"), TestLog::new());
         let target = CompareOperand::Value(good.clone());
         let compare = Compare { span: KeyRange::all(), relation: Relation::Equal, target };

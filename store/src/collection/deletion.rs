@@ -1,13 +1,18 @@
 //! Deletes many keys in one revision, without visiting their histories in one step.
 //!
-//! The log entry only records which keys are deleted, and reads see their tombstones from then on. The replica stores those
-//! tombstones later, in slices of bounded work, or when a key is written again. Until then, the deletion is *deferred*. A
-//! *sub-revision* orders the events within one revision.
+//! Applying a log entry must not take long. So a deletion of more than `IMMEDIATE_KEYS_MAX` keys only records their range or
+//! their lease, and reads treat those keys as deleted from then on. The replica stores their tombstones later, in slices of
+//! bounded work, or when a key is written again. Until then, the deletion is *deferred*.
+//!
+//! For example, revision 50 deletes the 10,000 keys under `a/`, and stores only the first tombstone. If revision 51 writes
+//! `a/x`, it first stores that key's tombstone of revision 50. `continue_deletions` stores all others in the background.
+//!
+//! The *log of revisions* lists the keys that each revision has changed, ordered by *sub-revision* and then by key.
 //!
 //! Invariants:
 //! 1. No result of a command or a read depends on how many of the tombstones are stored.
 //! 2. The first tombstone of a deletion is stored at once, so its revision is in the log of revisions.
-//! 3. The others share one sub-revision. Their keys then give their events the order that they would have had anyway.
+//! 3. The other tombstones share one sub-revision. Their events are thus in key order, as those of an immediate deletion are.
 
 use super::history::{DeletedKeys, Deletion, KeyTotals};
 use super::write::{Observer, PendingRevision};
@@ -47,6 +52,7 @@ impl Collection {
                 first_keys.push(key.clone());
             }
         }
+        // `pending.index` is the revision that is being written, so one of the keys has been written in it already.
         if newest_revision >= pending.index {
             self.violate("a key changed twice in one revision");
         } else if totals.keys <= IMMEDIATE_KEYS_MAX {
@@ -57,7 +63,8 @@ impl Collection {
         totals.keys
     }
 
-    /// Deletes live keys with these totals, the lowest of which is `first`.
+    /// Deletes `keys`, but stores only the tombstone of the lowest one, `first`. `totals` has the number and the size of all of
+    /// them.
     pub(super) fn defer_deletion(
         &mut self,
         pending: &mut PendingRevision<'_>,
@@ -81,7 +88,7 @@ impl Collection {
         }
     }
 
-    /// Stores tombstones, the oldest deletion first, until the steps are used up.
+    /// Stores tombstones, the oldest deletion first, until `steps` is used up. Each key takes one step.
     pub(crate) fn continue_deletions(&mut self, steps: &mut usize, observer: &mut dyn Observer) {
         while *steps > 0
             && let Some(oldest) = self.histories.deletions.first()
@@ -95,7 +102,8 @@ impl Collection {
             for key in &keys {
                 self.store_tombstone(key, observer);
             }
-            // Storing the last tombstone of a deletion removes it.
+            // Storing the last tombstone of a deletion removes that deletion. If the list is now empty, or begins with a
+            // deletion that has another tombstone, this one is done.
             let Some(unfinished) = self.histories.deletions.first_mut() else { continue };
             if unfinished.tombstone != tombstone {
                 continue;
@@ -109,7 +117,7 @@ impl Collection {
         }
     }
 
-    /// The next keys to which a deletion may owe a tombstone.
+    /// The next keys that may still lack this deletion's tombstone.
     fn next_keys_of(&self, deletion: &Deletion, count_max: usize) -> Vec<Key> {
         let from = deletion.next.clone();
         match &deletion.keys {

@@ -1,4 +1,5 @@
-//! The data that collections return: keys at a revision, watch events and key ranges.
+//! The types in which a collection, an MVCC key space as in etcd, is read: keys at a revision, watch events, key ranges and
+//! lease IDs.
 
 use crate::key::Key;
 use crate::record::Index;
@@ -13,7 +14,8 @@ impl LeaseId {
     /// The ID that stands for "no lease".
     pub const NONE: LeaseId = LeaseId(0);
 
-    /// The lock for which a key on this lease queues, if it does. As in etcd's recipe, such a key is named `NAME/LEASE`.
+    /// The name of the lock that `key` holds or waits for, if it is a lock key of this lease. As in etcd's lock recipe, such a
+    /// key is `NAME/LEASE` with the lease ID in hex: for the lease 255, `jobs/ff` gives `jobs`.
     pub fn lock_name(self, key: &[u8]) -> Option<&str> {
         if self == LeaseId::NONE {
             return None;
@@ -23,7 +25,7 @@ impl LeaseId {
     }
 }
 
-/// What an item counts, excluding its key and value.
+/// The fixed part of `CollectionItem::size_bytes`.
 pub(super) const ITEM_BYTES: usize = 40;
 
 /// A key at some revision, like etcd's `KeyValue`.
@@ -62,6 +64,7 @@ pub struct KeyEvent {
 impl KeyEvent {
     /// Whether the key existed before this event, but the event does not carry its previous value.
     pub fn lacks_previous(&self) -> bool {
+        // A deletion implies that the key existed, and so does any write but its first.
         let has_existed = self.current.value.is_none() || self.current.version > 1;
         has_existed && self.previous.is_none()
     }
@@ -141,7 +144,7 @@ impl KeyRange {
         *key >= self.from && self.reaches(key)
     }
 
-    /// Whether the range contains a key that is known not to lie before it.
+    /// Like [`KeyRange::contains`], but checks only the upper bound. The caller knows that `key` is not before `from`.
     #[inline]
     pub fn reaches(&self, key: &Key) -> bool {
         match &self.until {
@@ -173,7 +176,7 @@ impl KeyRange {
         if !self.from.as_bytes().starts_with(prefix) {
             return false;
         }
-        // Otherwise every later key has the prefix too.
+        // A prefix without an end (empty, or all 0xff) is shared by every key after `from`.
         let RangeEnd::Before(limit) = KeyRange::prefix(prefix).until else { return true };
         match &self.until {
             RangeEnd::SingleKey => true,

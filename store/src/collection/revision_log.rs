@@ -1,13 +1,15 @@
-//! The keys that each revision of a collection has changed, in order.
+//! The keys that each revision of a collection has changed, in order. Watches read their events through this log, and
+//! compaction uses it to find the keys that have old versions.
 //!
-//! A *sub-revision* orders the changes within one revision. A *deferred* deletion is a large one whose tombstones are stored
-//! after later revisions may have been written.
+//! A *collection* is an MVCC key space as in etcd, and a *sub-revision* orders the changes within one revision.
 //!
-//! It is a sorted list in chunks. Writes append to it, while snapshots and deferred deletions insert anywhere.
+//! The log is a sorted list in chunks, so that an insertion in the middle moves at most one chunk's changes. Writes append. Two
+//! things insert anywhere: a snapshot that is being received, and a large deletion, whose tombstones may be stored after later
+//! revisions were written.
 //!
 //! Invariants:
 //! 1. No chunk is empty.
-//! 2. Exactly one change of a revision has the sub-revision 0.
+//! 2. Exactly one change of a revision has the sub-revision 0. Counting those changes therefore counts the revisions.
 
 use crate::garbage::Garbage;
 use crate::key::Key;
@@ -49,6 +51,7 @@ struct Place {
     offset: usize,
 }
 
+/// A sorted set of changes, with the number of changes (`len`) and of distinct revisions in it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RevisionLog {
     chunks: VecDeque<Chunk>,
@@ -108,7 +111,7 @@ impl RevisionLog {
         whole_chunks + end.offset - start.offset
     }
 
-    /// The revision that has this many before it.
+    /// The revision that has `earlier` revisions before it in the log, so 0 gives the oldest.
     pub(super) fn nth_revision(&self, mut earlier: usize) -> Option<Index> {
         for chunk in &self.chunks {
             if earlier < chunk.revisions {
@@ -193,6 +196,7 @@ impl RevisionLog {
         Some(change)
     }
 
+    /// Hands the chunks to `garbage`, which frees them a few at a time, so that a long log does not stall the event loop.
     pub(super) fn discard(self, garbage: &mut Garbage) {
         garbage.add_pieces(self.len, self.chunks.into_iter().map(|chunk| chunk.changes.len()));
     }

@@ -1,5 +1,8 @@
 //! Adds versions to the keys of a collection, and keeps its counters, its leases and its log of revisions in step.
 //!
+//! Every put and deletion of a collection, an MVCC key space as in etcd, ends here. An edit creates a `PendingRevision`, calls
+//! `write` or `delete` for each key, and then `commit_revision`.
+//!
 //! A *deferred* deletion is a large one that has taken effect, but stores its tombstones later. The *log of revisions* lists
 //! the keys that each revision has changed, and a *sub-revision* orders the changes within one revision.
 
@@ -20,7 +23,7 @@ pub(crate) trait Observer {
     fn on_lease_changed(&mut self, id: LeaseId, before: Option<&Lease>);
 }
 
-/// The observer of a collection that nothing depends on yet.
+/// An observer that ignores all changes.
 pub(crate) struct Unobserved;
 
 impl Observer for Unobserved {
@@ -31,15 +34,16 @@ impl Observer for Unobserved {
 
 /// A revision under construction.
 pub(super) struct PendingRevision<'a> {
+    /// The index of the log entry, which becomes the revision.
     pub(super) index: Index,
     /// The number of changes so far, which is the sub-revision of the next one.
     pub(super) changes: u32,
-    /// Whether its commit also writes plain keys.
+    /// Whether its commit also writes keys outside the collection. `JOINT_BIT` in the sub-revisions records that.
     pub(super) is_joint: bool,
     /// New leases, with their TTLs in seconds. Each is granted by the first put that names it.
     pub(super) new_leases: &'a [(LeaseId, u64)],
     pub(super) observer: &'a mut dyn Observer,
-    /// The leases that end with their keys, and have lost one.
+    /// The leases that this revision has taken a key from, if they are of the kind that ends when its last key is gone.
     pub(super) left_leases: BTreeSet<LeaseId>,
 }
 
@@ -74,7 +78,8 @@ impl Collection {
         }
     }
 
-    /// Adds a version to a key's history. `build` makes it from a tombstone of this revision and the key's live version.
+    /// Adds a version to a key's history. `build` gets a tombstone, which already has the right revision and sub-revision, and
+    /// the key's live version. A deletion returns that tombstone, and a put fills it in.
     pub(super) fn write(
         &mut self,
         pending: &mut PendingRevision<'_>,
@@ -145,7 +150,7 @@ impl Collection {
                 self.versions_bytes += KEY_BYTES + key.as_bytes().len();
             }
 
-            // The replaced version leaves the totals and its lease.
+            // Subtract the replaced version from the key count and size of the collection, and from those of its lease.
             if let Some(before) = live {
                 let totals = KeyTotals::of(key, before);
                 self.stored = self.stored.without(totals);
@@ -161,7 +166,7 @@ impl Collection {
                 }
             }
 
-            // The new version joins them, unless it is a tombstone.
+            // Add the new version to both, unless it is a tombstone.
             if version.value.is_some() {
                 let totals = KeyTotals::of(key, version.borrowed());
                 self.stored = self.stored.and(totals);

@@ -1,12 +1,16 @@
 //! Applies a commit at most once, however often and however late its client sends it.
 //!
-//! Each copy of the request is a *sending*, and all have the same commit ID. The *conclusion* is the log entry that checks and
-//! applies the commit. A *denial* is the outcome that the commit is not applied, and a *fence* is an entry that only records a
-//! denial. The partition forgets old IDs, and its *horizon* is the position that recorded the newest forgotten one. A
-//! *salvage*, or forced recovery, continues the log from one replica and may lose IDs.
+//! A *commit* is the request that ends a client's transaction. It may write *plain* keys, which are outside any collection, and
+//! the keys of one collection. Each copy of the request is a *sending*, and all have the same commit ID. `Records` calls this
+//! file to apply two kinds of log entry: a *conclusion* checks and applies the commit, and a *fence* only records a *denial*,
+//! the outcome that the commit is not applied.
 //!
-//! A commit carries a *point*: a position that this log had reached before the commit was first sent. Its ID can only
-//! have been recorded later. So if nothing after the point is forgotten, a missing ID proves that the commit is new.
+//! The partition records the outcome under the ID, but forgets old IDs. Its *horizon* is the log position that recorded the
+//! newest forgotten one. A *salvage*, or forced recovery, continues the log from one replica and may lose IDs. It changes the
+//! *recovery ID*, the upper bits of each later log index.
+//!
+//! A commit's *ticket* has its ID and a *point*: a position that this log had reached before the commit was first sent. The ID
+//! can only have been recorded later. So if nothing after the point is forgotten, a missing ID proves that the commit is new.
 //!
 //! For example, a commit has the point 500, and its ID is missing:
 //!
@@ -19,7 +23,8 @@
 //! 1. A commit and a denial need the same proof, and are both recorded. So all sendings get the same outcome, or none.
 //! 2. An ID is never forgotten without raising the horizon. A restore raises it too, and a salvage changes the recovery ID.
 //! 3. The plain keys and the collection change in one entry, or neither does.
-//! 4. No step here counts as a declared repetition, which would make the slow transactions without a point conflict.
+//! 4. No step here is recorded as a *declared repetition*, which is how a commit without a point is sent again. That record
+//!    would make slow transactions without a point conflict.
 //!
 //! Source: `docs/design/commits.md`.
 
@@ -47,9 +52,11 @@ enum Verdict {
 }
 
 impl Records {
-    /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome.
+    /// The answer to every further sending of a commit. `None` proves that no sending has had an outcome, so the commit may
+    /// run.
     ///
-    /// `reached` is the log's index, because the records do not know of a salvage until an entry follows it.
+    /// `reached` is an index that the log has reached. The caller passes it in, because the records do not know of a salvage
+    /// until an entry follows it.
     pub(super) fn find_verdict(&self, ticket: &OnceTicket, reached: Index) -> Option<CommandResult> {
         let tx_state = self.tx_state.as_ref();
         let horizon = tx_state.map_or(0, |tx_state| tx_state.horizon.ids);
@@ -74,7 +81,8 @@ impl Records {
         CommandResult::Conflict(Vec::new())
     }
 
-    /// The result of a conclusion whose transaction is aborted, or whose commit must not run.
+    /// The result of a conclusion that must not run: its transaction was aborted already, or `find_verdict` has an answer.
+    /// `None` means that it may run.
     pub(super) fn find_prior_verdict(&self, conclusion: &OnceConclusion) -> Option<CommandResult> {
         if self.is_decided(conclusion.tx) {
             return Some(CommandResult::Aborted);
@@ -119,7 +127,8 @@ impl Records {
         }
     }
 
-    /// Checks that the guards are held, and that the keys and ranges that were read are unchanged.
+    /// Checks that the keys and ranges that were read are unchanged, and that the *guards* hold: the locks and leases that the
+    /// commit requires its client to still have.
     fn check_collection(&self, part: &CollectionPart) -> Result<(), CollectionDenial> {
         let collection = self.collections.get(&part.name);
         let is_held = |guard: &&Guard| match guard {

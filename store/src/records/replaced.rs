@@ -1,4 +1,5 @@
-//! Reports which values a command has replaced, so that data which is derived from them can follow.
+//! Collects the keys that commands have written, with their previous values. A replica's secondary indexes
+//! (`dht::partition::index`) take this list to update their entries. Collecting is off while the replica has no index.
 
 use super::Records;
 use crate::key::Key;
@@ -7,7 +8,7 @@ use crate::value::Value;
 /// A key that a command has written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replaced {
-    /// Its collection, unless it is a plain key.
+    /// The collection (a named key space) that has the key, or `None` for a key outside any collection.
     pub collection: Option<Key>,
     /// The key.
     pub key: Key,
@@ -21,8 +22,9 @@ impl Records {
         self.replaced = if is_wanted { Some(self.take_replaced()) } else { None };
     }
 
-    /// The keys that were written since the last call. Those of a large deletion are reported as it settles, and those of a collection
-    /// that is restored, deleted or dropped as a whole are not.
+    /// The keys that were written since the last call. A large deletion stores its tombstones in the background, and each of
+    /// its keys is reported only then. The keys of a collection that is restored, deleted or dropped as a whole are not
+    /// reported.
     pub fn take_replaced(&mut self) -> Vec<Replaced> {
         self.replaced.as_mut().map(core::mem::take).unwrap_or_default()
     }

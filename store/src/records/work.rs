@@ -1,4 +1,6 @@
-//! The cost of applying a command, which may be far above its size.
+//! Estimates the CPU cost of applying a log command, which may be far above its size: a patch of a few bytes can rewrite a
+//! large document. A node uses the estimate to delay or refuse expensive commands, so that they do not stall its other
+//! partitions.
 //!
 //! Work is counted in bytes, each of which takes at most about 4 ns. A key that is visited counts as a fixed number of
 //! bytes. An estimate takes far less time than the command, and is 0 for one that costs no more than its own size.
@@ -54,7 +56,8 @@ impl Records {
         significant(bytes)
     }
 
-    /// Like [`Records::work_bytes`] for an action, if the entries before it may write up to `pending_bytes`.
+    /// Like [`Records::work_bytes`] for an action, which is a client's command. `pending_bytes` is the most that earlier
+    /// entries, which are not applied yet, may write. The values that the action processes may have grown by that much.
     pub fn action_work_bytes(&self, action: &Action, pending_bytes: usize) -> usize {
         significant(match action {
             Action::Change { change: Change::Put { .. }, .. } => 0,
@@ -79,7 +82,7 @@ impl Records {
             Action::Restore { step: RestoreStep::Standby(step), .. } => {
                 REMOVAL_BYTES * self.standby_work_keys(step)
             }
-            // The keys are discarded, or a leader starts their timers.
+            // Any other step of a restore may visit every key, to discard it or to start its TTL timer.
             Action::Restore { .. } => REMOVAL_BYTES * self.len(),
             Action::Commit { .. }
             | Action::Lock { .. }
@@ -93,7 +96,8 @@ impl Records {
         })
     }
 
-    /// The work of a commit in its collection: checking the ranges that it has read, and its edit.
+    /// The work of the part of a transaction's commit that concerns a collection: checking the ranges that it has read, and its
+    /// edit.
     fn part_work_bytes(&self, part: &CollectionPart, pending_bytes: usize) -> usize {
         let of_ranges = part.ranges().map(|read| self.collections.get(&part.name).guard_work_bytes(read));
         let of_edit =
@@ -116,11 +120,13 @@ impl Records {
         }
     }
 
+    /// The work of removing a whole collection. With `staged_name`, that is the hidden copy which a restore is loading.
     fn removal_work_bytes(&self, collection: &Key) -> usize {
         REMOVAL_BYTES * self.collections.get(collection).version_count()
     }
 
-    /// The bytes of the values that an action updates in a collection. Each stays in the history, beside its new version.
+    /// The present size of the values that an action updates in a collection. This estimates memory, not work: each of those
+    /// values stays in the history, beside its new version.
     pub fn updated_bytes(&self, action: &Action) -> usize {
         let Some((collection, edit)) = action.edit() else { return 0 };
         let stored =
@@ -140,7 +146,7 @@ impl Change {
             | Change::PutFor { .. }
             | Change::Delete { .. }
             | Change::TestAndSet { .. } => 0,
-            // The indexes read the value again.
+            // The value does not change, but the secondary indexes read it again.
             Change::SetTtl { .. } => stored_bytes(),
             Change::KeepingTtl(change) => change.to_change().work_bytes(current, pending_bytes),
             // A sum is short unless a put has stored a long integer, so pending writes are left out.
@@ -148,7 +154,8 @@ impl Change {
                 2 * stored_bytes()
             }
             Change::AddDelOnList { remove, .. } => {
-                // Each item is searched for among those to remove, which take at least two bytes each.
+                // Each item of the list takes a logarithmic search among the items to remove. Those have at least two bytes each,
+                // which bounds their number, and the `+ 1` keeps `ilog2` from getting 0.
                 let search_steps = (remove.as_bytes().len() / 2 + 1).ilog2();
                 input_bytes_max().saturating_mul(2 + usize::try_from(search_steps).unwrap_or(usize::MAX))
             }
@@ -164,7 +171,8 @@ fn patch_work_bytes(patch: &Patch, document_bytes: usize) -> usize {
         Patch::Operations(list) => (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX),
         Patch::Merge(value) => (value.shape().depth, WORK_BYTES_MAX),
     };
-    // One operation takes two passes. Any further one may also pass over what those before it have copied.
+    // More than two passes mean several operations (or a nested merge). A later operation may also pass over what earlier ones
+    // have copied into the document.
     let copied_bytes = if passes > 2 { patch.amplification_bytes() } else { 0 };
     let grown_bytes = document_bytes.saturating_add(copied_bytes);
     let patching_bytes = grown_bytes.saturating_mul(passes).min(budget);
