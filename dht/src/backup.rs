@@ -1,5 +1,9 @@
-//! Coordinates backups and restores. Each request is a series of phases, and a phase runs one operation on each of
-//! several partitions and waits for all results.
+//! Coordinates backups and restores on the node that has received the operator's request. Each request is a series of *phases*,
+//! and a phase runs one operation on each of several partitions and waits for all results. This file dispatches the requests
+//! and collects the results, and the submodules decide what each phase does.
+//!
+//! For example, `Begin` runs the phases `Pin` and `Confirm`, and replies with the backup's id. The client then reads the
+//! backup's *stream* of entries with `Next` requests, each of which fetches data in a phase `Pages`.
 //!
 //! A backup reads a *cut*: the states that all partitions had at one instant. Each leader keeps its partition's state at the
 //! cut in a *pin*, which is a frozen view. A *chain* consists of *links*: a full backup, the *base*, and incremental ones, the
@@ -42,13 +46,20 @@ const NO_JOB: u64 = 0;
 /// What the results of a phase are for.
 #[derive(Debug)]
 enum Phase {
+    /// Each leader pins its partition's state.
     Pin(Cut),
+    /// Each leader confirms that its partition has not changed since, so the pins form a cut.
     Confirm(Cut),
+    /// Data is read from the pins of the backup with this id.
     Pages(u64),
+    /// The partitions report whether they have changed since this link.
     Probe(ChainPosition),
     Restore(RestorePhase),
     Standby(StandbyPhase),
-    Collection { if_aborted: BackupError },
+    /// An operator's step on one collection. `if_aborted` is the error to report if the partition answers that it was aborted.
+    Collection {
+        if_aborted: BackupError,
+    },
 }
 
 /// What follows a request or a phase.
@@ -74,6 +85,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
+    /// Starts a request. Its reply goes to `id`, at once or after its last phase.
     pub(crate) fn begin(
         &mut self,
         ctx: &mut Context,
@@ -125,7 +137,7 @@ impl Backups {
         self.proceed(ctx, gateway, id, next);
     }
 
-    /// Begins a base or a delta whose cut is taken.
+    /// Continues a `BeginLink` request once `Cuts` has taken its cut: opens the stream of the base or delta, and replies.
     pub(crate) fn on_link_opened(&mut self, ctx: &mut Context, gateway: &mut Gateway, link: OpenedLink) {
         if let Some((request, since)) = link.request {
             let result = chain::open(ctx, &mut self.streams, since.as_ref(), &link.cut);
@@ -137,6 +149,7 @@ impl Backups {
         }
     }
 
+    /// Records one partition's result, and ends its phase if that was the last one.
     pub(crate) fn on_result(
         &mut self,
         ctx: &mut Context,
@@ -179,6 +192,7 @@ impl Backups {
         self.proceed(ctx, gateway, id, next);
     }
 
+    /// Replies to the request, or starts its next phase.
     fn proceed(&mut self, ctx: &mut Context, gateway: &mut Gateway, request: RequestId, next: Next) {
         match next {
             Next::Reply(result) => ctx.reply(request, Reply::Backup(Box::new(result))),
@@ -198,7 +212,8 @@ impl Backups {
     /// Forgets the backups whose client has stopped reading. Their pins expire by themselves.
     pub(crate) fn maintain(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
         self.streams.expire(ctx);
-        // A node without replicas learns only in this way that the ring has been opened.
+        // A ring that awaits a restore refuses clients until the restore has finished. A node without replicas sees that in no
+        // log, so it asks a random partition.
         if ctx.awaits_restore() && ctx.members.has_data() {
             let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());
             let inspect = GatewayOp::Backup(None, Box::new(BackupOp::Inspect));
@@ -226,6 +241,7 @@ fn on_all_leaders(ctx: &Context, op: &BackupOp) -> Operations {
     ctx.partitions.all().map(|id| (id, GatewayOp::Backup(None, Box::new(op.clone())))).collect()
 }
 
+/// The partition's answer to an operation, or the error to report if there is none.
 fn answer(result: OperationResult) -> Result<AttemptResult, BackupError> {
     let failure = match result {
         OperationResult::Answered(answer) => return Ok(answer),
@@ -237,6 +253,7 @@ fn answer(result: OperationResult) -> Result<AttemptResult, BackupError> {
     Err(BackupError::Failed(failure))
 }
 
+/// Like `answer`, for a `BackupOp`.
 fn backup_answer(result: OperationResult) -> Result<BackupOpResult, BackupError> {
     let AttemptResult::Backup(answer) = answer(result)? else { return Err(BackupError::Lost) };
     Ok(*answer)

@@ -1,8 +1,10 @@
-//! The limits and timeouts of the core, with their defaults.
+//! The limits and timeouts of the *core*, a node's protocol logic without IO, with their defaults.
 //!
 //! A *ring* is a cluster, whose keys are sharded into *partitions*, each with its own replicated log. The *gateway* is the node
 //! that has received a client's request. A *durable* node has a write-ahead log (WAL), and a *memory-only* node has none. The
-//! *work* of a command is its cost in CPU time, expressed in bytes. `docs/design/protocol.md` has the glossary.
+//! *work* of a command is its cost in CPU time, expressed in bytes. The core runs on one thread, so it does long work in
+//! bounded *slices*. A *collection* is an MVCC key space as in etcd, inside one partition. `docs/design/protocol.md` has the
+//! glossary.
 
 use core::time::Duration;
 use messages::compat::{Capability, Level, Protocol};
@@ -12,46 +14,53 @@ use ring::{NodeId, Profile, Zone};
 
 /// The number of replicas of each partition, unless the operator chooses another.
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
-/// In one loop iteration, finds may do `slice_work_bytes` divided by this.
+/// In one iteration of the event loop, *finds* (queries by a filter on JSON values) may do `slice_work_bytes` divided by this.
 const FIND_SLICE_DIVISOR: usize = 16;
-/// The work of one step in which a replica settles.
+/// The work of one step of the bookkeeping that large entries leave for later, see `Config::settle_steps`.
 const SETTLE_STEP_WORK_BYTES: usize = 4 << 10;
-/// A slice has this many such steps, however small it is.
+/// A slice has at least this many such steps, however small it is.
 const SETTLE_STEPS_MIN: usize = 16;
 /// A write is large if this many of its size reach a partition's limit on undecided entries.
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
 const HEADER_BYTES: usize = 1 << 10;
-/// The limit on the change logs of a node with much memory. A replica's change log names the keys that it has changed lately,
-/// for watches and incremental backups. They hold between a quarter and half a million changes.
+/// A replica's *change log* names the keys that it has changed lately, for watches and incremental backups. This limits all
+/// change logs of a node with much memory, which then hold between a quarter and half a million changes.
 pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
 /// This much of the change logs stays even when data needs the memory, so that a full node still serves the watchers that keep
 /// up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
-/// The total size of the retained logs that are no cheaper to send than snapshots.
+/// A replica retains applied log entries for lagging members. This limits the total size of those logs that are so long that a
+/// snapshot would be no more expensive to send.
 pub(crate) const SURPLUS_LOG_BYTES_MAX: usize = 64 << 20;
 
-/// The messages whose replicas fit into the CPU's cache together.
+/// The most messages for which the replicas are prefetched at once. That many replicas fit into the CPU's cache together.
 pub const PREFETCHED_MESSAGES_MAX: usize = 32;
 
 /// The settings of one node's core.
 #[derive(Clone, Debug)]
 pub struct Config {
+    // The shape of the ring, and how leaders are found.
     /// The replication factor of a ring that this node bootstraps.
     pub replication_factor: u8,
     /// The number of partitions of a ring that this node bootstraps.
     pub partitions: u32,
-    /// The length of Chord's successor list, at least twice the replication factor.
+    /// The length of the successor list in Chord, the overlay through which nodes find each other. At least twice the
+    /// replication factor.
     pub successors: usize,
     /// Whether the gateway caches partition leaders. If not, every operation has to find the leader itself.
     #[cfg(feature = "test-hooks")]
     pub caches_leaders: bool,
+
+    // Limits on data.
     /// Keys longer than this are refused.
     pub key_bytes_max: usize,
     /// Values longer than this are refused.
     pub value_bytes_max: usize,
     /// The memory limit for data. Above it, only writes that shrink the data are accepted.
     pub memory_bytes_max: usize,
+
+    // Where this node runs, and how replicas and leaders are placed.
     /// This node's failure domain, if the operator has named it.
     pub zone: Option<Zone>,
     /// The failure domain of this node's machine, which applies if the operator has named none.
@@ -60,10 +69,10 @@ pub struct Config {
     pub clock_origin_ms: Option<u64>,
     /// The zone whose members should lead, while they are fit to.
     pub leader_zone: Option<Zone>,
-    /// If this is a virtual node, the main node of its process.
+    /// If this is a *virtual* node, an additional one inside a process, the node with which that process has started.
     pub process: Option<NodeId>,
-    /// A node sheds partitions above this share of its memory for data. It is well below the limit, because the data
-    /// keeps growing during a move.
+    /// A node gives replicas to emptier nodes above this share of its memory for data. It is well below the limit, because the
+    /// data keeps growing during a move.
     pub shed_above_per_mille: u64,
     /// Collections of this size in one partition spread over the nodes by size, however much memory is free.
     pub spread_bytes_min: usize,
@@ -74,6 +83,8 @@ pub struct Config {
     pub override_hold: Duration,
     /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
+
+    // Clients' operations.
     /// The time within which a client's operation gets a reply.
     pub operation_deadline: Duration,
     /// The gateway retries an attempt that has had no response for this long.
@@ -82,20 +93,22 @@ pub struct Config {
     pub operations_max: usize,
     /// The most operations pending at the leader of one partition.
     pub waiting_per_partition_max: usize,
+
+    // Failure detection, joining, and the timers of leaders.
     /// The interval between the failure detector's pings to a node.
     pub ping_interval: Duration,
     /// A node is suspected after this long without contact, plus three round trips to it.
     pub suspect_after: Duration,
     /// A node is declared dead after this long without contact. The replicas of a memory-only node are then replaced.
     pub dead_after: Duration,
-    /// How long a founder waits for a rejoin probe before it serves. The actual wait is at least
-    /// `suspect_after` plus two `rejoin_probe_interval`s.
+    /// How long a node that has created a ring waits before it serves, in case the members of an existing ring are probing for
+    /// it. The actual wait is at least `suspect_after` plus two `rejoin_probe_interval`s.
     pub probation: Duration,
-    /// The interval between rejoin probes to lost members, and between join requests.
+    /// The interval between the probes that invite lost members to rejoin, and between join requests.
     pub rejoin_probe_interval: Duration,
     /// How often a leader checks for lagging members.
     pub leader_tick_interval: Duration,
-    /// The interval between freshness checks, which is the highest age of a replica on a healthy ring.
+    /// How often replicas check that they are up to date. On a healthy ring, a local read is at most this stale.
     pub freshness_interval: Duration,
     /// The upper bound of the random delay before an election, without backoff.
     pub election_wait_max: Duration,
@@ -103,13 +116,17 @@ pub struct Config {
     pub rebalance_interval: Duration,
     /// How long the member table must be unchanged before partitions move.
     pub rebalance_delay: Duration,
+
+    // Snapshots, which copy a replica to another node.
     /// The size limit of a snapshot chunk.
     pub snapshot_chunk_bytes_max: usize,
     /// The approximate limit on the unacknowledged chunks to one node. A long round trip multiplies it.
     pub snapshot_in_flight_bytes_max: usize,
     /// Another sender may replace a snapshot transfer that has been silent for this long.
     pub snapshot_timeout: Duration,
-    /// How long the leader parks a watch query while the collection does not change.
+
+    // Watches, and the history of collections.
+    /// How long the leader keeps a watch query waiting while the collection does not change.
     pub watch_poll_timeout: Duration,
     /// How long collections keep their history, unless a size limit forces an earlier compaction.
     pub history_retention: Duration,
@@ -117,6 +134,8 @@ pub struct Config {
     pub history_revisions_max: usize,
     /// The approximate size limit of one collection's history, excluding its live data.
     pub history_bytes_max: usize,
+
+    // Transactions.
     /// How long a client's operation waits for transaction locks.
     pub lock_wait_timeout: Duration,
     /// An undecided transaction is aborted once it has blocked another operation for this long.
@@ -131,17 +150,22 @@ pub struct Config {
     pub commit_id_retention: Duration,
     /// Whether a report is produced for each finished transaction.
     pub reports_transactions: bool,
+
+    // Starting, stopping and replacing nodes.
     /// How long a durable member may be down before another durable node takes over its replicas.
     pub replace_after: Duration,
     /// How long a stopping node may hand over. A memory-only node stays longer if its exit would lose data.
     pub stop_timeout: Duration,
-    /// Whether a node creates no ring while a join address may be in one.
+    /// Whether a node refrains from creating a ring while a node at one of its join addresses (seeds) may be in one.
     pub waits_for_seeds: bool,
     /// Whether a ring that this node creates is closed to clients until a backup has been restored into it.
     pub awaits_restore: bool,
-    /// Whether a closed ring is a standby, so that its refusals name the promotion instead of a restore.
+    /// Whether such a closed ring is a *standby*, which applies another ring's backups until it is promoted. Its error messages
+    /// then ask for the promotion instead of a restore.
     pub is_standby: bool,
-    /// Checkpoints start when the WAL exceeds 1.5 times the live data plus this.
+
+    // The disk, and the limits on messages and on work.
+    /// Checkpoints (snapshots of replicas inside the WAL) start when the WAL exceeds 1.5 times the live data plus this.
     pub wal_slack_bytes: usize,
     /// A disk has stalled when one sync takes this long.
     pub disk_stall_after: Duration,
@@ -158,16 +182,21 @@ pub struct Config {
     pub slice_work_bytes: usize,
     /// Checkpoints are written so that replaying the WAL takes about this much work, beyond loading the data.
     pub replay_work_bytes_max: usize,
+
+    // The delay after a crash, and periodic work.
     /// How long a node that has crashed does not lead after its return. It doubles while the node keeps crashing.
     pub restart_delay: Duration,
     /// How often a leader logs the remaining times of TTLs that are longer than this.
     pub ttl_checkpoint_interval: Duration,
-    /// How often a leader compares the replicas of its partitions, unless that takes longer.
+    /// How often a leader compares hashes of the replicas of its partitions to detect divergence, unless one comparison takes
+    /// longer.
     pub comparison_interval: Duration,
     /// The state that a comparison hashes in one step.
     pub comparison_slice_bytes: usize,
     /// The pause between those steps in the background.
     pub comparison_pause: Duration,
+
+    // Compatibility.
     /// The release, as reported to peers.
     pub version: String,
     /// The newest peer protocol that this node speaks. The simulator lowers it to imitate the previous release.
@@ -175,7 +204,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The newest feature level that this node supports.
+    /// The newest feature level that this node supports. A ring's level says which commands all its members may use.
     pub fn feature_level_max(&self) -> Level {
         self.peer_protocol_max.level_max()
     }
@@ -206,7 +235,8 @@ impl Config {
         self.message_bytes_max.saturating_sub(self.batch_bytes_max).saturating_sub(HEADER_BYTES)
     }
 
-    /// The size limit of a collection's history. It includes the unused part of a quota, so that a deletion from a full collection fits.
+    /// The size limit of a collection's history. With a quota, it is at most that quota plus its unused part. A deletion moves
+    /// data into the history and frees as much of the quota, so a deletion from a full collection fits.
     pub fn collection_history_bytes_max(&self, quota_bytes: Option<u64>, data_bytes: u64) -> usize {
         let Some(quota_bytes) = quota_bytes else { return self.history_bytes_max };
         let unused_bytes = quota_bytes.saturating_sub(data_bytes);
@@ -223,6 +253,7 @@ impl Config {
         MessageLimits { batch_bytes: self.batch_bytes_max, window_bytes: self.undecided_bytes_max }
     }
 
+    /// Whether this node is in the zone whose members should lead, if one is set.
     pub(crate) fn zone_preference(&self) -> ZonePreference {
         match &self.leader_zone {
             None => ZonePreference::Unset,
@@ -231,9 +262,10 @@ impl Config {
         }
     }
 
-    /// The profile of the node `id` with these settings, in a ring at this level.
+    /// What the node `id` publishes for the placement of replicas: its zone, process and memory limit. `level` is the ring's
+    /// feature level.
     pub(crate) fn profile(&self, id: NodeId, level: Level) -> Profile {
-        // The default moves data, so it waits until the operator has finished the upgrade.
+        // Using the machine as the default zone moves replicas, so it waits until the operator has finished the upgrade.
         let default = if level.has(Capability::MachineZones) { self.machine_zone.as_ref() } else { None };
         let zone = self.zone.as_ref().or(default).cloned();
         let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);

@@ -1,12 +1,20 @@
 //! Durability: turns a node's state into batches for its write-ahead log (WAL), and back.
 //!
-//! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is served
-//! from memory, and the WAL is replayed only at start. `context::journal` holds back what must wait for the disk.
+//! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is served from memory,
+//! and the WAL is read only at start (`replay`).
 //!
-//! A *batch* is what one sync adds to the WAL. A *checkpoint* is a snapshot of one replica inside the WAL, and the replica
-//! *pins* the WAL from there on. The batches before the oldest pin are *obsolete*, and can be deleted. A *barrier* holds back
-//! all *effects* (messages, replies and events) until its batch is synced. A replica is *lazy* if only its decided index is
-//! unwritten, which is worth no sync of its own.
+//! A *batch* is what one sync adds to the WAL. The *journal* (`context::journal`) collects the records of the next batch, and
+//! the *effects* (messages, replies and events) that must wait for its sync, such as Paxos votes. `WalWriter::poll` takes a
+//! batch from the journal, the IO layer writes and syncs it, and `WalWriter::on_synced` releases its effects, which
+//! `poll_effect` then hands out. One batch is in flight at a time. A *barrier* makes all effects wait for its batch, not only
+//! the votes.
+//!
+//! A batch has changes of replicas, and sometimes the *node's state* (`NodeRecord`), such as its starts and the ring's members.
+//! A replica is *dirty* if a vote waits for its unwritten state. It is *lazy* if only its decided index is unwritten, which is
+//! worth no sync of its own.
+//!
+//! A *checkpoint* is a snapshot of one replica inside the WAL. The replica *pins* the WAL from there on, and so does a snapshot
+//! that is being received. The batches before the oldest pin are *obsolete*, and can be deleted.
 //!
 //! Invariants:
 //! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be older.
@@ -26,7 +34,7 @@ use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Effect, Event, Message, Reply};
 use paxos::EntryPayload;
 
-/// The inputs to a node's stored state that change without a notice to the journal.
+/// The parts of the node's state that change without setting `Journal::has_node_changed`, so they are compared instead.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct NodeInputs {
     placement_version: u64,
@@ -52,7 +60,8 @@ pub(crate) struct WalWriter {
     incoming: Option<WalPosition>,
     /// The last batch with more than checkpoints of unchanged replicas.
     last_change: u64,
-    /// The last batch that changed a replica.
+    /// The last batch that changed a replica. Peers remember this number, to detect a node that restarts from an old copy of
+    /// its disk.
     last_vote: u64,
     /// The batches before this one are in or before a damaged file, and have to become obsolete.
     intact_from: u64,
@@ -64,7 +73,7 @@ impl WalWriter {
         WalWriter { node, retain_from, last_change: last, ..WalWriter::default() }
     }
 
-    /// Makes the following batches store again what the batches up to `last_batch` hold.
+    /// After damage was found in the batches up to `last_batch`, makes the following batches store their contents again.
     pub(crate) fn rewrite(&mut self, last_batch: u64) {
         self.intact_from = self.intact_from.max(last_batch.saturating_add(1));
     }
@@ -87,7 +96,8 @@ impl WalWriter {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
-        // On an exhausted disk, the node's state is written only for a barrier, or if an essential part of it has changed.
+        // A disk is exhausted when only its preallocated space is left. The node's state is then written only for a barrier, or
+        // if its `essentials` have changed.
         let saves_space = ctx.disk.is_exhausted() && !journal.next.has_barrier;
         if saves_space && node.as_ref().is_some_and(|node| essentials(node) == essentials(&self.node)) {
             node = None;
@@ -104,14 +114,15 @@ impl WalWriter {
             }
         }
         let records_before_checkpoints = journal.records.len();
-        // A held node still waits to raise its ring's feature level. The release that wrote its directory may be unable to read
-        // today's checkpoints.
+        // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no checkpoint
+        // meanwhile, because the release that wrote its directory may be unable to read one.
         if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
         }
         let journal = ctx.journal.as_mut()?;
-        // Only a batch can release a damaged file or what an aborted transfer has pinned, so an idle node writes an empty one.
+        // Old files are deleted only when a batch carries a higher `retain_from`. So even an idle node writes an empty batch to
+        // get rid of a damaged file, or of what an aborted snapshot transfer has pinned.
         let is_pin_moved = self.incoming != incoming;
         self.incoming = incoming;
         let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
@@ -122,7 +133,7 @@ impl WalWriter {
         if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() && !is_release_due {
             return None;
         }
-        // A checkpoint is of the current state, which the rest of the node has to match.
+        // A checkpoint has its replica's current state. If this batch has one, the lazy replicas are brought up to date too.
         journal.is_lazy_due = journal.records.len() > records_before_checkpoints;
         replicas.write_updates(journal);
         self.retain_from = retain_from;
@@ -168,6 +179,7 @@ impl WalWriter {
         self.issue(ctx)
     }
 
+    /// Turns the journal's records into a batch, and marks that as in flight.
     fn issue(&self, ctx: &mut Context) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
         let number = journal.head.batch;
@@ -189,7 +201,8 @@ impl WalWriter {
         journal.head.position = end_position;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
-            // Batches without votes are left out, or reporting and storing marks would keep two disks busy.
+            // This node reports the *mark* to its peers, which store it in a batch of their own. If such batches moved the mark
+            // too, two nodes would keep each other writing forever.
             mark.batch = self.last_vote;
         }
         for (id, point) in completion.points {
@@ -198,7 +211,8 @@ impl WalWriter {
     }
 }
 
-/// A node's state without the progress marks and load figures, which are not worth the last space on a disk.
+/// A node's state without the batch numbers in its own and its peers' marks, and without the members' load figures. Those
+/// change often, and are not worth the last space on a disk.
 fn essentials(node: &NodeRecord) -> NodeRecord {
     let mut node = node.clone();
     if let Some(mark) = node.boots.last_mut() {
@@ -231,7 +245,7 @@ pub(crate) fn poll_effect(ctx: &mut Context) -> Option<Effect> {
     ctx.journal.as_mut()?.released.pop_front().or_else(|| ctx.effects.pop_front())
 }
 
-/// Drops the votes of a node that has stopped for good, and moves the effects that wait for a barrier behind it.
+/// Drops the votes of a node that has stopped for good. If a barrier is pending, makes all new effects wait for its batch.
 #[cold]
 fn withhold_effects(ctx: &mut Context) {
     let (is_stalled, is_backlogged) = (ctx.is_disk_stalled(), ctx.is_disk_backlogged());
@@ -270,6 +284,8 @@ fn is_report(effect: &Effect) -> bool {
     )
 }
 
+/// Whether an effect is a message that may vouch for a replica's state: any Paxos message, or the acknowledgement of a
+/// snapshot.
 fn is_vote(effect: &Effect) -> bool {
     matches!(effect, Effect::Send { message: Message::Log { .. } | Message::SnapshotAck { .. }, .. })
 }

@@ -1,8 +1,15 @@
-//! The gateway's side of a sweep: asks each node once for all partitions that it can read, and merges the replies.
+//! Reads a page of keys from all partitions, on the *gateway*, the node that has received the client's request.
 //!
-//! Plain keys are hashed, so the keys of one page of a listing can be in any partition. A *sweep* reads such a page with one
-//! request to each node, instead of one to each partition. It reads either the current state, at the leaders, or a client's
-//! *snapshot*. For a snapshot, the node that has *pinned* a partition keeps its state of that instant readable.
+//! Keys outside collections are hashed to their partitions, so the keys of one page of a listing can be in any partition. A
+//! *sweep* reads such a page with one request to each node, instead of one to each partition, and merges the replies. Its
+//! *target* says what it reads: a range of keys, their count, the collections, or some named keys.
+//!
+//! A sweep reads either the current state, at the leaders, or a client's *snapshot*, which is the state of all partitions at
+//! one earlier instant. That state of a partition is readable only at the node that keeps a frozen view of it, a *pin*.
+//!
+//! For example, the gateway asks A, B and C for all partitions. A and B each reply with the first keys of the partitions that
+//! they lead, and those partitions are no longer *missing*. C stays silent and is given up. The caller gets the merged page,
+//! and C's partitions as missing.
 //!
 //! Invariants:
 //! 1. A page has every key of the target before its `next` key, from all partitions that it does not report as missing.
@@ -47,8 +54,8 @@ fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// The limits on `part` of the `whole` partitions or keys: 5/4 of the proportional share, and a margin. The surplus keeps a
-/// node from ending the page early.
+/// The part of a page's budget for a node that reads `part` of `whole` partitions or keys: 5/4 of its proportional share, and a
+/// margin. Keys are not spread evenly, and the merged page has to end where the first node has run out of budget.
 fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> PageBudget {
     let share =
         |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
@@ -78,7 +85,8 @@ fn span_of(target: &SweepTarget) -> KeyRange {
     }
 }
 
-/// What an entry counts towards a page. With a value, that is its memory, by which the caller limits its own page too.
+/// The size that a found key takes from a page's budget. With a value, that is its size in memory, by which the caller limits
+/// its own page too.
 fn entry_bytes(found: &Found) -> usize {
     let Some(value) = &found.item.value else { return found.item.size_bytes() };
     size_of::<Found>() + found.item.key.as_bytes().len() + value.as_bytes().len()
@@ -88,10 +96,12 @@ fn entry_bytes(found: &Found) -> usize {
 #[derive(Debug)]
 struct PageDraft {
     merge: PageMerge<Found>,
+    /// Statistics of how the replicas have found the keys.
     plan: SweepPlan,
 }
 
 impl PageDraft {
+    /// An empty page. If `end` is given, the page has no keys from there on.
     fn new(target: &SweepTarget, budget: PageBudget, end: Option<Key>) -> PageDraft {
         let mut merge = PageMerge::new(to_usize(budget.keys_max), to_usize(budget.bytes_max))
             .reversed(target.is_reversed());
@@ -99,6 +109,7 @@ impl PageDraft {
         PageDraft { merge, plan: SweepPlan::default() }
     }
 
+    /// Merges the keys of one reply. `next` is where that reply has stopped, so the page cannot go beyond it.
     fn add(&mut self, found: impl IntoIterator<Item = Found>, next: Option<Key>) {
         self.merge.add(found.into_iter().map(|f| (f.item.key.clone(), entry_bytes(&f), f)), next);
     }
@@ -115,11 +126,13 @@ struct Asked {
     node: NodeRef,
     /// The number of its replies so far. A reply repeats the number of its request, so a duplicate is ignored.
     part: u32,
-    /// Whether it has yet to reply. Otherwise it has replied that it is unfinished, and is asked again at `wake_at`.
+    /// Whether it has yet to reply. If not, its last reply said that it has more partitions to read.
     is_in_flight: bool,
+    /// When its request times out, or when it is asked for more partitions.
     wake_at: Time,
 }
 
+/// A sweep that waits for replies.
 #[derive(Debug)]
 struct PendingSweep {
     id: u64,
@@ -136,6 +149,7 @@ struct PendingSweep {
 }
 
 impl PendingSweep {
+    /// Asks a node to read those of `partitions` that it can. `part` is the number of its replies so far.
     fn ask(&mut self, ctx: &mut Context, node: NodeRef, part: u32, partitions: PartitionSet) {
         let mut query = self.query.clone();
         if let SweepTarget::Keys(keys) = &mut query.target {
@@ -154,6 +168,7 @@ impl PendingSweep {
         matches!(self.query.target, SweepTarget::Count(_))
     }
 
+    /// Asks every member that may answer for all missing partitions.
     fn ask_all(&mut self, ctx: &mut Context) {
         self.has_asked_all = true;
         // Older nodes cannot count. All partitions are then reported as missing, and the caller lists the keys instead.
@@ -195,6 +210,7 @@ impl PendingSweep {
         self.asked.values().map(|asked| asked.wake_at).fold(self.deadline(ctx), Time::min)
     }
 
+    /// The reply to the client when the sweep has ended, with or without all partitions.
     fn into_reply(self, ctx: &Context) -> Reply {
         // A node that has replied before, or is replying now, is reachable and only slow.
         let is_busy = |asked: &Asked| asked.part > 0 || ctx.links.is_reply_arriving(asked.node.id);
@@ -231,6 +247,7 @@ impl Sweeps {
         if self.pending.len() >= scan::SWEEPS_MAX {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
+        // The share of the whole only caps the client's budget at the limits of a page.
         query.budget = share_of(ctx, query.budget, 1, 1);
         let (mut by_leader, mut end) = (BTreeMap::<NodeRef, PartitionSet>::new(), None);
         let missing = if let SweepTarget::Keys(keys) = &mut query.target {
@@ -258,6 +275,7 @@ impl Sweeps {
         self.proceed(ctx, sweep);
     }
 
+    /// Replies if the sweep is complete, has no node left to ask or has timed out. Otherwise it keeps the sweep pending.
     fn proceed(&mut self, ctx: &mut Context, mut sweep: PendingSweep) {
         // Either no node was asked yet, or the likely leaders of the named keys have not covered all partitions.
         if !sweep.missing.is_empty() && sweep.asked.is_empty() && !sweep.has_asked_all {
@@ -272,14 +290,16 @@ impl Sweeps {
         }
     }
 
+    /// Merges a node's reply, unless it is a duplicate or comes too late.
     pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeRef, reply: SweepReply) {
         let Some(mut sweep) = self.pending.remove(&reply.sweep) else { return };
         if sweep.asked.get(&from.id).is_some_and(|asked| asked.part == reply.part) {
             let (has_progress, part) = (!reply.partitions.is_empty(), reply.part.saturating_add(1));
-            // Two successive leaders may both have read a partition, and a sum cannot be taken apart.
-            let is_counted =
+            // Two successive leaders may both have read a partition. A reply has only one count for all its partitions, so it
+            // is ignored as a whole if any of them was counted already (invariant 4).
+            let is_double_count =
                 sweep.is_count() && reply.partitions.iter().any(|id| !sweep.missing.contains(id));
-            if has_progress && !is_counted {
+            if has_progress && !is_double_count {
                 sweep.progress_at = ctx.now;
                 sweep.missing.subtract(&reply.partitions);
                 sweep.draft.plan.add(reply.page.plan);

@@ -1,8 +1,11 @@
-//! Where this node thinks that each partition should be.
+//! Which nodes should hold each partition, as far as this node knows. Leaders move replicas towards this placement, and a node
+//! that has a client's request (a *gateway*) uses it to find the partition.
 //!
-//! The *placement* is computed from the member table and the *layout*, which is the number of replicas and the placement rule.
-//! A *holder* is a node that it gives replicas. An *override* replaces the computed members of one partition, and the result is
-//! that partition's *target members*. A *profile* is a node's zone, process and memory limit.
+//! Each node computes the *placement* from its gossiped table of members and from the *layout*, which is the number of replicas
+//! and the placement rule. A *holder* is a node that gets replicas, and the *hash ring* is the holders in the order of their
+//! hashes. A *profile* is a node's failure domain (zone), process and memory limit, which the rule takes into account. An
+//! *override* replaces the computed members of one partition to balance the load, and the result is that partition's *target
+//! members*.
 
 use super::Context;
 use super::overrides::Overrides;
@@ -20,9 +23,11 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct PlacementView {
     computed: Placement,
-    /// The numbers of copies that live holders aim at, while they follow different layouts.
+    /// While a change of the layout spreads, live holders follow different layouts. This is then the range of their numbers of
+    /// replicas.
     disagreement: Option<RangeInclusive<usize>>,
     overrides: Overrides,
+    /// Results of lookups in Chord, the overlay network that finds a partition's nodes without the member table.
     lookup_cache: LookupCache,
     changed_at: Time,
     version: u64,
@@ -70,7 +75,7 @@ impl PlacementView {
         self.version
     }
 
-    /// Whether this node has ever known a durable member, itself included.
+    /// Whether this node has ever known a *durable* member, one with a data directory, itself included.
     pub(crate) fn has_durable(&self) -> bool {
         self.has_durable
     }
@@ -87,26 +92,29 @@ impl Context {
         if id == self.me.id { Some(self.members.me()) } else { self.members.get(id).map(|m| &m.info) }
     }
 
-    /// Sets the feature level, and publishes this node's profile at that level.
+    /// Sets the ring's feature level, which says what all members support. This node's profile depends on it, so it is
+    /// published again.
     pub(crate) fn set_feature_level(&mut self, level: Level) {
         self.peers.feature_level = level;
         let profile = Arc::new(self.config.profile(self.me.id, level));
         self.members.update_me(self.now, |m| m.profile = Some(profile));
     }
 
-    /// Whether some holder would move partitions back. It follows another layout, or has yet to learn that the ring's level
-    /// was raised and to publish its profile.
+    /// Whether the holders may compute different placements, so that one could undo another's moves. That is so if one follows
+    /// another layout, or has yet to publish its profile. Profiles matter only if there are more holders than replicas to
+    /// choose.
     pub(crate) fn is_placement_provisional(&self) -> bool {
         let lacks_profile = !self.placement.computed.has_all_profiles();
         self.placement.disagreement.is_some() || (lacks_profile && self.hash_ring().len() > self.copies())
     }
 
-    /// Whether a partition with this many members lies between what the layouts of the live holders ask for.
+    /// Whether the holders disagree on the number of replicas, and `members` is within the range of their numbers.
     pub(crate) fn is_disputed_size(&self, members: usize) -> bool {
         self.placement.disagreement.as_ref().is_some_and(|copies| copies.contains(&members))
     }
 
-    /// A partition's target members in slot order, according to the member table and any override.
+    /// A partition's target members, according to the member table and any override. Their order determines the preferred
+    /// leader.
     pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
         self.placement.computed.overridden(partition, self.placement.overrides.members(partition))
     }
@@ -121,8 +129,9 @@ impl Context {
         members
     }
 
-    /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or if `is_in_doubt`,
-    /// Chord looks up the partition, and the node that it finds follows them. That node has a replica, or knows who has.
+    /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or if the caller
+    /// doubts them (`is_in_doubt`), this also starts a Chord lookup, and appends one further node from its cached result. That
+    /// node has a replica, or knows a node that has.
     pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_in_doubt: bool) -> Vec<NodeRef> {
         let mut nodes = self.target_members(partition);
         nodes.retain(|n| self.member(n.id).has_joined());
@@ -138,18 +147,20 @@ impl Context {
         nodes
     }
 
-    /// Another live member that claims to lead a partition.
+    /// Another live member whose gossip says that it leads a partition.
     pub(crate) fn claimant(&self, partition: PartitionId) -> Option<NodeRef> {
         let claims = |m: &&MemberInfo| m.leadership.as_ref().is_some_and(|l| l.claims.contains(partition));
         self.live_members().filter(|m| m.node.id != self.me.id).find(claims).map(|m| m.node)
     }
 
-    /// How far these members share failure domains. Unlike the placement, this knows the nodes that are leaving.
+    /// How far these members share failure domains. It also covers nodes that are leaving, whose profiles the placement no
+    /// longer has.
     pub(crate) fn overlap(&self, nodes: &[NodeRef]) -> Overlap {
         Overlap::of(nodes.iter().filter_map(|n| self.present_profile(n.id).map(AsRef::as_ref)))
     }
 
-    /// Updates the placement, the list of degraded members and the ranking from the member table.
+    /// Updates all that is derived from the member table: the layout, the lists of faulty members, the placement, and the
+    /// ranking of the members as leaders. If any has changed, the leaders on this node check their partitions again.
     pub(crate) fn refresh_placement(&mut self) {
         self.adopt_layout();
         let have_faults_changed = self.refresh_faults();
@@ -171,6 +182,7 @@ impl Context {
         let layout = self.layout();
         let new_holders =
             self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
+        // A machine's zone gets a new name when it reboots.
         let have_zones_changed = self.refresh_reboots();
         let holders = match new_holders {
             Some(holders) => holders,
@@ -188,7 +200,7 @@ impl Context {
         true
     }
 
-    /// Makes the leaders on this node check their members and their own eligibility.
+    /// Makes the leaders on this node check whether their partitions need other members or another leader.
     pub(crate) fn recheck_placement(&mut self) {
         self.placement.changed_at = self.now;
         self.placement.version += 1;

@@ -3,13 +3,16 @@
 //! The WAL is the write-ahead log of all replicas, and a *batch* is what one sync adds to it. A *checkpoint* is a snapshot of
 //! one replica inside the WAL, written as a *stream* of chunks. The WAL before the oldest checkpoint can be deleted.
 //!
-//! A checkpoint is the stream that a new replica gets, so it needs no frozen copy and pauses nothing. Rewriting
-//! starts when the WAL is half as long again as the live data, plus `wal_slack_bytes`. Each byte of log thereby
-//! causes at most two bytes of checkpoints, and the WAL stays below three times the live data plus the slack even if
-//! nothing can be freed before all replicas are rewritten.
+//! `WalWriter::poll` calls `rewrite_oldest` for each batch. A checkpoint is produced like the snapshot for a new member, while
+//! the replica keeps changing, so it needs no frozen copy and pauses nothing.
 //!
-//! A replica is also written again when its commands were expensive, so that a start need not repeat them, and when it
-//! needs a damaged part of the WAL.
+//! Rewriting starts when the WAL exceeds 1.5 times the live data, plus `wal_slack_bytes`. A batch then gets a fixed amount of
+//! checkpoint data, and two more bytes for each byte of log. So the log grows by at most half the live data while all replicas
+//! are written once. Even if nothing can be freed before that, the WAL stays below 1.5 + 0.5 + 1 = 3 times the live data, plus
+//! the slack.
+//!
+//! A replica is also written again when its logged commands were expensive, so that a restart need not repeat them, and when
+//! its checkpoint is in or before a damaged part of the WAL.
 
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};
@@ -55,15 +58,17 @@ pub(super) fn rewrite_oldest(
                 replica.written_in = journal.head.batch;
             }
         } else if let Some(log) = replicas.damaged.get_mut(&stream.partition) {
-            // A damaged replica has its votes but no data, so its checkpoint has no chunks.
+            // A replica whose data was lost to damage keeps only its Paxos state. Its checkpoint has no chunks, hence the
+            // stream id 0.
             journal.write_checkpoint(Stream { id: 0, ..stream }, log);
         }
         budget = budget.saturating_sub(bytes);
     }
 }
 
-/// What the open checkpoint needs to outpace its replica's history, whose events can be far larger than their entries. Each new
-/// event adds itself and its key's value to the checkpoint, and as much again goes to the older ones.
+/// The further budget that the unfinished checkpoint needs if its replica keeps a history of changes for watches. The events of
+/// that history can be far larger than their log entries, and the checkpoint must gain on them in order to end. So each new
+/// event counts three times: for itself, for its key's new value, and for progress with the older data.
 fn budget_for_events(ctx: &Context, replicas: &mut Replicas) -> usize {
     let Some(stream) = ctx.journal.as_ref().and_then(|journal| journal.rewrite) else { return 0 };
     let Some(replica) = replicas.get_mut(stream.partition) else { return 0 };
@@ -72,7 +77,7 @@ fn budget_for_events(ctx: &Context, replicas: &mut Replicas) -> usize {
     bytes.saturating_mul(3).min(ctx.config.wal_batch_bytes_max.saturating_mul(2))
 }
 
-/// The open stream, or a new one if the WAL is damaged, too long or too slow to replay.
+/// The unfinished checkpoint, or a new one if the WAL is damaged, too long or too slow to replay.
 fn next_stream(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -84,6 +89,7 @@ fn next_stream(
     if journal.rewrite.is_some() {
         return journal.rewrite;
     }
+    // `pin` is where the oldest checkpoint begins, so the WAL is needed from there on.
     let (pin, oldest) = journal.oldest_pin()?;
     let is_too_long =
         journal.head.position.saturating_sub(pin.position) > length_max && pin.batch <= last_change;
@@ -102,8 +108,8 @@ fn next_stream(
     journal.rewrite
 }
 
-/// The replica whose log takes the most work to apply, if all together take too much. Work below a replica's size does
-/// not count, because a checkpoint would cost more.
+/// The replica whose log since its checkpoint takes the most work to replay, if all together take too much. Work is CPU time
+/// expressed in bytes. Only the work beyond a replica's size counts, because a checkpoint costs that size.
 fn slowest_to_replay(ctx: &Context, journal: &Journal, replicas: &Replicas) -> Option<PartitionId> {
     // This runs in every loop iteration, and most of those write nothing.
     if journal.records.is_empty()

@@ -1,9 +1,10 @@
-//! Opens the gateway's client sessions.
+//! Opens the sessions through which a *gateway*, the node that has received a client's request, sends writes to partitions.
 //!
-//! In a *client session*, a gateway numbers its writes to one partition, so that each is applied at most once. A log entry, the
-//! *opening*, creates it. A write that finds no session *names* one, that is, chooses its ID at random, and travels right
-//! behind its opening. A transaction opens its sessions ahead of its writes, and lets the partitions choose their IDs, which
-//! are shorter.
+//! In a *client session*, a gateway numbers its writes to one partition, so that each is applied at most once however many
+//! *attempts* it takes to send it. A log entry, the *opening*, creates the session, which is *confirmed* once the gateway has
+//! that entry's result. A write that finds no session *names* one, that is, chooses its ID at random, and travels right behind
+//! its opening. A transaction opens its sessions ahead of its writes, and lets the partitions choose their IDs, which are
+//! shorter.
 //!
 //! For example, a gateway's first write to a partition sends `OpenNamedSession` and the write together, which
 //! saves a round trip. Such an attempt is *early*. If it arrives first, the partition answers `Closed`, as it
@@ -12,9 +13,10 @@
 //! Invariants:
 //! 1. A write that has overtaken the opening of its session keeps its sequence number, and is sent again
 //!    after the opening.
-//! 2. A commit with an id is sent only in a session that the partition has confirmed. If this node is paused
-//!    before the message leaves, the partition closes that session sooner than it forgets an id, and then
-//!    refuses the commit. A commit that brought its own opening would be applied however late it came.
+//! 2. A transaction's commit that has an id is sent only in a confirmed session. The partition recognizes copies of such a
+//!    commit only until it forgets the id, so a much delayed copy must be refused. If this node is paused before the message
+//!    leaves, the partition closes the session before it forgets the id. A commit that brought its own opening would be applied
+//!    however late it came.
 
 use super::sessions::Opening;
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
@@ -37,7 +39,8 @@ impl Gateway {
         }
     }
 
-    /// The sequence number for the next attempt of a write. Without one, the write waits for its session to open.
+    /// The sequence number for the next attempt of a write. It also starts to open the session if that is needed. `None` means
+    /// that the write is not sent now, and waits for the opening.
     #[inline]
     pub(super) fn seq_for_attempt(
         &mut self,
@@ -51,8 +54,9 @@ impl Gateway {
         let awaits_confirmation = !session.is_usable() && pending.operation.is_commit_with_id();
         if pending.seq.is_none() && !awaits_confirmation {
             if session.needs_name() {
-                // A partition refuses names of old generations, so that a late duplicate of an opening cannot reopen a closed
-                // session.
+                // To keep a late duplicate of an opening from reopening a closed session, a partition may refuse all names up
+                // to some *generation*. `generation_floor` is the highest such limit that this gateway has been refused with,
+                // so the name takes the next one.
                 let generation = self.generation_floor.saturating_add(1);
                 session.set_name(SessionName {
                     session: ctx.rng.next_u64(),
@@ -70,6 +74,7 @@ impl Gateway {
         // The session is not known to be open. A write that has a number is sent early, unless it has to await the opening.
         let early_seq = if pending.awaits_opening { None } else { seq };
         if early_seq.is_some() {
+            // The attempt that is about to be sent has this number, and all up to it count as early.
             pending.early_attempts = pending.attempt + 1;
         } else {
             // The end of the opening continues the write. This timer only enforces its deadline.
@@ -80,7 +85,8 @@ impl Gateway {
         early_seq
     }
 
-    /// Handles an attempt that found no session, if it may have overtaken the opening. Returns whether that is so.
+    /// Handles the answer `Closed` to an attempt. Returns true if the attempt was early, and so may merely have overtaken the
+    /// opening. The write then waits for the opening, and is sent again (invariant 1).
     pub(super) fn retry_if_early(&mut self, ctx: &mut Context, op_id: u64, attempt: u32) -> bool {
         let Some(pending) = self.pending.get_mut(Gateway::slot_of(op_id)).and_then(Option::as_mut) else {
             return false;

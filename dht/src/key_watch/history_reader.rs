@@ -1,9 +1,16 @@
-//! Reads the events after a watcher's position from one replica's history, and the values of its listings.
+//! Produces the next events of one watch from one partition. `publisher` creates a `HistoryReader` for each such read.
 //!
-//! A *history* keeps every change of the plain keys, or of the collections, under a prefix. Its `Queue` has them by log entry,
-//! and may lack those up to its *floor*. A *listing* gives a watcher the current values, at the start of a watch or where
-//! changes are missing. A *position* is a log index with a `Progress`, which records the work that a read has left
-//! *unfinished*: a part of an entry, of a listing or of a collection's revision.
+//! A watch covers prefixes of either *plain* keys or the names of *collections*, which are MVCC key spaces as in etcd. The
+//! partition's *history* keeps their changes in a `Queue`, in log order. Old changes are *trimmed*, so the queue is complete
+//! only after a log index, its *floor*. A *listing* gives the watcher the current values as events: at the start of a watch,
+//! and again for a collection whose changes are no longer available.
+//!
+//! The client keeps the watch's *position*: a log index, and a `Progress` for work that a full reply has interrupted. That is a
+//! partly read entry (`passed`), the first name still to be listed (`unlisted_from`), a partly sent collection (`unfinished`),
+//! and the collections that were listed again (`relisted`).
+//!
+//! For example, a first read at index 100 lists `a` and `b`, and stops with `unlisted_from` at `c`. Entry 101 writes `a` and
+//! `d`. The next read reports the change of `a`, skips that of `d`, and then lists `c` and the new value of `d`.
 //!
 //! Invariants:
 //! 1. The events, and the position after them, depend only on replicated state. So any replica can continue from that position.
@@ -21,9 +28,10 @@ use store::collection::{CollectionItem, KeyRange, PageBudget, RangeQuery};
 use store::history::{Cause, Event, Floor, Queue, Scope};
 use store::{Key, Records};
 
-/// Stepping over a change of another key counts as this much of a reply.
+/// What a skipped change or a visited collection takes from the budget, so that a read which finds nothing to report still
+/// ends.
 pub(super) const SKIPPED_BYTES: usize = 4;
-/// The most collections of one partition that a position names as listed again.
+/// The most entries of `Progress::relisted`. The client stores them with its position, so a watch with more fails.
 const RELISTED_MAX: usize = 4096;
 
 /// What is left of the work and the size of one reply.
@@ -31,7 +39,8 @@ const RELISTED_MAX: usize = 4096;
 pub(super) struct Budget {
     pub(super) bytes: usize,
     pub(super) events: usize,
-    /// The size by which an entry may exceed `bytes` in order to stay whole.
+    /// The most bytes of one log entry's events in a reply. Up to this size, an entry is read whole even if that overdraws
+    /// `bytes`.
     pub(super) entry_bytes: usize,
 }
 
@@ -51,7 +60,7 @@ pub(super) struct HistoryReader<'a> {
     /// The last entry that the records include.
     pub(super) head: Index,
     pub(super) queue: &'a Queue,
-    /// They are in order, and none has another as its prefix.
+    /// The watched prefixes. They are sorted, and none begins with another.
     pub(super) prefixes: &'a [Key],
     /// The position: the last entry that has been read completely.
     pub(super) index: &'a mut Index,
@@ -66,6 +75,7 @@ impl HistoryReader<'_> {
         if self.budget.is_spent() {
             return Ok(());
         } else if *self.index == CURSOR_UNLISTED {
+            // This special index marks a watch that has yet to begin its listing. It needs no earlier changes.
             (*self.index, self.progress.unlisted_from) = (self.head, Some(Key::new(b"")));
         }
         // A client supplies the position, which must not lead to a collection that its watch does not cover.
@@ -76,6 +86,8 @@ impl HistoryReader<'_> {
         });
         let has_caught_up = self.read_changes()?;
         let index = *self.index;
+        // A repeated listing hides the collection's changes up to `up_to`, so it can be forgotten once the position is past
+        // them.
         self.progress.relisted.retain(|_, up_to| *up_to > index);
         if self.progress.relisted.len() > RELISTED_MAX {
             return Err(PositionLoss::TooManyGaps);
@@ -88,12 +100,12 @@ impl HistoryReader<'_> {
         Ok(())
     }
 
-    /// Returns whether it has reached the end of the log.
+    /// Turns the queue's changes after the position into events. Returns whether it has reached the end of the log.
     fn read_changes(&mut self) -> Result<bool, PositionLoss> {
         let queue = self.queue;
         let lost = |floor: Floor| PositionLoss::History(floor.loss);
-        // A position within an entry counts the events of all keys there. So it also needs those that a trim has discarded only
-        // for some other, frequently written keys.
+        // `passed` counts an entry's changes of all keys, watched or not. If a trim may have discarded any of them, skipping
+        // that many would lose events.
         if self.progress.passed > 0 && *self.index < queue.floor().index {
             return Err(lost(queue.floor()));
         }
@@ -125,7 +137,7 @@ impl HistoryReader<'_> {
             }
             if self.is_wanted(change) {
                 entry_bytes += change.size_bytes();
-                self.take(change);
+                self.report_change(change);
             } else {
                 self.budget.spend(SKIPPED_BYTES);
             }
@@ -142,7 +154,8 @@ impl HistoryReader<'_> {
             && relisted.get(&change.key).is_none_or(|up_to| change.index > *up_to)
     }
 
-    fn take(&mut self, change: &Event) {
+    /// Adds the event for a change, or begins the collection whose keys supply the events.
+    fn report_change(&mut self, change: &Event) {
         let Event { index, key, version, value, ttl_ms, cause } = change.clone();
         match cause {
             Cause::Write | Cause::TtlChange | Cause::Expiry | Cause::Transaction(_) => {
@@ -170,8 +183,10 @@ impl HistoryReader<'_> {
         self.events.push(event);
     }
 
+    /// Adds an event for each of these keys of a collection.
     fn push_items(&mut self, collection: &Key, kind: EventKind, items: Vec<CollectionItem>) {
-        // While the rest of an entry is pending, the position is before it.
+        // The events carry the index of the entry that is being read. While more changes of that entry follow, `self.index` is
+        // still before it, so the index comes from the queue.
         let mut index = *self.index;
         if self.progress.passed > 0
             && let Ok(mut changes) = self.queue.after_for(index, self.prefixes)
@@ -185,7 +200,8 @@ impl HistoryReader<'_> {
         }
     }
 
-    /// Replaces all changes of a collection up to the end of the log by its listing.
+    /// Lists a collection again, instead of reporting its changes up to the end of the log. An event of `kind` tells the
+    /// watcher why.
     fn relist(&mut self, name: Key, kind: EventKind) {
         let collections = self.records.collections();
         let (revision, is_missing) =
@@ -204,7 +220,7 @@ impl HistoryReader<'_> {
             Some(Unfinished { collection, revision, sub_revision: None, from: Key::new(b"") });
     }
 
-    /// Continues the unfinished collection. Returns whether there is none any more.
+    /// Sends the next part of `progress.unfinished`, if there is one. Returns whether nothing is unfinished any more.
     fn finish_collection(&mut self) -> bool {
         let records = self.records;
         while let Some(Unfinished { collection: name, revision, sub_revision, from }) =
@@ -228,7 +244,8 @@ impl HistoryReader<'_> {
                 self.progress.unfinished = Some(rest(None, from));
             } else {
                 let range = RangeQuery { revision, ..RangeQuery::of(KeyRange { from, ..KeyRange::all() }) };
-                // Each event repeats the collection's name.
+                // An event takes at least 48 bytes and the collection's name (`WatchEvent::size_bytes`). The `1 +` ensures
+                // progress.
                 let keys_max = self.budget.events.min(1 + self.budget.bytes / (48 + name.as_bytes().len()));
                 let budget = PageBudget {
                     keys_max: ring::to_u64(keys_max),
@@ -246,11 +263,13 @@ impl HistoryReader<'_> {
         self.progress.unfinished.is_none()
     }
 
-    /// The most bytes of items in one part of a revision. Their events also repeat the collection's name.
+    /// The most bytes of items in one part of a revision. An item counts at least 40 bytes, and its event adds the collection's
+    /// name, so the limit is divided by about the factor by which the events can be larger.
     fn part_bytes_max(&self, name: &Key) -> usize {
         self.budget.entry_bytes / (1 + name.as_bytes().len().div_ceil(40))
     }
 
+    /// Continues the first listing of plain keys, if it is not complete.
     fn list_keys(&mut self) {
         let Some(from) = self.progress.unlisted_from.take() else { return };
         let records = self.records;
@@ -261,7 +280,8 @@ impl HistoryReader<'_> {
                     self.progress.unlisted_from = Some(key.clone());
                     return;
                 }
-                // A locked key is listed as it is applied, since its transaction's write will be an event.
+                // A key that a transaction has locked is listed with its value from before that transaction, whose write will
+                // be an event. If it has no such value, it is left out.
                 let Some(record) = view.record else { continue };
                 let event = WatchEvent::new(self.head, EventKind::Listed, key.clone(), record.version);
                 self.push(WatchEvent { value: record.to_value(), ..event });
@@ -269,6 +289,7 @@ impl HistoryReader<'_> {
         }
     }
 
+    /// Continues the first listing of collections, if it is not complete.
     fn list_collections(&mut self) {
         let Some(from) = self.progress.unlisted_from.clone() else { return };
         let records = self.records;

@@ -1,8 +1,11 @@
-//! Greetings: members exchange their versions, boots, feature level and retired nodes.
+//! Sends and handles *greetings*, the messages by which members learn each other's release and state, and by which a node finds
+//! out that it was removed or has restarted from an outdated disk.
 //!
-//! A *boot* is one start of a node, and has a number and a random *token*. A *mark* names a boot and a batch of its write-ahead
-//! log. A node's *revision* counts the changes to what it announces here. A *retired* node was removed or has left, and never
-//! votes again. The *feature level* says which commands the whole ring may use.
+//! A *durable* node has a data directory with a write-ahead log (WAL), in which each sync adds a numbered *batch*. A *boot* is
+//! one start of a node, and has a number and a random *token*. A *mark* names a boot and a batch, and so says how far a
+//! directory has got. A *retired* node was removed or has left, and never votes again. The *feature level* says which commands
+//! the whole ring may use. A greeting carries the sender's mark, feature level and set of retired nodes, and a *revision*,
+//! which counts the changes to what the sender announces.
 //!
 //! A node greets a member until that member has acknowledged its latest revision. A greeting that asks for a
 //! reply gets one, which also says what the replier remembers of the sender's data directory.
@@ -38,10 +41,10 @@ use std::net::SocketAddr;
 /// The most members that are greeted at once. In larger memory-only rings, members greet each other only when
 /// there is a change to report.
 const ROUND_MAX: usize = 64;
-/// The number of peers per second to which this node reports its WAL position.
+/// The number of peers per second to which this node reports its mark.
 const MARK_RECEIVERS: usize = 3;
 
-/// Schedules the greetings of one node.
+/// Schedules the greetings of one node. A *round* greets the members that have yet to acknowledge its latest revision.
 #[derive(Debug, Default)]
 pub(crate) struct Greetings {
     next_round: Option<Time>,
@@ -56,6 +59,7 @@ pub(crate) struct Greetings {
 impl Greetings {
     /// Schedules a round, because a member may not be up to date.
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
+        // Revision 1 is the first, so a higher one means that there is a change to report.
         let is_needed =
             ctx.placement.has_durable() || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
         if is_needed {
@@ -63,7 +67,8 @@ impl Greetings {
         }
     }
 
-    /// Greets the nodes to which messages were dropped, and schedules a round if this node's state has changed.
+    /// Greets the nodes to which other messages were dropped for lack of a reply (invariant 1). Schedules a round if this
+    /// node's revision has changed.
     #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(to) = ctx.peers.to_greet.pop() {
@@ -75,6 +80,7 @@ impl Greetings {
         }
     }
 
+    /// Runs the round that is due. If it has greeted any member, another round follows, in case a message is lost.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         if self.next_round.is_none_or(|at| at > ctx.now) {
             return;
@@ -89,6 +95,7 @@ impl Greetings {
         }
     }
 
+    /// Greets at most `count_max` of `nodes`. Successive calls go round the list, so that every node gets its turn.
     fn greet_some(&mut self, ctx: &mut Context, nodes: &[NodeRef], count_max: usize) {
         let first = self.cursor % nodes.len().max(1);
         let count = count_max.min(nodes.len());
@@ -134,6 +141,7 @@ pub(crate) fn is_displaced(ctx: &Context, node: NodeRef) -> bool {
     node.id.is_durable() && ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr)
 }
 
+/// Whether this node is willing to lead partitions, or why it is not.
 fn willingness(ctx: &Context) -> Willingness {
     if ctx.peers.is_stopping {
         Willingness::Stopping
@@ -144,6 +152,7 @@ fn willingness(ctx: &Context) -> Willingness {
     }
 }
 
+/// Sends a greeting, which also serves as the reply to one.
 fn greet(ctx: &mut Context, to: NodeRef) {
     // A reply acknowledges this node's revision, and shows which boot runs at a member's new address.
     let is_settled = ctx.peers.is_up_to_date(to.id) && !is_displaced(ctx, to);
@@ -175,6 +184,8 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     }
     // Only a node that was greeted in this boot knows its token.
     let is_reply = greeting.echo == ctx.boots.current().token;
+    // This node stops for good if it was retired, if its release is too old for the ring, or if its directory lacks a batch
+    // that the sender remembers.
     if greeting.retired.contains(&ctx.me.id) {
         ctx.peers.retired.insert(ctx.me.id);
         return ctx.halt(Event::Retired);
@@ -210,7 +221,8 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
         greet(ctx, from);
     }
     if has_restarted {
-        // After the reply, without which the member would drop these messages.
+        // Tells the member which partitions this node leads. It would drop these messages if they preceded the reply (invariant
+        // 1).
         replicas.on_member_restarted(ctx, from.id);
     }
 }
@@ -220,7 +232,8 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     let Greeting { info, version, feature_level_max, mark, willingness, revision, .. } = greeting;
     let from = info.node;
     if ctx.peers.report(from.id).is_none_or(|r| r.token != mark.token) {
-        // To be verified in this boot, it must have received a greeting.
+        // This is the first report of the member's boot. It is verified, so the member has received a greeting from this node,
+        // and the failure detector counts the report as an answer.
         ctx.members.record_answer(ctx.now, from.id);
     }
     ctx.members.handle_gossip(ctx.now, from, Gossip::Table { members: vec![info], has_data: false });
@@ -266,14 +279,15 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
         ctx.barrier();
         ctx.emit(Event::FeatureLevelRaised { level });
         if ctx.phase == Phase::Held && level.includes(Level::OLDEST) {
-            release(ctx);
+            end_held_phase(ctx);
         }
     }
 }
 
-/// Ends a hold, in which this node has waited for its ring's feature level to be raised (`hold`). It has dropped its leaders'
-/// messages meanwhile, so they get the same time to contact it as after a restart.
-fn release(ctx: &mut Context) {
+/// Ends `Phase::Held`, in which this node has not served because its ring's feature level was too low for its release. It has
+/// dropped its leaders' messages meanwhile, so resetting `verified_at` gives them the same time to contact it as after a
+/// restart.
+fn end_held_phase(ctx: &mut Context) {
     ctx.phase = Phase::Member;
     for peer in ctx.peers.states.values_mut() {
         if peer.verified_at.is_some() {
@@ -291,7 +305,8 @@ pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
     ctx.peers.revision += 1;
     ctx.barrier();
     ctx.members.retire(ctx.now, id);
-    // An absent member may have lost its place on the hash ring, and still be in partitions for lack of a replacement.
+    // A member that is down may already be out of the computed placement, which then does not change. But it can still be in
+    // partitions for lack of a replacement, so their leaders have to check again.
     ctx.recheck_placement();
     let is_news = ctx.process.prove_dead(id);
     if is_news {

@@ -1,12 +1,17 @@
 //! What this node knows about the members and the leader of every partition, from its replicas and the leaders' claims.
 //!
-//! A *claim* is a node's gossiped statement that it leads a partition, with that partition's members. The *target placement*
-//! says which nodes should hold a partition, which may differ from those that do. An *absent* member is a durable one that is
-//! down. Times here are *running time*, which leaves out this node's stalls.
+//! A node has replicas of only some partitions, but its status and its checks of quorums concern all of them. For the others it
+//! relies on *claims*: a claim is a node's gossiped statement that it leads a partition, with that partition's members.
+//! `DhtNode::configurations` combines the sources, and `ClaimHistory` remembers the last claim while a partition has no leader.
+//!
+//! The *target placement* says which nodes should hold a partition, which may differ from those that do. It is computed from
+//! the nodes on the *hash ring*. An *absent* member is a node with a disk that is down. It stays on the hash ring for a *grace
+//! period*, in case it returns. Times here are *running time*, which leaves out this node's stalls.
 //!
 //! Invariants:
 //! 1. The target placement stands in for a partition's members only if nothing else is known, and is then marked as presumed.
-//! 2. The absence of a claim means something only while this node has the claims of all members. They are not stored.
+//! 2. A partition counts as unclaimed only while this node has the claims of all members. After a restart it lacks them,
+//!    because claims are not stored on disk.
 
 use super::DhtNode;
 use crate::context::Context;
@@ -41,9 +46,11 @@ struct LastClaim {
 /// The last claim of each partition, which bridges a change of its leader.
 #[derive(Debug, Default)]
 pub(super) struct ClaimHistory {
+    /// The ring (cluster) to which `last` belongs. The history starts again when this node enters another one.
     ring: Option<RingId>,
     /// Indexed by partition.
     last: Vec<LastClaim>,
+    /// When this history was started.
     joined_at: Time,
 }
 
@@ -56,7 +63,8 @@ impl ClaimHistory {
         }
         let has_all_claims = has_all_claims(ctx);
         for (last, members) in self.last.iter_mut().zip(claimed_members(ctx)) {
-            // An unclaimed partition may have a leader whose claims have not arrived, and which changes its members without notice.
+            // While some members' claims are missing, an unclaimed partition may have a leader that is changing its members.
+            // Its last claim is then dropped, and the wait for a new one starts again.
             if members.is_some() || !has_all_claims {
                 *last = LastClaim { members, at: ctx.running_time };
             }
@@ -76,7 +84,8 @@ impl ClaimHistory {
         let claimed: BTreeSet<NodeId> =
             self.last.iter().filter_map(|last| last.members.as_deref()).flatten().copied().collect();
         if are_all_claimed {
-            // A node that returns with an old directory finds such a member dead long after the others have replaced it.
+            // Without this, a node that restarts with an old member table would begin a new grace period for a member that the
+            // others have replaced long ago.
             ctx.members.end_grace_periods(|id| !claimed.contains(&id));
         }
         let in_local_replicas = replicas.iter().flat_map(|p| &p.log.members().nodes).map(|n| n.id);
@@ -86,8 +95,8 @@ impl ClaimHistory {
         ctx.members.set_replaced(|id| are_all_claimed && !needed.contains(&id));
     }
 
-    /// The members in a partition's last claim, if one of them is down. The target placement leaves that one out at once, even
-    /// if the partition has no quorum to replace it.
+    /// The members in a partition's last claim, if one of them is down. The target placement would be misleading then: it may
+    /// already name a replacement, even if the partition has no quorum to make that change.
     pub(super) fn members_in_outage(&self, ctx: &Context, id: PartitionId) -> Option<Vec<NodeRef>> {
         // The claims may still be those of a ring that this node has left.
         if self.ring != ctx.ring {
@@ -122,8 +131,8 @@ pub(super) fn has_all_claims(ctx: &Context) -> bool {
     ctx.members.in_ring().all(|m| claims_of(m).is_some())
 }
 
-/// The members of each partition that a live member claims now. During a handover two may, and the claim with fewer healthy
-/// members counts.
+/// The members of each partition that a live member claims now. During a handover, two nodes may claim one partition. The more
+/// pessimistic claim counts then, the one with fewer healthy members.
 fn claimed_members(ctx: &Context) -> Vec<Option<Arc<[NodeId]>>> {
     let healthy = |members: &[NodeId]| members.iter().filter(|id| ctx.member(**id).takes_replicas()).count();
     let mut all: Vec<Option<Arc<[NodeId]>>> = vec![None; ctx.partitions.all().len()];
@@ -162,7 +171,8 @@ pub(super) fn claimed_out_of_reach(ctx: &Context) -> BTreeSet<PartitionId> {
         .iter()
         .filter_map(|m| claims_of(m))
         .flat_map(|claims| claims.groups(ctx.partitions.count()))
-        // Without a quorum, the claimant serves no other node either.
+        // If most of a partition's members are out of reach too, it counts as lacking a quorum, not as having an unreachable
+        // leader.
         .filter(|(members, _)| is_majority_reached(members))
         .flat_map(|(_, partitions)| partitions)
         .collect();
@@ -182,7 +192,7 @@ fn ids(nodes: &[NodeRef]) -> Arc<[NodeId]> {
     nodes.iter().map(|n| n.id).collect()
 }
 
-/// The members of a local replica.
+/// The members of a partition according to this node's replica of it.
 pub(super) fn local_members(p: &Partition) -> Arc<[NodeId]> {
     ids(&p.log.members().nodes)
 }

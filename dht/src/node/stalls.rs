@@ -1,15 +1,15 @@
 //! Decides how much of the time between two inputs counts towards TTLs and leases.
 //!
-//! An input, or *call*, is *late* if it comes long after the node's timer was due. The sum of the time that counts is the
-//! node's *running time*.
+//! The node has no clock of its own: each input, or *call*, brings the current time, and `DhtNode::advance_clock` passes the
+//! elapsed interval to `Stalls::credit`. The sum of the time that counts is the node's *running time*.
 //!
-//! A node that is called long after its timer was due has either been stalled, or its clock has jumped. It
-//! cannot tell which, and after a jump no real time need have passed.
+//! A call is *late* if it comes long after the node's timer was due. The node has then either been stalled, or its clock has
+//! jumped. It cannot tell which, and after a jump no real time need have passed.
 //!
 //! Invariants:
 //! 1. An interval that ends with a late call counts for nothing, so a jump never shortens a TTL.
-//! 2. The exception is a node that misses even a 1 ms timer several times in a row. That is overload, not a
-//!    jump, and a fraction of each interval counts, because otherwise nothing would ever expire there.
+//! 2. The exception is a node that misses even a 1 ms timer several times in a row. That is overload, not a jump, and each
+//!    further interval counts for `OVERLOAD_CREDIT`, because otherwise nothing would ever expire there.
 
 use core::time::Duration;
 use ring::Time;
@@ -27,6 +27,7 @@ const OVERLOAD_CREDIT: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(crate) struct Stalls {
     late_calls: u32,
+    /// When the short timer after the last late call is due.
     probe: Option<Time>,
 }
 

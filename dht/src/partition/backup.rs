@@ -1,11 +1,13 @@
-//! A partition's side of a *cut*: the states that all partitions had at one instant, which a backup or a client's snapshot
-//! reads.
+//! A partition leader's part in taking a *cut*: the states that all partitions had at one instant, which a backup or a client's
+//! snapshot reads.
 //!
-//! A cut takes two reads of each partition. The first *pins* the state, which makes a copy-on-write view of it. The second
-//! begins when all partitions are pinned, and confirms that the log has not grown since. See `docs/design/cuts.md`.
+//! The node that coordinates a cut makes two linearizable reads of each partition. The first (`begin_pin`, `pin`) *pins* the
+//! state, which makes a copy-on-write view of it. The second (`confirm_pin`) begins when all partitions are pinned, and
+//! confirms that the log has not grown since. If one has grown, the cut has failed, and is tried again in another *round*. See
+//! `docs/design/cuts.md`.
 //!
-//! A *hold* keeps new proposals out of the log, so that the cut finds the partition unchanged. It only helps the cut
-//! to succeed: safety rests on the two reads, and a hold expires by itself.
+//! Between the two reads, a *hold* keeps new proposals out of the log, so that the second finds the partition unchanged. It
+//! only helps the cut to succeed: safety rests on the two reads, and a hold expires by itself.
 
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
@@ -27,7 +29,7 @@ pub(super) struct Holds {
     deadlines: Vec<(PinId, Time)>,
     /// The commands that are kept out of the log. The leader's own commands have no caller.
     pub(super) waiting: Vec<(Option<AttemptCaller>, Command)>,
-    /// Until when the partition keeps its members and its leader.
+    /// Until this time, the partition postpones *moves*, that is, changes of its members or its leader.
     moves_wait_until: Time,
 }
 
@@ -67,8 +69,8 @@ impl Partition {
         self.queue_read_after(caller, ReadTarget::Pin(id), self.log.last())
     }
 
-    /// Ends a hold. The reply is the end of the log as of now, which no decided entry exceeds if the leadership
-    /// check succeeds.
+    /// The second read of a cut, which also ends the hold. It replies with the log's present last index, once a quorum has
+    /// confirmed that this node still leads. No entry beyond that index can then have been decided before the read began.
     pub(super) fn confirm_pin(
         &mut self,
         ctx: &mut Context,
@@ -80,8 +82,8 @@ impl Partition {
         effect
     }
 
-    /// Postpones moves of this partition to other nodes after a failed cut, because a move adds entries even during a hold. A
-    /// move has several steps, so the delay outlasts the hold, and none begins before the next cut either.
+    /// Postpones moves of this partition after a failed cut, because a move adds log entries even during a hold. The delay
+    /// outlasts the hold, so that no move, which takes several entries, begins between this round and the next.
     pub(crate) fn postpone_moves(&mut self, ctx: &Context, hold_until: Time) {
         self.pending.holds.moves_wait_until = hold_until + ctx.timeout(Timing::AdminReply);
     }
@@ -98,12 +100,13 @@ impl Partition {
         deadlines.push((id, until));
     }
 
+    /// Ends a hold before it expires. If it was the last one, the waiting commands are proposed.
     pub(crate) fn end_hold(&mut self, ctx: &mut Context, id: PinId) {
         self.pending.holds.deadlines.retain(|(other, _)| *other != id);
         self.release_holds(ctx);
     }
 
-    /// The state at the cut of a snapshot, if this replica has it.
+    /// The pinned state that the client's snapshot `cut` reads, if this replica has it.
     pub(crate) fn at_cut(&self, cut: u64) -> Option<CutView<'_>> {
         // A stopped replica has violated an invariant, so its records may be wrong.
         if self.is_stopped {
@@ -127,11 +130,13 @@ impl Partition {
         }
     }
 
+    /// A page of the data of a *standby*, a ring that is closed to clients while it applies another ring's backups.
     pub(super) fn standby_page(&mut self, ctx: &Context, after: Option<&BackupPosition>) -> BackupOpResult {
         let page = self.records.standby_page(self.log.chosen(), after, ctx.config.snapshot_chunk_bytes_max);
         page.map_or(BackupOpResult::Lost, BackupOpResult::Page)
     }
 
+    /// Pins the applied state. This is the answer to the read that `begin_pin` has queued.
     pub(super) fn pin(&mut self, ctx: &Context, id: PinId) -> BackupOpResult {
         if self.records.is_restoring() {
             return BackupOpResult::Restoring;

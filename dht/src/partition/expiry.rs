@@ -1,9 +1,21 @@
-//! The leader's side of leases, TTLs and the retention of history.
+//! A partition leader's timers for the TTLs of keys, for leases, and for the compaction of history. When one fires, the leader
+//! proposes the expiry or the compaction as a log entry. `store::expiry` has the timers themselves. This file starts them as
+//! entries are applied, and decides when to propose.
+//!
+//! A *collection* is an MVCC key space with leases and history, as in etcd. A *plain* key is outside any collection, and may
+//! have a TTL of its own.
 //!
 //! Only the leader has timers. They use *running time*, which leaves out the node's stalls and clock jumps, and a new leader
-//! restarts them. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full; a large one
-//! takes several *rounds* of entries. A *handover* is a planned end of the leader's term. A *hold* keeps proposals out of the
-//! log for a backup (see `backup`).
+//! restarts them. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full. One is logged
+//! periodically, and one before a *handover*, a planned end of the leader's term. Expiries and checkpoints are proposed in
+//! *rounds* of bounded size.
+//!
+//! For example, a lease runs out. `expire_due` begins a *leadership check*, in which a quorum confirms that this node still
+//! leads. A renewal that is already queued is answered first, and restarts the timer. `on_expiry_confirmed` then proposes the
+//! expiry only if the lease is still due.
+//!
+//! Nothing expires during a *hold*, which keeps proposals out of the log while a backup freezes (*pins*) the state of all
+//! partitions at one instant, its *cut* (see `backup`).
 //!
 //! Invariants:
 //! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was due. So a
@@ -32,7 +44,7 @@ use store::{Action, Command, Key, LeaseId, Records};
 const ROUND_BYTES_MAX: usize = 64 << 10;
 /// While a leadership check is pending, the timers are looked at this often.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A checkpoint of this age still serves for a planned end of the term.
+/// A handover needs no new checkpoint while the last one is younger than this.
 const HANDOVER_AGE_MIN: Duration = Duration::from_millis(250);
 /// A handover waits this long for a checkpoint that takes many rounds.
 const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -50,9 +62,11 @@ pub(super) struct Expiry {
     /// No leadership check begins before this.
     paused_until: Time,
     handover: Option<Handover>,
-    /// The last entry of a checkpoint's latest round, not counting its first. The next round waits until this is decided.
+    /// The last entry of the latest round that `settle_timers` has added to a checkpoint. The next round waits until this is
+    /// decided.
     checkpoint_index: Index,
-    /// The samples of revisions by which history is compacted for its age. They are the only part that outlives a term.
+    /// Samples of which revision each collection had at which time, from which the revisions older than `history_retention` are
+    /// known. They are the only part that outlives a term.
     earlier_samples: EarlierSamples,
 }
 
@@ -67,13 +81,15 @@ struct Handover {
 }
 
 impl Handover {
-    /// Whether its latest checkpoint is so long ago that a further one belongs to another handover.
+    /// Whether its latest checkpoint is so old that a further one belongs to another handover. The limit is well above the
+    /// interval at which `checkpoint_for_handover` repeats checkpoints, which grows with the handover's duration.
     fn has_lapsed(&self, now: Time) -> bool {
         now.since(self.last_at) > self.last_at.since(self.first_at) + 4 * HANDOVER_AGE_MIN
     }
 }
 
 impl Expiry {
+    /// Drops the state of a term. `garbage` frees the timers in the background.
     pub(super) fn reset(&mut self, garbage: &mut Garbage) {
         let Expiry { timers, earlier_samples, .. } = core::mem::take(self);
         self.earlier_samples = timers.map_or(earlier_samples, |timers| timers.discard(garbage));
@@ -133,7 +149,8 @@ impl Partition {
         if is_running && let Some(left) = self.ttl(ctx, key) {
             return u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         }
-        // That TTL has no timer: it has ended since the cut, or its write is still in a lock.
+        // That TTL has no timer: it has ended since the cut, or the transaction that writes the key still has it locked. So its
+        // age is estimated from the version that started it.
         let age_ms =
             self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, started));
         ttl_ms.saturating_sub(age_ms.max(self.records.logged_age_ms(started)))
@@ -264,7 +281,8 @@ impl Partition {
         } else if let Some((collection, step)) = action.admin_step() {
             self.track_restore(ctx, index, collection, step);
         } else if action.restores_partition() && self.records.is_restoring() {
-            // A closed partition has no timers. `start_timers` starts them when it opens.
+            // A partition that is being restored is closed to clients, and has no timers. `start_timers` starts them when it
+            // opens.
             self.expiry = Expiry::default();
         }
         if let Some(collection) = action.collection() {
@@ -280,9 +298,11 @@ impl Partition {
         }
     }
 
-    /// Restarts the timer of a restore in progress, or starts those of the leases that it has restored.
+    /// Handles a step of a collection's restore. While the restore is loading, this restarts the timer that discards it if it
+    /// is abandoned. When it has finished, this starts the timers of the restored leases.
     fn track_restore(&mut self, ctx: &Context, index: Index, name: &Key, step: &AdminStep) {
         let (records, timers) = (&self.records, self.expiry.timers(&ctx.config));
+        // A restore is identified by the index of its first step, which each `Load` repeats.
         let restore = if let AdminStep::Load { restore, .. } = step { *restore } else { index };
         if records.collections().is_staged(name, restore) {
             timers.schedule(
@@ -300,16 +320,19 @@ impl Partition {
         }
     }
 
-    /// Compacts a history that has grown too large while its collection was not settled.
+    /// Compacts a history that has grown too large while its collection was busy with background work, such as storing the
+    /// tombstones of a large deletion. It does nothing until that work is done, that is, until the collection is *settled*.
     pub(super) fn limit_history(&mut self, ctx: &Context, name: &Key) {
         if self.expiry.is_started
             && self.log.is_serving()
             && self.records.collections().get(name).is_settled()
         {
+            // No entry has the index 0, so no revision is sampled.
             self.track_history(ctx, 0, name);
         }
     }
 
+    /// Whether `settle_timers` has nothing to do.
     #[inline]
     pub(super) fn are_timers_settled(&self) -> bool {
         self.expiry
@@ -328,7 +351,8 @@ impl Partition {
             && !self.pending.holds.is_active()
     }
 
-    /// Starts and removes timers, and proposes the next round of a checkpoint once the last one is decided.
+    /// Background work, bounded by `steps`: starts missing timers and removes stale ones, and proposes the next round of a
+    /// checkpoint once the last one is decided.
     pub(super) fn settle_timers(&mut self, ctx: &Context, steps: &mut usize) {
         let is_round_due = self.is_checkpoint_round_due();
         let Some(timers) = &mut self.expiry.timers else { return };
@@ -338,12 +362,12 @@ impl Partition {
                 self.propose_internal(command);
             }
             self.expiry.checkpoint_index = self.log.last();
-            // A round takes the rest of the slice.
+            // A round is expensive, so it uses up the remaining steps.
             *steps = 0;
         }
     }
 
-    /// The timers that [`Partition::expire_due`] would have to handle now.
+    /// The number of timers that [`Partition::expire_due`] would have to handle now.
     pub(crate) fn due_checks(&self, ctx: &Context) -> usize {
         if self.expiry.is_checking {
             return 0;
@@ -381,7 +405,8 @@ impl Partition {
         }
     }
 
-    /// The time of the next expiry, or timeout of a parked watch or a hold.
+    /// When `expire_due` or `release_holds` next has work: an expiry, a compaction, or the timeout of a waiting watch or of a
+    /// hold.
     #[inline]
     pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
         let timer_due = self.expiry.timers.as_ref().and_then(|timers| {
@@ -398,8 +423,8 @@ impl Partition {
         timer_due.into_iter().chain(self.next_watch_timeout()).chain(self.pending.holds.next_deadline()).min()
     }
 
-    /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers parked watches that
-    /// have timed out.
+    /// Proposes the compactions that are due, begins a leadership check for the expiries, and answers the watches that have
+    /// waited too long for a change.
     pub(crate) fn expire_due(&mut self, ctx: &mut Context) {
         if !self.log.is_serving() {
             self.expiry.reset(&mut ctx.garbage);
@@ -442,7 +467,8 @@ impl Partition {
             expiry.slow_check_at.is_some_and(|at| began.since(at) <= grace + config.ping_interval);
         expiry.slow_check_at = is_slow.then_some(ctx.running_time);
         if is_slow && !follows_slow_check {
-            // The quorum was gone for too short a time to end the term. Gateways now repeat the renewals that were lost.
+            // A slow check suggests that the quorum was briefly out of reach, so renewals may have been lost. Expiries pause
+            // for `grace`, in which the clients' nodes can repeat them.
             expiry.paused_until = ctx.running_time + grace;
             return;
         } else if self.pending.holds.is_active()
@@ -454,6 +480,7 @@ impl Partition {
         }
         let Some(timers) = &mut expiry.timers else { return };
         let mut commands = timers.expiries(began, &self.records, round_bytes_max(config));
+        // A periodic checkpoint (`only_long`) has only the TTLs that are longer than its interval.
         if timers.take_checkpoint_due(began, &self.records) {
             commands.extend(timers.checkpoints(began, &self.records, true, round_bytes_max(config)));
         }
@@ -462,8 +489,9 @@ impl Partition {
         }
     }
 
-    /// Logs the remaining times of all TTLs before a leadership transfer or a reconfiguration, either of which restarts
-    /// the timers. Returns whether there is nothing more to wait for.
+    /// Logs the remaining times of all TTLs before a leadership transfer or a reconfiguration, either of which restarts the
+    /// timers. Returns whether the handover may go ahead. The caller repeats the call until then: usually the first call
+    /// proposes a checkpoint and returns false, and a later one finds it decided and returns true.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context) -> bool {
         let now = ctx.running_time;
         if let Some(Handover { first_at, last_at, index }) = self.expiry.handover {

@@ -1,12 +1,14 @@
-//! Reservations of a collection's keys and prefixes.
+//! Lets a retried transaction reserve keys of a *collection* (an MVCC key space as in etcd), so that it does not conflict
+//! again.
 //!
-//! A transaction that is retried after a conflict *reserves* its keys, so that younger transactions wait while it has its
-//! *turn* (see `reservations`). An *item* is a key of a collection. The client reserves items with its request for a *point*,
-//! the log position that it needs for its commit (see `points`).
+//! After a conflict, a transaction *reserves* the keys that it needs at the leader. It waits until older transactions are done
+//! with them, and then has its *turn*, during which younger writes of those keys wait. `reservations` implements that for
+//! *plain* keys, those outside any collection. This file maps the keys of a collection, its *items*, to *names* that no plain
+//! key can have, so that they share the same table and rules.
 //!
-//! These reservations are in the same table as those of plain keys, under names that no plain key can have, and follow the same
-//! rules. A transaction reserves all its keys of a collection with one read, which is answered when it has its turn at each.
-//! Only commits and edits that write those keys wait. Revocations and expiries of leases never do, nor do releases of locks.
+//! The client reserves all its items with one request: the read of a *point*, which is a log position that it needs for its
+//! commit anyway (see `points`). That read is answered when the transaction has its turn at each item. Only commits and edits
+//! that write those items wait. Revocations and expiries of leases never do, nor do releases of locks.
 
 use super::points::ItemTurn;
 use super::quota::current_item;
@@ -17,7 +19,8 @@ use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::key::RESERVED;
 use store::{Action, Key};
 
-/// What the names of one collection's reservations begin with. They are contiguous, and in the order of its keys.
+/// The prefix of the names of one collection's items: the byte `RESERVED`, which begins no client's key, and a hash of the
+/// collection's name. An item's name is this prefix and its key, so a range of keys maps to a range of names.
 struct Prefix(Vec<u8>);
 
 impl Prefix {
@@ -40,6 +43,7 @@ impl Prefix {
         KeyRange { from: self.name(&span.from), until }
     }
 
+    /// Adds the names that a transaction may write. Both branches count, because it is not yet known which one runs.
     fn add_written(&self, txn: &Txn, names: &mut Vec<KeyRange>) {
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
@@ -54,7 +58,7 @@ impl Prefix {
 }
 
 impl Partition {
-    /// The names of the keys of a collection for whose reservations an action has to wait.
+    /// The names of the items that an action may write. It has to wait while older transactions have reserved any of them.
     pub(super) fn written_names(&self, ctx: &Context, action: &Action) -> Vec<KeyRange> {
         let mut names = Vec::new();
         if let Some((collection, edit)) = action.edit()
@@ -84,6 +88,7 @@ impl Partition {
         let Some(ItemReservation { collection, keys, turn }) = reservation else {
             return self.handle_read(ctx, caller, ReadTarget::Point(extra_retention));
         };
+        // The ages of transactions come from a logical clock, which advances to the latest time that the leader has seen.
         self.pending.locks.raise_clock(turn.clock_us);
         let prefix = Prefix::of(ctx, &collection);
         let mut names: Vec<Key> = keys.iter().map(|key| prefix.name(key)).collect();
@@ -93,7 +98,8 @@ impl Partition {
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
     }
 
-    /// Whether an action is a commit that has read keys or ranges of its collection which have changed since.
+    /// Whether an action is a commit that has read keys or ranges of its collection which have changed since. Such a commit is
+    /// going to be refused, so it need not wait for reservations.
     pub(super) fn has_outdated_reads(&self, action: &Action) -> bool {
         let Action::ConcludeOnce(conclusion) = action else { return false };
         let Some(part) = &conclusion.collection else { return false };

@@ -1,7 +1,10 @@
 //! Answers the queries of a collection: ranges, watches, leases and transactions that only read.
 //!
-//! The leader takes a query in `handle_query`, and answers it in `answer_query` once a quorum has confirmed
-//! that it still leads. A follower serves only ranges, through `page`.
+//! A *collection* is an MVCC key space with leases, as in etcd, and lives in one partition. The leader takes a query in
+//! `handle_query`, and answers it in `answer_query` after a *leadership check*, in which a quorum confirms that it still leads
+//! (Raft's ReadIndex). `page` and `lease_page` read the local state without that check, so a follower can serve them too.
+//!
+//! A lease is *expiring* from when the leader proposes its expiry until that entry is applied.
 //!
 //! Invariant: the reply to a query fits into a peer message.
 
@@ -15,7 +18,8 @@ use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
 use store::{Index, Key, LeaseId, StoreError};
 
-/// The keys of a lease that a query asks for: one page of them, all, or the first outside some prefixes.
+/// The keys of a lease that a query asks for: one page of them (`LeaseKeysAfter`), the first that has none of some prefixes
+/// (`LeaseOutside`), or else all.
 fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) -> Vec<Key> {
     if let Query::LeaseKeysAfter(_, after) = query {
         let revision = after.as_ref().map_or(collection.revision(), |(revision, _)| *revision);
@@ -53,7 +57,8 @@ impl Partition {
     /// Summarizes leases. One that is expiring has no time left, because waiting for each expiry could outlast the deadline.
     fn lease_summaries(&self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<QueryData, StoreError> {
         let collection = self.records.collections().get(name);
-        // Counting the keys of each lease would visit all keys of an unfinished deletion.
+        // While a large deletion is still storing its tombstones, counting a lease's keys would visit all keys of that
+        // deletion.
         if ids.len() > LEASE_SUMMARIES_MAX || collection.is_deleting() {
             return Err(StoreError::TooLarge);
         }
@@ -71,7 +76,8 @@ impl Partition {
         Ok(QueryData::LeaseSummaries(summaries))
     }
 
-    /// Handles a query of a collection. A watch query without changes to report is parked.
+    /// Begins the leadership check for a query. A watch (`Query::Changes`) with nothing to report is *parked* instead: it waits
+    /// for a change or a timeout.
     pub(super) fn handle_query(
         &mut self,
         ctx: &mut Context,
@@ -85,8 +91,8 @@ impl Partition {
             self.park_watch(ctx, caller, collection, after, include_previous);
             return AttemptEffect::Nothing;
         } else if let Query::Txn(txn) = &query {
-            // All transactions that wait for one leadership check run in one step. Their work is therefore
-            // bounded, by the same limit as that of the undecided entries.
+            // All transactions that wait for one leadership check run at once when it ends, which blocks the event loop. Their
+            // total cost is therefore bounded, by the same limit as that of the log's undecided entries.
             let cost_bytes =
                 txn.size_bytes() + self.records.collections().get(&collection).txn_work_bytes(txn, 0);
             if self.pending.read_cost_bytes >= ctx.config.undecided_bytes_max {
@@ -172,8 +178,8 @@ impl Partition {
                 ids.iter().map(|id| (*id, collection.lease(*id).map(|l| l.ttl_s))).collect(),
             )),
         };
-        // These queries have no budget in bytes, so their size is checked afterwards. They may fill only
-        // three quarters of a message, because an encoded lease ID is a quarter larger than it counts.
+        // These queries have no budget in bytes, so their size is checked afterwards. They may fill only three quarters of a
+        // message, because `size_bytes` counts 8 bytes for a lease ID, whose encoding can take 10.
         let is_list = matches!(
             query,
             Query::Leases
@@ -195,14 +201,14 @@ impl Partition {
     }
 
     /// Whether to serve a query by a follower read, in which the leader only names a log index and this replica supplies the
-    /// keys. That saves transferring a range of keys from the leader. It requires a quorum of two at most, since only then does
-    /// a follower learn decisions without delay.
+    /// keys. That saves transferring a range of keys from the leader. It requires a quorum of two at most: the leader's vote
+    /// and its own then tell a follower that an entry is decided, without waiting for a further message.
     pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
         let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
         is_range && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
     }
 
-    /// Reads a range of a collection from this replica's state.
+    /// Reads a range of a collection from this replica's state. Returns `None` for any other query, and during a restore.
     pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<QueryResult, StoreError>> {
         let (Query::Page(range, budget), false) = (query, self.records.is_restoring()) else { return None };
         let collection = self.records.collections().get(name);
@@ -211,7 +217,7 @@ impl Partition {
     }
 }
 
-/// Describes a collection, without its rate.
+/// Describes a collection. `operations_per_second` is not measured here, and is left at 0.
 pub(super) fn summary(
     name: &Key,
     collection: &store::Collection,

@@ -1,10 +1,13 @@
-//! Finds the reserved prefixes of a collection that cover a key.
+//! An index that finds the reserved prefixes with which a key begins.
 //!
-//! A retried transaction reserves the keys and prefixes that it reads, so that younger writes wait (see `reservations`). A
-//! *name* is the key under which the leader keeps the queue of such reservations.
+//! A transaction that is retried after a conflict *reserves* the keys and prefixes that it reads, so that younger writes of
+//! them wait (see `reservations`). The leader keeps a queue of transactions for each, in a table that is sorted by *name*. The
+//! name of a key in a collection is the byte `RESERVED`, a hash of the collection's name, and the key. The name of a prefix
+//! also has [`ANY_SUFFIX`] at its end.
 //!
-//! A prefix has its queue of reservations like a key, under its own name followed by [`ANY_SUFFIX`]. That name sorts among the keys
-//! that it covers, so a range of names also has the prefixes inside it. Only those around it need this index.
+//! A write has to find every reservation that overlaps it. For example, a deletion of all keys under `a/b/` finds the reserved
+//! prefix `a/b/c/` by a range scan of that table. But the name of the reserved prefix `a/` is outside that range, and this
+//! index finds it.
 
 use core::ops::Bound::{Included, Unbounded};
 use messages::commit::ANY_SUFFIX;
@@ -46,6 +49,7 @@ impl ReservedPrefixes {
                 let before = self.0.range::<[u8], _>((Unbounded, Included(rest))).next_back()?;
                 let common = before.iter().zip(rest).take_while(|(a, b)| a == b).count();
                 if common == before.len() {
+                    // `before` is a match. Dropping its last byte makes the search continue with shorter prefixes.
                     rest = rest.get(..common.checked_sub(1)?)?;
                     return Some(Key::new(&[before.as_slice(), &[ANY_SUFFIX]].concat()));
                 }

@@ -1,8 +1,16 @@
 //! Moves the leadership of a partition to the member that should have it.
 //!
-//! A member's *rank* says how well it would lead, and lower is better (`LeaderRank`). A member is *outranked* if another is
-//! faster, nearer to the rest, or in the zone that should lead. Among equal ranks, the placement's order decides, which *spreads*
-//! the leaders evenly over the nodes. A transfer that only does that is *paced*: it waits for a *turn*.
+//! The rebalancer calls this file in its periodic *check* of each partition that this node leads. The partition's *targets* are
+//! the nodes that should hold its replicas. `balance` chooses the leader once the members need no change, and `hand_over_early`
+//! while replicas still have to move.
+//!
+//! A member's *rank* (`LeaderRank`) says how well it would lead. From the best to the worst, it is fit, outranked, degraded
+//! (short of CPU time or on a bad link), just restarted, out of disk space, unwilling or unresponsive. A member is *outranked*
+//! if another is faster, nearer to the rest, or in the zone that should lead.
+//!
+//! Among equal ranks, a fixed order for each partition decides, which *spreads* the leaders evenly over the nodes. A transfer
+//! that only does that is *paced*: it waits for a *turn*. For example, with a round trip of 20 ms, each turn uses up 10 ms, so
+//! a check every 100 ms starts about ten such transfers.
 
 use crate::context::Context;
 use crate::context::disk::SYNC_MAX;
@@ -23,10 +31,11 @@ const PACED_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
 /// The leadership transfers that this node has started.
 #[derive(Debug, Default)]
 pub(super) struct LeaderBalancer {
+    /// When the last transfer of each partition began.
     transfer_started: BTreeMap<PartitionId, Time>,
     /// When each partition last got its turn among the paced transfers.
     turns: BTreeMap<PartitionId, Time>,
-    /// The time that the transfers between equally fit members have used up.
+    /// The end of the time that the turns so far have used up.
     paced_until: Time,
 }
 
@@ -36,7 +45,8 @@ impl LeaderBalancer {
         self.paced_until = self.paced_until.max(ctx.now + ctx.timeout(Timing::Reconfiguration));
     }
 
-    /// Hands over before the target placement is reached, if this node is outranked or impaired, or has to stop soon.
+    /// Hands over while the members (`present`) still differ from the targets, if this node is outranked or ranks worse than
+    /// degraded. The successor is a member that is going to stay.
     pub(super) fn hand_over_early(
         &mut self,
         ctx: &mut Context,
@@ -46,7 +56,8 @@ impl LeaderBalancer {
         targets: &[NodeRef],
     ) {
         let own_rank = ctx.member(ctx.me.id).rank();
-        // A handover interrupts the move, because the successor knows no learners. A degraded leader is merely slower.
+        // A handover interrupts the move, because the successor does not know which new members have been sent a snapshot. That
+        // is not worth it for a degraded leader, which is merely slower.
         if own_rank == LeaderRank::Fit || own_rank == LeaderRank::Degraded {
             return;
         }
@@ -58,7 +69,8 @@ impl LeaderBalancer {
         }
     }
 
-    /// Hands over to a member that has to lead for a while, however unfit it is.
+    /// Hands over to `to`, whatever its rank. If a partition's replicas differ, a leaving member has to lead, so that its own
+    /// replica is the one that is copied to its replacement (`disputes`).
     pub(super) fn pass_lead(
         &mut self,
         ctx: &mut Context,
@@ -71,7 +83,7 @@ impl LeaderBalancer {
         }
     }
 
-    /// Whether a successor is about to lead. This ends before the transfer is tried again.
+    /// Whether a transfer began within the last two checks, so that a successor is probably about to lead.
     pub(super) fn has_just_handed_over(&self, ctx: &Context, id: PartitionId) -> bool {
         self.transfer_started
             .get(&id)
@@ -94,6 +106,7 @@ impl LeaderBalancer {
         let best = candidates.clone().min_by_key(|n| ctx.member(n.id).rank());
         let leader = best.filter(is_better).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
+            // No transfer is due now, but one may become due.
             return !awaits_preferred_leader(ctx, candidates);
         }
         // A member that is catching up would delay the writes. Only a leader that is to be removed hands over to it anyway.
@@ -154,7 +167,8 @@ impl LeaderBalancer {
         id: PartitionId,
         to: NodeId,
     ) {
-        // Without the checkpoint, the successor would start the partition's TTLs again. The next check retries.
+        // The remaining times of the TTLs are logged first, or the successor would restart them in full. If that is not done
+        // yet, the next check tries again.
         let is_checkpointed = replicas.checkpoint_for_handover(ctx, id);
         if !is_checkpointed {
             return;
@@ -166,8 +180,9 @@ impl LeaderBalancer {
     }
 }
 
-/// Whether the candidate that should lead does not respond, so that the partition has to be checked again: the return of a
-/// suspected member does not change the placement version. That of an absent one (a durable node that is down) does.
+/// Whether the candidate that should lead does not respond, so that the partition has to be checked again. Nothing else would
+/// trigger that check when a merely suspected member returns. An *absent* member, a durable node that was declared dead, is
+/// ignored, because its return changes the placement and so triggers a check.
 fn awaits_preferred_leader(ctx: &Context, candidates: impl Iterator<Item = NodeRef>) -> bool {
     let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
     let preferred = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
@@ -205,7 +220,7 @@ fn stand_in(
 fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
     let must_go = ctx.peers.is_stopping || ctx.disk.is_full() || ctx.members.me().state != MemberState::Alive;
     let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);
-    // A leader that must go always hands over. Otherwise a quorum has to vote without delay. If this node's own disk hangs, a
-    // quorum whose syncs are not overdue is enough.
+    // A leader that must go always hands over. Otherwise a quorum has to vote without delay (`Vote::Reliably`). If this node's
+    // own disk hangs, a quorum whose syncs are not overdue (`Vote::Now`) is enough.
     must_go || ctx.has_quorum(&p.log, Vote::Reliably) || (is_stuck && ctx.has_quorum(&p.log, Vote::Now))
 }

@@ -1,14 +1,18 @@
-//! Load balancing: a node that is short of memory sheds partitions, and large collections and the leaders of busy ones
-//! spread out.
+//! Load balancing: moves replicas away from nodes that are short of memory, and leaderships away from busy nodes.
 //!
-//! To *shed* a replica is to give it to an emptier node. An *override* is a list of members in a partition's log that replaces
-//! the computed placement. A partition is *busy* if its collections get at least `busy_rate` operations a second, and a node's
-//! *leader load* is the sum of the rates of the busy partitions that it leads. A *round* is one call of `maintain`.
+//! The *computed placement* gives each node about the same number of partitions. But a *collection*, an ordered key space that
+//! lives in one partition, can make that partition far larger or busier than the others. An *override* corrects this: it is a
+//! list of members in a partition's log that replaces the computed placement, and which the leader announces to the other nodes
+//! ([`super::overrides`]).
 //!
-//! The computed placement balances the number of partitions, but collections make partitions unequal. The loaded
-//! node picks a receiver by its gossiped load and makes an offer. The receiver checks the offer against its exact
-//! load, and the partition's leader records the move as an override ([`super::overrides`]). [`super::shedding`] has the moves
-//! of replicas, with an example.
+//! This file has the *round* that each node runs once a second (`maintain`), the moves of leadership, the removal of overrides,
+//! and the dispatch of all balancing messages. [`super::shedding`] decides when to *shed* a replica, that is, give it to an
+//! emptier node.
+//!
+//! A partition is *busy* if its collections get at least `busy_rate` operations a second, and a node's *leader load* is the sum
+//! of the rates of the busy partitions that it leads. For example, A leads two partitions with 500 operations a second each,
+//! and gossip shows that their member B is idle. A sends `OfferLeadership` for one of them. B checks the offer against its
+//! exact load, and accepts with `MoveLeadership`. A then logs an override that makes B the preferred leader.
 //!
 //! Invariants:
 //! 1. A node offers at most one replica and one leadership per round.
@@ -66,14 +70,19 @@ struct LeadershipMove {
 /// The load balancing of one node.
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancer {
+    /// The partitions whose collections are in use, and those that this node leads with an override.
     activity: BTreeMap<PartitionId, Activity>,
     last_round: Time,
+    /// When this node next announces the overrides of the partitions that it leads.
     next_announcement: Time,
     shedding: Shedding,
+    /// The earliest time at which this node offers or accepts another leadership.
     next_leadership_move: Time,
 }
 
-/// Whether large collections would be spread at least as evenly in their computed placement. Otherwise they would move again.
+/// Whether a partition could return to its computed placement without making the nodes' data less even. If not, it would only
+/// be moved again. This holds if its collections are small, or if no node that gains it ends up fuller than any that loses it
+/// is now.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let computed = ctx.placement.computed().members(p.id);
     let present = p.log.members();
@@ -82,7 +91,8 @@ fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let receivers = computed.iter().filter(|n| !present.contains(n.id));
     let emptiest_sender = senders.map(|n| share(n, 0)).min();
     let fullest_receiver = receivers.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
-    // The factor keeps a collection whose size is near the threshold from moving back and forth.
+    // With the factor 2, collections count as large from half the size at which they are moved. So one whose size is near that
+    // threshold does not move back and forth.
     !is_placed_by_size(ctx, p, 2) || fullest_receiver <= emptiest_sender
 }
 
@@ -131,7 +141,9 @@ impl LoadBalancer {
         busy.filter_map(|(id, a)| Some((replicas.get(*id).filter(|p| p.log.is_leader())?, a.rate)))
     }
 
-    /// One round: measures, announces overrides, and starts at most one move of each kind.
+    /// One round: measures, announces overrides, and starts at most one move of each kind. `room` has the memory that this node
+    /// has promised for replicas that it has accepted. The `disputed` partitions have replicas that differ, and so keep their
+    /// members.
     pub(crate) fn maintain(
         &mut self,
         ctx: &mut Context,
@@ -167,6 +179,7 @@ impl LoadBalancer {
         }
     }
 
+    /// Updates each partition's rate from the operations that it has counted since the last round.
     fn measure(&mut self, ctx: &Context, replicas: &mut Replicas) {
         let elapsed = ctx.now.since(self.last_round);
         self.last_round = ctx.now;
@@ -243,6 +256,8 @@ impl LoadBalancer {
         }
     }
 
+    /// After this node has proposed a change of an override: restarts the partition's quiet time, and has the rebalancer carry
+    /// out the move.
     fn on_proposed(
         &mut self,
         ctx: &mut Context,
@@ -257,6 +272,7 @@ impl LoadBalancer {
         ctx.emit(Event::PlacementOverridden(id, why));
     }
 
+    /// Handles another node's announcement of overrides, its offer, or its acceptance of an offer.
     pub(crate) fn on_message(
         &mut self,
         ctx: &mut Context,

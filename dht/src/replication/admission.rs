@@ -1,8 +1,14 @@
 //! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
 //!
-//! An input's *work* is the number of bytes that a replica processes to apply it. The node does such work in time *slices*, and
-//! the *backlog* holds the inputs that wait for the next slice (`super::backlog`). An *attempt* is one transmission of a client's
-//! operation. A *reservation* lets a retried transaction wait for its turn at a key (`partition::reservations`).
+//! There are three kinds of input. An *attempt* is one transmission of a client's operation by its *gateway*, the node that has
+//! received it (`on_attempt`). The others are Paxos messages (`on_log`) and completed disk syncs (`on_synced`), which can
+//! decide entries and so cause them to be applied. An admitted input goes to the corresponding `handle_` function.
+//!
+//! An input's *work* is the number of bytes that a replica processes to apply it. So that expensive commands cannot stall other
+//! partitions, the node does only a *slice* of work at a time, and then *pauses* such work to serve its other inputs. Inputs
+//! that cause work wait in the *backlog* meanwhile (`super::backlog`), and `run_backlog` admits them later.
+//!
+//! A *reservation* lets a retried transaction queue for a key at the leader (`partition::reservations`).
 
 use super::backlog::Input;
 use super::{Replicas, compares};
@@ -58,6 +64,9 @@ impl Cost {
     }
 }
 
+/// Whether the leader has to refuse an attempt for now. A write is refused if too much is undecided, if writes are throttled
+/// for the transfer of a replica, if a large deletion has to finish first, or if too much waits for the next sync. A query is
+/// refused only because of deletions.
 fn is_overloaded(ctx: &Context, replica: &Partition, op: &PartitionOp, cost: Cost) -> bool {
     let Cost { size_bytes, work_bytes } = cost;
     if let PartitionOp::Execute(_, action) = op {
@@ -74,7 +83,8 @@ fn reject_as_overload(ctx: &mut Context, caller: AttemptCaller) {
     caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
 }
 
-/// The same read without its reservation. That is safe, because a reservation changes only when a request is handled.
+/// The same read without its reservation. That is safe, because a reservation affects only the time at which requests are
+/// handled, and never their results.
 fn without_reservation(mut op: PartitionOp) -> PartitionOp {
     if let PartitionOp::Point(read) = &mut op {
         read.reservation = None;
@@ -111,6 +121,7 @@ impl Replicas {
         };
         self.handle_attempt(ctx, id, caller, op);
         if let Some(replica) = self.all.get_mut(id).filter(|replica| replica.has_reservations()) {
+            // Reservations take memory, and need the timer of `txn::recovery` in order to expire.
             self.usage.recount(replica);
             ctx.lock_waits.push(id);
         }
@@ -139,7 +150,9 @@ impl Replicas {
         }
         let is_new = arrived.is_none();
         let arrived = arrived.unwrap_or(ctx.now);
-        // A transaction is long if its comparisons take several slices (`super::compares`).
+        // A transaction is long if its conditions cover so many keys that checking them takes several slices
+        // (`super::compares`). It then returns to the backlog after each slice. A partition checks only its oldest such
+        // transaction.
         let is_long = compares::is_long(ctx, replica, &mut op);
         if is_long {
             if is_new && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
@@ -167,7 +180,7 @@ impl Replicas {
             return self.queue_attempt(ctx, id, caller, input, cost);
         }
         if cost.work_bytes > 0 {
-            // A sole member applies its proposals without any further input.
+            // The work is charged now, because a partition with a single member applies the proposal without any further input.
             self.backlog.charge(&ctx.config, ctx.now, cost.work_bytes);
         }
         self.handle_attempt(ctx, id, caller, op);
@@ -204,6 +217,8 @@ impl Replicas {
         }
     }
 
+    /// Puts a message into the backlog if it has to wait, and admits it otherwise. If the backlog is full, the message is
+    /// dropped.
     #[cold]
     fn defer_or_admit_log(
         &mut self,
@@ -220,6 +235,8 @@ impl Replicas {
         }
     }
 
+    /// Handles a message, unless this node has a write-ahead log (`ctx.journal`) that cannot take its entries: the disk is full
+    /// or stalled, or too much waits for the next sync.
     #[inline]
     fn admit_log(
         &mut self,
@@ -252,7 +269,8 @@ impl Replicas {
         self.handle_log(ctx, from, id, message);
     }
 
-    /// Handles the sync of a replica's update.
+    /// Handles the news that a replica's log is on disk up to `point`. Unlike a message, that is never repeated, so it is
+    /// handled at once if the backlog is full.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         if let Some(work_bytes) = self.work_to_defer(ctx, id, core::iter::empty()) {
             let is_queued = self.backlog.push(&ctx.config, id, Input::Synced(point), 0, work_bytes);
@@ -286,7 +304,8 @@ impl Replicas {
             match input {
                 Input::Log(from, message) => self.admit_log(ctx, from, id, message),
                 Input::Synced(point) => self.handle_synced(ctx, id, point),
-                // Its gateway sends it again after this time.
+                // An attempt that has waited for `attempt_timeout` is rejected below, because its gateway has sent it again by
+                // then.
                 Input::Attempt(caller, op, at) if ctx.now.since(at) < ctx.config.attempt_timeout => {
                     self.admit_attempt(ctx, id, caller, op, Some(at));
                 }

@@ -1,4 +1,7 @@
-//! One timer for the expiries and watch timeouts of all partitions that this node leads.
+//! One timer for the expiries of keys and leases, and the timeouts of watches, in all partitions that this node leads.
+//!
+//! `Replicas::expiries` has the next due time of each partition, and `next_expiry` is no later than the earliest of them. What
+//! a partition does at that time is in `partition::expiry`.
 
 use super::Replicas;
 use crate::context::Context;
@@ -19,6 +22,7 @@ impl Replicas {
                 self.expiries.insert(id, at);
                 self.next_expiry = Some(self.next_expiry.map_or(at, |earlier| earlier.min(at)));
             }
+            // A shortcut for a node on which nothing expires.
             None if self.expiries.is_empty() => {}
             None => {
                 self.expiries.remove(&id);
@@ -26,8 +30,8 @@ impl Replicas {
         }
     }
 
-    /// Logs the remaining times of a partition's TTLs before a planned end of this node's term. Returns whether the next
-    /// leader will have them, or they cannot be logged.
+    /// Logs the remaining times of a partition's TTLs before a planned end of this node's leadership, so that the next leader
+    /// need not restart them in full. Returns whether the handover may go ahead. If not, the caller tries again later.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get_mut(id) else { return true };
         let is_ready = replica.checkpoint_for_handover(ctx);
@@ -36,7 +40,7 @@ impl Replicas {
         is_ready
     }
 
-    /// Processes the partitions in which an expiry is due.
+    /// Processes the partitions in which an expiry is due, the most overdue first.
     pub(super) fn expire_due(&mut self, ctx: &mut Context) {
         if self.next_expiry.is_none_or(|at| at.max(self.expiries_paused_until) > ctx.now) {
             return;
@@ -54,7 +58,7 @@ impl Replicas {
                 self.expiries.remove(&id);
                 continue;
             };
-            // A hold makes writes wait for a backup. Its deadline shares this timer.
+            // A *hold* makes a partition's writes wait briefly for a backup. Its deadline shares this timer.
             replica.release_holds(ctx);
             checks += replica.due_checks(ctx);
             replica.expire_due(ctx);

@@ -1,9 +1,10 @@
-//! Transaction recovery in the partitions that this node leads. It resolves locks whose coordinator is slow
-//! or gone, finishes committed transactions without a coordinator (orphans), and expires old commit ids and reservations.
+//! Cleans up after transactions in the partitions that this node leads. It resolves locks whose coordinator is slow or gone,
+//! and finishes *orphans*, which are committed transactions that have lost their coordinator. Its timer also expires the ids by
+//! which repeated commits are recognized (`forgetting`), and the keys that retried transactions have reserved (`reservations`).
 //!
 //! A transaction locks its keys, and stores their new values in the locks as *write intents*. One entry in its *decision
 //! partition* then commits or aborts it. A *holder* is a transaction that has locks in a partition, and its *participants* are
-//! the partitions of its keys. `forgetting` and `reservations` explain commit ids and reservations.
+//! the partitions of its keys.
 //!
 //! For example, the transaction T has locked the key `a` in partition 3, and is decided in partition 9. Its
 //! coordinator crashes, and a write of `a` waits at the leader of partition 3.
@@ -15,15 +16,15 @@
 //! 3. The answer is the decision that came first. The leader drops or applies the intent accordingly.
 //!
 //! If T had committed, its other locks may block no request. The leader of partition 9 finishes those once the
-//! coordinator's session is closed, which makes T an orphan.
+//! coordinator's session in that partition is closed, as happens to the sessions of a dead node. T is then an orphan.
 //!
 //! Most locks block nothing. So only a partition in which a request waits is checked every few milliseconds, and a *survey*
 //! checks the others ten times a second.
 //!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
-//! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it blocks any request
-//!    for too long without making progress.
+//! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it makes no progress for too
+//!    long. That limit is longer while it blocks no request.
 //! 3. An orphan is finished in every participant before its decision is dropped.
 //!
 //! Source: `docs/design/transactions.md`.
@@ -61,8 +62,9 @@ struct LockTimeouts {
 }
 
 impl LockTimeouts {
-    /// Both grow with the round trip, as far as the abort still precedes the refusal, and the refusal reaches the gateway before
-    /// its deadline.
+    /// The configured limits, extended by `LOCKED_ROUND_TRIPS` for a slow network. The extension is capped, so that the refusal
+    /// still reaches the requesting node before its deadline, and the abort comes within three quarters of the time to the
+    /// refusal.
     fn current(ctx: &Context) -> LockTimeouts {
         let config = &ctx.config;
         let round_trip = ctx.round_trip_max();
@@ -83,7 +85,7 @@ struct TrackedTx {
     progressed_at: Time,
     /// Since when it has kept a request waiting.
     blocking_since: Option<Time>,
-    /// When the pending status check was sent, if there is one.
+    /// When the pending status check or abort was sent, if there is one. It also identifies the answer.
     checked_at: Option<Time>,
     backoff: Backoff,
     /// The earliest time for the next status check.
@@ -93,8 +95,11 @@ struct TrackedTx {
 /// The most urgent of the requests that wait for a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Blocked {
+    /// A write, which has to wait until the lock is released.
     Write,
+    /// A read, which can go on as soon as the holder's status is known.
     Read,
+    /// A request of an older transaction, which may have the holder aborted.
     OlderTx,
 }
 
@@ -161,21 +166,23 @@ pub(crate) struct TxRecovery {
     next_survey: Option<Time>,
     /// The orphans that are being finished, each with the participants that have yet to answer.
     orphans: BTreeMap<TxId, BTreeSet<PartitionId>>,
+    /// The timers for old commit ids.
     forgetting: Forgetting,
+    /// When the `contended` partitions are checked next.
     next_check: Option<Time>,
 }
 
 impl TxRecovery {
     /// Queues a check of a partition that holds transaction state.
     pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
-        self.survey(ctx, id);
+        self.add_to_survey(ctx, id);
         if self.contended.contains(&id) {
             // Its locks may have a new holder.
             self.schedule(ctx.now + STATUS_CHECK_DELAY);
         }
     }
 
-    fn survey(&mut self, ctx: &Context, id: PartitionId) {
+    fn add_to_survey(&mut self, ctx: &Context, id: PartitionId) {
         self.surveyed.insert(id);
         self.next_survey.get_or_insert(ctx.now + SURVEY_INTERVAL);
     }
@@ -195,12 +202,14 @@ impl TxRecovery {
         self.tracked.is_empty() && self.orphans.is_empty()
     }
 
+    /// Handles a coordinator's report that its transaction is still advancing, which postpones the abort.
     pub(crate) fn on_progress(&mut self, ctx: &Context, tx: &TxId) {
         for holder in self.tracked.values_mut().filter_map(|holders| holders.get_mut(tx)) {
             holder.progressed_at = ctx.now;
         }
     }
 
+    /// Checks the contended partitions, and the surveyed ones if the survey is due.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -227,7 +236,7 @@ impl TxRecovery {
             }
             if !holders.is_empty() {
                 self.tracked.insert(id, holders);
-                self.survey(ctx, id);
+                self.add_to_survey(ctx, id);
             }
         }
         if let Some(wait) = self.forgetting.run(ctx, replicas) {
@@ -353,8 +362,8 @@ impl TxRecovery {
         result: &OperationResult,
     ) {
         let Some(participants) = self.orphans.get_mut(&tx) else { return };
-        // There is no deadline. Without the decision, this participant's write intents would count as
-        // aborted.
+        // This is retried without a deadline. If the decision were dropped first, this participant's write intents would count
+        // as aborted.
         if !matches!(result, OperationResult::Answered(AttemptResult::Applied(_))) {
             return finish_orphan(ctx, gateway, tx, participant);
         }

@@ -1,11 +1,14 @@
-//! The check of this node's files that `kvnode verify` asks for. The driver reads them.
+//! Tracks the check of this node's data files for damage, which the operator's command `kvnode verify` asks for.
 //!
-//! The *driver* is the server around this sans-IO core. One *pass*, or scrub, checks the files once.
+//! This crate does no IO, so the server around it, the *driver*, reads the files. One such *pass* is also called a *scrub*.
+//! `kvnode verify` polls for the result, and each poll calls `demand`. The driver learns of a new pass from `poll_scrub`, and
+//! reports its end to `on_scrubbed`.
 
 use crate::context::Context;
 use messages::verify::DiskCheck;
 use ring::Time;
 
+/// The running pass and the last finished one.
 #[derive(Debug, Default)]
 pub(crate) struct DiskChecks {
     /// When the pass that is under way was asked for.
@@ -17,7 +20,8 @@ pub(crate) struct DiskChecks {
 }
 
 impl DiskChecks {
-    /// Asks for a pass unless one has begun since this time, and returns its progress.
+    /// Returns the result of a pass that began at or after `since`. If there is none yet, it asks for one, unless a pass is
+    /// still running. On a stalled disk the pass may never end, so the answer is then `Unchecked` instead of `Pending`.
     pub(super) fn demand(&mut self, ctx: &Context, since: Time) -> DiskCheck {
         if let Some((_, result)) = self.last.filter(|(began, _)| *began >= since) {
             return result;
@@ -28,10 +32,12 @@ impl DiskChecks {
         if ctx.is_disk_stalled() { DiskCheck::Unchecked } else { DiskCheck::Pending }
     }
 
+    /// Whether the driver has to start a pass now. It returns true once for each pass.
     pub(crate) fn poll_scrub(&mut self) -> bool {
         core::mem::take(&mut self.is_unsent)
     }
 
+    /// Records the result of the running pass.
     pub(crate) fn on_scrubbed(&mut self, has_damage: bool) {
         let result = if has_damage { DiskCheck::Damaged } else { DiskCheck::Intact };
         self.last = self.running.take().map(|began| (began, result));

@@ -1,11 +1,12 @@
-//! The order in which memory-only nodes give up when their time runs out, or when no other node has room.
+//! Decides when a stopping node without a disk (a *memory-only* node) may exit although it still has replicas.
 //!
-//! A stopping node *gives up* when it exits before it has handed all its replicas over. A memory-only node then announces its
-//! end, which makes it *proved dead*: the other members know that it will never vote again. The nodes take *turns* at this, in
-//! the order of their ids.
+//! A stopping node first hands its replicas over to other nodes. If its time runs out, or no other node has room, it *gives
+//! up*: it announces its end and exits. That makes it *proved dead*: the other members know that it will never vote again.
 //!
-//! A partition can drop a member that has announced its end, as long as fewer than a quorum have done so. The members of
-//! {A, B, C} therefore keep it alive at C if A gives up first, and B only after the partition has become {B, C}.
+//! A partition can remove such members only while they are fewer than a quorum. So nodes that stop together take *turns* at
+//! giving up, in the order of their ids. For example, A and B of the members {A, B, C} are stopping. If both gave up at once,
+//! the partition would be lost. Instead A gives up first, and B only after the partition has become {B, C}, which leaves it
+//! alive at C.
 
 use super::outlook::{Outlook, is_established, is_exit_safe, proposed_members};
 use crate::context::Context;
@@ -18,18 +19,19 @@ use ring::members::Vote;
 /// The last part of `stop_timeout`, in which the nodes take their turns. It is at most a quarter of that time.
 const TURNS_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The time after its stop signal from which a node takes its turn, even though its handover could go on.
+/// How long after its stop signal a node begins to wait for its turn to give up, even though its handover could go on.
 pub(super) fn start_after_signal(ctx: &Context) -> Duration {
     ctx.config.stop_timeout - TURNS_TIME_MAX.min(ctx.config.stop_timeout / 4)
 }
 
-/// Whether every partition would keep its quorum if this node gave up now.
+/// Whether this node may give up now: no partition needs it to wait, and each would keep a quorum. `outlook` says which of the
+/// other members stay in the ring.
 pub(super) fn is_own_turn(ctx: &Context, replicas: &Replicas, outlook: &Outlook) -> bool {
     !replicas.iter().any(|p| awaits_turn(ctx, outlook, p)) && is_exit_safe(ctx, replicas)
 }
 
-/// Whether a partition first has to drop a member that is proved dead, or a leaving one with a lower id, or to finish a change
-/// of its members.
+/// Whether this node has to wait for the partition `p`. That is so if `p` first has to remove a member that is proved dead, or
+/// a leaving one with a lower id, or to finish a change of its members.
 fn awaits_turn(ctx: &Context, outlook: &Outlook, p: &Partition) -> bool {
     let goes_first = |n: &NodeRef| {
         let member = ctx.member(n.id);

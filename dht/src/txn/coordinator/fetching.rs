@@ -1,4 +1,7 @@
-//! One round of reads, within the memory that the call was granted.
+//! Reads a set of keys for a transaction's coordinator, without using more memory for values than it has reserved.
+//!
+//! A *call* is one request of a transaction, and its *steps* are the operations in it. The coordinator starts a *round* of
+//! reads with `read`, passes each result to `on_fetch_result`, and gets all keys at once in `on_fetched`.
 //!
 //! The size of a value is not known before it is read. So the first read of each key has a small limit, and a leader
 //! reports only the size of a larger value. Those values are read again once the memory for all of them is reserved.
@@ -28,6 +31,7 @@ struct Read {
     key: Key,
     /// The largest value to send. It is zero if the version is enough.
     value_bytes_max: usize,
+    /// Whether a leader has already answered with the value's size instead of the value.
     was_omitted: bool,
 }
 
@@ -40,7 +44,8 @@ pub(super) struct Fetch {
     in_flight: usize,
     /// The indexes of the reads whose values were too large.
     omitted: Vec<usize>,
-    /// The size of the values that exceed the first limit, and how much of that is reserved.
+    /// The sum of the limits of all repeated reads, and how much of that sum has been requested with
+    /// `CoordinatorOutput::Reserve`.
     large_bytes: usize,
     reserved_bytes: usize,
     fetched: Fetched,
@@ -48,6 +53,7 @@ pub(super) struct Fetch {
 }
 
 impl Fetch {
+    /// Keeps the result of a read, prepares its repetition, or fails the round.
     fn record(&mut self, index: usize, result: OperationResult) {
         if let OperationResult::Answered(AttemptResult::ValueOmitted { version, size_bytes, .. }) = result {
             let needs_value = self.reads[index].value_bytes_max > 0;
@@ -90,7 +96,8 @@ impl Fetch {
 impl Coordinator {
     /// Starts a round of reads.
     pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
-        // Only the steps need values, and `results` is set once they are executed. A second read only compares versions.
+        // Only the steps need values, and `results` is set once they are executed. The stages `Rereading` and `Validating` only
+        // check that keys are unchanged, for which their versions are enough.
         let needs_values = self.results.is_none()
             && !keys.is_empty()
             && stage != Stage::Rereading
@@ -102,6 +109,7 @@ impl Coordinator {
                 wants_value.entry(&step.key).or_insert_with(|| !step.needs_only_version());
             }
         }
+        // The limit of a first read: a fixed amount for each key, and an equal share of an allowance for the whole call.
         let limit_bytes = STEP_VALUE_BYTES + CALL_VALUE_BYTES / wants_value.len().max(1);
         let read = |key| {
             let value_bytes_max = if wants_value.get(&key) == Some(&true) { limit_bytes } else { 0 };
@@ -117,11 +125,12 @@ impl Coordinator {
         self.continue_fetch();
     }
 
+    /// Handles the result of the read with this index in `Fetch::reads`.
     pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
         let Some(fetch) = &mut self.fetch else { return };
-        // The client's log keeps the position of each partition's read, its *read point*. That shows a partition whether it may
-        // have forgotten the commit's id, provided that it precedes every copy of the commit. So the commit's own reads give
-        // none.
+        // The client keeps the log position at which it has read in each partition, the *read point*. If it later repeats its
+        // commit, a partition can tell from that position whether it may have forgotten the commit's id. This works only if the
+        // position precedes every copy of the commit, so a read of the committing call itself is not recorded.
         if let OperationResult::Answered(
             AttemptResult::TxRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
         ) = result
@@ -131,8 +140,9 @@ impl Coordinator {
             self.log.trailer.read_points.insert(partition, point);
         }
         fetch.in_flight -= 1;
-        // The read has waited too long for a key that it reserves. The client gets its place in the queue, to continue from
-        // there (`txn::reservations`).
+        // A transaction that is retried after a conflict has a `turn`, with which it queues for its keys by age
+        // (`txn::reservations`). This read has waited in that queue for too long. The client gets its place, so that it can
+        // continue from there.
         if let Some(turn) = self.call.turn
             && result == OperationResult::Rejected(Rejection::Locked)
         {

@@ -1,9 +1,14 @@
 //! Answers a commit that its client has sent before, or that a proxy may have sent more than once.
 //!
-//! Each copy of the request is a *sending*, and the client may *declare* one as a repetition. The *decision partition* records
-//! the ids of commits, and forgets them after a minute or two. To *fence* an id is to log an entry that makes the partition
-//! refuse later sendings. A *read point* is the log position at which an earlier call has read, and is kept in the client's log
-//! of the transaction. To *deny* a commit is to report that it was not applied.
+//! A transaction is a series of *calls*, each with some operations, its *steps*. The last call commits. Between calls, the
+//! client keeps the *transaction log* (`TxLog`) of what it has read and written. A key that a step names and that log lacks is
+//! a *new key*. The log also has a *read point* for each partition: the position in that partition's replicated log at which an
+//! earlier call has read.
+//!
+//! Each copy of the commit request is a *sending*, and the client may *declare* one as a repetition. One written key's
+//! partition, the *decision partition*, records the commit's id, and forgets it after a minute or two. To *deny* a commit is to
+//! report that it was not applied, which must be true of all sendings. To *fence* an id is to log an entry that makes the
+//! partition refuse later sendings.
 //!
 //! For example, a client has read at position 100 of the decision partition's log, and has lost the reply to
 //! its commit X. It declares a repetition, which finds that a key has changed. The coordinator fences X:
@@ -16,10 +21,11 @@
 //!
 //! Invariants for a commit that is declared as a repetition:
 //! 1. It runs again only if a second application is impossible, however late it comes.
-//! 2. It is reported as not applied only after its id is fenced, and with proof that the id was not forgotten: from
-//!    the log's read point, or without one from a key that the commit would have changed.
+//! 2. It is denied only after its id is fenced, and with proof that the id was not forgotten. The proof is the read point, or
+//!    without one a key that the commit would have written and that is still unchanged.
 //!
-//! Any other commit with an id is denied through an [`Inquiry`], which is right for as long as the id is kept.
+//! Any other commit with an id is denied only after an [`Inquiry`] has asked the decision partition for that id. The answer is
+//! reliable for as long as the partition keeps ids.
 
 use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied};
 use crate::gateway::GatewayOp;
@@ -32,14 +38,14 @@ use std::collections::BTreeSet;
 use store::transaction::commit_id::ReadPoint;
 use store::{Action, CommandResult, CommitId, Key, ObservedState};
 
-/// What the reason for which a commit has failed says about other sendings of the same request.
+/// What the failure of this sending implies for the other sendings of the same request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OtherSendings {
     /// None can commit any more, and the decision partition has just found no record of the id.
     NotApplied,
-    /// None can commit any more.
+    /// None can commit any more, but one may have committed already.
     MayHaveCommitted,
-    /// The reason may end, so one that is still on its way could commit.
+    /// The cause of the failure, such as full memory, may pass, so a delayed sending could still commit.
     MayStillCommit,
 }
 
@@ -59,7 +65,8 @@ impl Coordinator {
         }
         let mut results = self.results.take().unwrap_or_default();
         if request.has_new_keys() {
-            // Another sending may have read other values of the keys outside the log.
+            // If another sending has committed, it may have read other values of the new keys, so these results are not its
+            // own.
             results = Vec::new();
         }
         let question = if sendings == OtherSendings::MayStillCommit {
@@ -88,7 +95,7 @@ impl Coordinator {
         self.call.request.log.trailer.read_points.get(&partition).copied()
     }
 
-    /// Whether a repetition may run like a first sending, because it would fail if that had been applied.
+    /// Whether a repetition may run like a first sending, because it would fail if an earlier sending had been applied.
     ///
     /// This holds if it overwrites a version that it has read, since a version never recurs. A key that it
     /// creates is no proof, since that can be deleted again. With read points, the partition itself can tell.
@@ -107,15 +114,16 @@ impl Coordinator {
         let request = &self.call.request;
         let writes: BTreeSet<&Key> = request.possible_writes().collect();
         let first_written = self.log.written_keys().next();
-        // This repeats the choice of `plan`. With keys outside the client's log, that chooses before the steps are executed.
-        // Otherwise it chooses afterwards, which is when `results` is set.
+        // This repeats how the module `plan` chooses the decision partition. With new keys, it chooses before the steps are
+        // executed. Otherwise it chooses afterwards, which is when `results` is set.
         let keys: Vec<&Key> = if request.has_new_keys() {
             self.deciding_key(|| writes.iter().copied()).into_iter().collect()
         } else if self.results.is_some() {
             first_written.into_iter().collect()
         } else {
-            // A value that the log omits has changed, so it is unknown which of the steps have written. The
-            // first written key decides, which is at the latest the first one that the log already writes.
+            // The steps could not be executed, because a value that the transaction log omits has changed. So it is unknown
+            // which of them an earlier sending has written. The lowest written key decides, so any possible write up to the
+            // lowest one in the transaction log may have been that key.
             writes.into_iter().take_while(|key| first_written.is_none_or(|first| *key <= first)).collect()
         };
         keys.into_iter().map(|key| self.partition(key)).collect()
@@ -131,6 +139,7 @@ impl Coordinator {
         self.submit(Stage::Resolving, self.possible_deciders().into_iter().map(fence).collect());
     }
 
+    /// Handles the answers to the fences of `resolve`, as in the table at the top.
     pub(super) fn on_resolved(&mut self, round: &Round) -> Result<(), Failure> {
         let any_is = |answer: CommandResult| round.iter().any(|(_, result)| applied(result) == Some(&answer));
         if any_is(CommandResult::Committed) {
@@ -148,6 +157,8 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Handles the reads of the written keys that `on_resolved` has started. One unchanged key proves that no sending has
+    /// committed.
     pub(super) fn on_reread(&mut self, reads: Result<Fetched, Failure>) -> Result<(), Failure> {
         let reads = reads.map_err(|_| Failure::Unknown { waited: Duration::ZERO })?;
         let is_unchanged = |(key, now): &(Key, KeyState)| {
@@ -160,7 +171,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Reports the commit of an earlier sending. Results that rest on this call's own reads are not that commit's.
+    /// Reports that an earlier sending has committed. With new keys, the steps' results are left out, because that sending may
+    /// have read other values.
     pub(super) fn on_committed_earlier(&mut self) {
         if self.call.request.has_new_keys() {
             self.results = None;
