@@ -399,7 +399,7 @@ pub enum Message {
         /// Echoed in the reply.
         survey: u64,
     },
-    /// Replies to a `RecoverySurvey`. A reply may span several messages.
+    /// Replies to a `RecoverySurvey`. Only the previous release splits a reply into several messages.
     RecoverySurveyReply {
         /// The id of the survey.
         survey: u64,

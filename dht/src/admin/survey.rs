@@ -14,10 +14,7 @@ use paxos::Membership;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most replica summaries in one message.
-const SUMMARIES_PER_MESSAGE: usize = 512;
-
-/// One message of a member's reply.
+/// A member's reply, or a part of it if the member runs the previous release.
 #[derive(Debug)]
 pub(crate) struct SurveyReply {
     pub(crate) from: NodeRef,
@@ -91,7 +88,9 @@ impl Survey {
     }
 }
 
-/// Replies to a survey with a summary of each local replica, in messages of bounded size.
+/// Replies to a survey with a summary of each local replica.
+///
+/// The reply is one message. If a part of it could be lost, the asking node would conclude that those replicas do not exist.
 pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey: u64) {
     let summarize = |p: &Partition| ReplicaSummary {
         partition: p.id,
@@ -99,13 +98,6 @@ pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey
         recency: p.log.recency(),
         keys: ring::to_u64(p.records.len()),
     };
-    let all: Vec<ReplicaSummary> = replicas.iter().map(summarize).collect();
-    let mut chunks = all.chunks(SUMMARIES_PER_MESSAGE).peekable();
-    if chunks.peek().is_none() {
-        return ctx.send(to, Message::RecoverySurveyReply { survey, summaries: Vec::new(), is_last: true });
-    }
-    while let Some(chunk) = chunks.next() {
-        let is_last = chunks.peek().is_none();
-        ctx.send(to, Message::RecoverySurveyReply { survey, summaries: chunk.to_vec(), is_last });
-    }
+    let summaries = replicas.iter().map(summarize).collect();
+    ctx.send(to, Message::RecoverySurveyReply { survey, summaries, is_last: true });
 }

@@ -67,6 +67,20 @@ fn salvage_counts_collection_keys() {
     }
 }
 
+#[test]
+#[ignore = "slow, but in the gate"]
+fn salvage_knows_that_it_has_missed_some_replicas_of_a_node() {
+    let mut h = Hosts::with(1, dht::Config { partitions: 520, ..dht::Config::default() }).formed(2);
+    h.hold(&[2], &[1], |message| {
+        matches!(message, Message::RecoverySurveyReply { summaries, .. }
+            if summaries.iter().any(|summary| summary.partition.index() == 0))
+    });
+    let Reply::Recovered(report) = h.call(1, Request::ForceRecovery { is_dry_run: true }) else {
+        panic!("no report")
+    };
+    assert_eq!(report.unresponsive, 1);
+}
+
 /// `FormerRing` keeps a restarted first node from bootstrapping a second ring beside the data.
 #[test]
 fn a_leaving_node_with_only_a_collection_or_a_lease_says_that_its_ring_has_data() {
