@@ -1,11 +1,13 @@
-//! All collections of one partition.
+//! The collections of one partition by name: creates and drops them, and keeps the totals of their keys and memory.
 //!
 //! A *collection* is a named key space with revisions and leases, as in etcd. A *staged copy* is the hidden collection into
 //! which a restore loads its keys. The *ring's own collection* is a hidden one with the cluster's users and settings. A
 //! collection is *unsettled* while it has tombstones left to store or history left to free.
 //!
-//! A collection without keys, leases, history or quota is *dropped*. New collections start at the highest revision of any dropped
-//! one. Before the first drop, they start at the ring's *first version*, above which all its versions lie (`first_version`).
+//! A collection is created by its first write, and is *dropped* when it has no keys, leases, history or quota. New collections
+//! start at the highest revision of any dropped one. For example, if `a` is dropped at revision 40, a collection that is created
+//! later continues from 40, whatever its name. Before the first drop, they start at the *first version*, with which the whole
+//! cluster (the *ring*) was created, and above which all its versions lie (`first_version`).
 //!
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
@@ -37,6 +39,7 @@ pub(crate) fn is_of_clients(name: &Key) -> bool {
     !name.is_reserved() && !name.is_ring_collection()
 }
 
+/// A new collection at `revision`. `is_first_version` is `Collections::is_at_first_version`.
 fn empty_collection(revision: Index, is_first_version: bool) -> Collection {
     let mut collection = Collection::new(revision);
     if is_first_version {
@@ -102,7 +105,7 @@ pub struct Collections {
 impl Collections {
     /// The collection with this name, or an empty one if it does not exist.
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
-        // Revision 1 has no events that could be lost: see `Command::KeepFirstRevision`.
+        // A drop at revision 1 comes from an edit that left a new collection empty. No event was lost, so reads ignore that drop.
         let revision = if self.dropped == 1 { 0 } else { self.dropped };
         let empty = || Cow::Owned(empty_collection(revision, self.is_at_first_version));
         self.all.get(name).map_or_else(empty, Cow::Borrowed)
@@ -125,7 +128,7 @@ impl Collections {
         }
     }
 
-    /// Where new collections start, as a snapshot has it.
+    /// Encodes `dropped` and `is_at_first_version` as one number, for a snapshot.
     pub(crate) fn encoded_start(&self) -> Index {
         if self.is_at_first_version { self.dropped | FIRST_VERSION_MARK } else { self.dropped }
     }
@@ -141,14 +144,15 @@ impl Collections {
         if self.all.contains_key(name) { None } else { Some(self.dropped) }
     }
 
-    /// Applies `Command::KeepFirstRevision`.
+    /// Applies `Command::KeepFirstRevision`: forgets a drop at revision 1, so that new collections start without a compacted
+    /// revision.
     pub(crate) fn keep_first_revision(&mut self) {
         if self.dropped == 1 {
             self.dropped = 0;
         }
     }
 
-    /// Whether this restore of a collection has a staged copy.
+    /// Whether a collection has a staged copy that belongs to `restore`. The copy's revision identifies its restore.
     pub fn is_staged(&self, name: &Key, restore: Index) -> bool {
         self.all.get(&staged_name(name)).is_some_and(|staged| staged.revision() == restore)
     }
@@ -176,7 +180,7 @@ impl Collections {
         former
     }
 
-    /// All collections, by name.
+    /// All collections except the staged copies, by name.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, &Collection)> {
         self.all.iter().take_while(|(name, _)| !name.is_reserved())
     }
@@ -191,7 +195,7 @@ impl Collections {
         self.all.range(first.clone()..).filter(|(name, _)| is_of_clients(name))
     }
 
-    /// The value of [`LAYOUT_KEY`] in the ring's own collection.
+    /// The ring's layout, the settings for placing replicas, as it is stored under [`LAYOUT_KEY`] in the ring's own collection.
     pub fn layout_record(&self) -> Option<Value> {
         let own = self.all.get(&Key::new(RING_COLLECTION))?;
         let range = RangeQuery::of(KeyRange::one(Key::new(LAYOUT_KEY)));
@@ -292,7 +296,8 @@ impl Collections {
         removed
     }
 
-    /// Applies a log entry to a collection. Also returns the collection, if it existed and nothing is left of it.
+    /// Applies a log entry to a collection, which is created if necessary. Also returns the collection if the entry has dropped
+    /// it. `observer` learns of each change, for the backups and snapshots in progress.
     pub(crate) fn change<T>(
         &mut self,
         name: &Key,

@@ -1,9 +1,14 @@
 //! Snapshots of a partition, sent in chunks while writes continue.
 //!
-//! A snapshot copies a replica to another node. Its *metadata* is all state other than keys and values, such as sessions, locks
-//! and leases. Large metadata is sent in *parts*, and a *round* of parts carries what has changed since the round before
-//! (`snapshot_metadata`). A *deferred* deletion is a large one that has taken effect, but whose tombstones are not all stored
-//! yet.
+//! A snapshot copies a replica to another node, or to disk. The sender calls `next_chunk` until a chunk `is_last`, and
+//! `IncomingSnapshot` rebuilds the replica from the chunks. They carry, in this order:
+//!
+//! 1. The *plain keys*, each of which has one record.
+//! 2. The keys of *collections*, which are etcd-like key spaces. Each has a *history*: the list of its versions.
+//! 3. The *metadata*, which is all other state: the *events* (changes that are kept for watchers), leases, sessions and locks.
+//!
+//! Large metadata is sent in *parts*, and a *round* of parts carries what has changed since the round before
+//! (`snapshot_metadata`).
 //!
 //! The sender iterates over the keys in order. If a key changes after it was sent, the sender sends it again
 //! in the same stream. The metadata follows the keys, and the snapshot equals the sender's state at the
@@ -46,8 +51,8 @@ use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// In the first round, the last chunk may carry only an eighth of the limit on metadata: the limit divided by 2 to this power.
-/// The allowance doubles with each round, so that a snapshot ends although the metadata keeps changing.
+/// A round can end the snapshot only if it fits an allowance. That starts at an eighth of the limit on metadata, and doubles in
+/// each of this many rounds up to the full limit, so that a snapshot ends although the metadata keeps changing.
 const ROUNDS_TO_LIMIT: u32 = 3;
 /// The most bytes that a record encodes to, without its key and value.
 const RECORD_FIELDS_BYTES: usize = 24;
@@ -148,7 +153,8 @@ impl Records {
         let has_all_keys = self.add_changed(&mut out, &mut chunk, &mut budget)
             && self.add_keys(&mut out, &mut chunk, &mut budget)
             && self.add_collections(&mut out, &mut chunk, &mut budget);
-        // A snapshot carries only stored versions, so it cannot end while a deletion is deferred.
+        // A large deletion takes effect at once, but stores its tombstones over time. A snapshot carries only stored versions,
+        // so it cannot end before that is done.
         let awaits_tombstones = has_all_keys && self.collections.is_deleting();
         let metadata = if has_all_keys && !awaits_tombstones {
             Some(self.next_leases_and_metadata(&mut out, &mut budget))
@@ -161,7 +167,7 @@ impl Records {
             self.outgoing.push(out);
         }
         if awaits_tombstones {
-            // Storing them marks their keys for the next chunk.
+            // Store some more of the tombstones now. That marks their keys as changed, so the next chunk has them.
             let mut steps = IMMEDIATE_KEYS_MAX;
             self.for_each_unsettled(|collection, observer| {
                 collection.continue_deletions(&mut steps, observer)
@@ -170,7 +176,7 @@ impl Records {
         Some(chunk)
     }
 
-    /// The size of the events that were added to an outgoing snapshot's remainder since the last call.
+    /// The size of the events that were recorded since the last call, and which this snapshot therefore has to send too.
     pub fn take_new_event_bytes(&mut self, id: u64) -> usize {
         let Some(out) = self.outgoing.iter_mut().find(|out| out.id == id) else { return 0 };
         out.events.take_new_bytes(&self.history)
@@ -208,7 +214,8 @@ impl Records {
         if has_more_keys { None } else { Some(bytes) }
     }
 
-    /// Announces a large collection, so that the receiver knows which of the versions that follow have events.
+    /// A part with the revision and the compaction revision of the large collection whose keys this chunk ends in. The receiver
+    /// needs them ahead of the metadata, to know which of the versions that follow have events for watchers.
     fn announcement(&self, out: &mut OutgoingSnapshot, chunk: &SnapshotChunk) -> Option<Part> {
         let name = &chunk.histories.last()?.collection;
         let collection = self.collections.all.get(name)?;
@@ -282,14 +289,14 @@ impl Records {
         let lists_leases = out.leases.is_none();
         let mut whole = self.whole_metadata(lists_leases);
         whole.truncate_results(out.metadata_bytes_max);
-        // Only metadata of which no round was sent can travel whole. That form also has to list the leases itself, and
-        // cannot encode the state of later feature levels.
+        // `Form::Whole` is possible only before the first round. It must include the leases, and it cannot encode the state that
+        // later releases have added (`needs_parts`).
         if rounds == 0 && whole.size_bytes() <= last_bytes_max && lists_leases && !whole.needs_parts() {
             return Form::Whole(Box::new(whole));
         }
         if rounds > ROUNDS_TO_LIMIT {
-            // The rounds have not converged even at the full limit. Cached results that change faster than they can be sent
-            // are truncated, which makes the next difference small.
+            // The rounds have not converged even at the full limit. The results that sessions cache for retries may change faster
+            // than they can be sent, so they are truncated, which makes the next difference small.
             whole.truncate_results(SMALL_RESULT_BYTES);
         }
         match out.parts.begin_round(whole, last_bytes_max) {
@@ -376,6 +383,7 @@ impl Records {
         out.changed.is_empty()
     }
 
+    /// A copy of the current metadata. The events themselves are not in it, because they are sent separately.
     fn whole_metadata(&self, with_leases: bool) -> Whole {
         Whole {
             sessions: self.sessions.iter().map(|(id, session)| (id, session.clone())).collect(),

@@ -1,10 +1,13 @@
-//! What the condition of a write to one key means in a collection. The client and the server both build their transactions from it.
+//! Translates the condition of a single-key write, such as "only if absent", for a key in a collection (an etcd-like key space).
+//!
+//! Such a write runs as a transaction that compares the revision at which the key was last modified. The client and the server
+//! both build that transaction, and explain its failure, with these functions.
 
 use crate::change::{ChangeRefusal, Condition};
 
 /// The revision that must have last modified the key, if there is a condition.
 ///
-/// A missing key has revision 0. So version 0 means "absent" here, whereas it holds for no plain key.
+/// A missing key has revision 0, so `Version(0)` means "absent" here. Outside collections, a missing key fails every `Version`.
 pub fn expected_revision(condition: Condition) -> Option<u64> {
     match condition {
         Condition::Always => None,

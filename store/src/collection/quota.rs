@@ -1,7 +1,7 @@
-//! The quotas of a collection, and the check of its quota in keys.
+//! The limits on the bytes and on the number of keys in a collection (an etcd-like key space), and the check of the latter.
 //!
-//! The leader checks the quota in bytes before it proposes a write, and so admits the write that crosses it. The quota in keys is
-//! checked when the entry is applied, which makes it exact.
+//! The leader checks the quota in bytes elsewhere, against the size before a write, and so admits the write that crosses it. The
+//! quota in keys is checked here when the log entry is applied, which makes it exact.
 //!
 //! Invariants:
 //! 1. No transaction raises the number of keys above the quota. Only a restore, or a lower quota, leaves more keys than that.
@@ -24,7 +24,7 @@ pub struct CollectionQuota {
     pub keys: Option<u64>,
 }
 
-/// Without a quota in keys, the encoding is frozen as that of an `Option` of the bytes.
+/// The stored form. Its first two variants encode like an `Option<u64>`, which is how older releases stored the quota in bytes.
 #[derive(Serialize, Deserialize)]
 enum EncodedQuota {
     None,
@@ -81,7 +81,8 @@ impl Collection {
         self.quota
     }
 
-    /// Checks that a transaction, whose updates have been computed, keeps the quota in keys.
+    /// Checks that a transaction keeps the quota in keys. `plan` has the operations of the branches that it takes. `updates`
+    /// has the computed result of each `Op::Update` (a read-modify-write) among them, in order.
     pub(super) fn check_key_quota(
         &self,
         plan: &TxnPlan<'_>,

@@ -1,7 +1,8 @@
-//! The locks that an action needs.
+//! Tells the keys, locks and transaction of an `Action`, which is a write that a partition logs.
 //!
-//! These are the locks that transactions take on plain keys during a commit (`crate::transaction`). A *conclusion* is the
-//! action that commits a transaction: `Conclude` or `ConcludeOnce`.
+//! The locks are those that transactions take on plain keys, the keys outside collections, in a two-phase commit
+//! (`crate::transaction`). `Prepare` locks a partition's keys, and a *conclusion*, `Conclude` or `ConcludeOnce`, commits.
+//! `Lock` and `Commit` are older actions, whose locks are all exclusive.
 
 use super::Action;
 use crate::key::Key;
@@ -22,7 +23,7 @@ impl Action {
         }
     }
 
-    /// Raises its [`Accesses::clock_us`], if it has one.
+    /// Raises its [`Accesses::clock_us`], if it has one. That is a time of the logical clock which orders transactions by age.
     pub fn raise_clock(&mut self, clock_us: u64) {
         if let Action::Conclude(conclusion) = self {
             conclusion.accesses.clock_us = conclusion.accesses.clock_us.max(clock_us);

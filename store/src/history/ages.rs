@@ -1,7 +1,11 @@
-//! The ages of a partition's events. Log entries have no time, so each replica notes when it has applied them.
+//! Estimates the ages of a partition's *events*, the changes that it keeps for watchers, so that they can be discarded after
+//! their retention time. Log entries have no time, so each replica notes when it has applied them.
 //!
 //! Followers do so too, which keeps the ages through a change of leaders. The events that a replica got from its disk or from a
 //! snapshot count as new.
+//!
+//! Only a few *samples* are kept, and an entry gets the time of the first sample that covers it. For example, with the samples
+//! (10 s, entry 5) and (30 s, entry 9), the entries 6 to 9 count as applied at 30 s, even if entry 6 was applied at 11 s.
 //!
 //! Invariant: an age is never too high, so no event is discarded before its time.
 
@@ -58,6 +62,7 @@ impl EventAges {
             let age_us = (now.since(next_time) + RESOLUTION).as_micros();
             (lost_us << FRACTION_BITS) / age_us
         };
+        // The loss is computed from both neighbours, so the first and the last sample always stay.
         if let Some(place) = (1..self.samples.len() - 1).min_by_key(lost_fraction) {
             self.samples.remove(place);
         }

@@ -1,4 +1,8 @@
-//! A few consecutive entries of a packed map.
+//! A leaf of `PackedMap`, an ordered map that is built to take little memory. The map's tree finds the leaf, and the leaf stores
+//! a few consecutive entries.
+//!
+//! An *entry* is a key with one or more *versions*. A version has fixed-size fields `F`, such as a revision, and a value unless
+//! it is a deletion. `Stored` is a borrowed view of an entry, and a `position` is the index of an entry in its leaf.
 //!
 //! Each key has a *slot*. A small value is *packed* into the leaf's one buffer of bytes, and a large one is *shared*: it keeps
 //! its own reference-counted allocation. In this leaf, `b` was written before `a`, and `c` has a large value:
@@ -31,9 +35,11 @@ const SEARCH_STEP: usize = 8;
 pub(crate) const PACKED_BYTES_MAX: usize = 512;
 /// The memory of a long key beyond its bytes: the unused part of its slot, two reference counts and the allocator's rounding.
 const LONG_KEY_BYTES: usize = 40;
-/// The most that an entry counts beyond its slot, key and value. No entry then counts more than in 0.4, so what fitted still fits.
+/// The most memory that is counted for an entry beyond its slot, key and value. With this cap, no entry counts more than in
+/// release 0.4, so data that fitted a node's memory limit then still fits.
 const EXTRA_BYTES_MAX: usize = 60;
-/// The most that rounding counts for one block. The pages at the end of a large block are never touched, so they take no memory.
+/// The most that is counted for the allocator's rounding of one block. The pages at the end of a large block are never touched,
+/// so they take no memory.
 const ROUNDING_BYTES_MAX: usize = 8 << 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -95,7 +101,7 @@ impl LiveMemory {
 }
 
 impl<F: Copy + Default> Leaf<F> {
-    /// Appends some entries of `source`, which loses their newer versions.
+    /// Appends the entries of `source` at `positions`. Their oldest versions are copied, and their newer ones are moved.
     pub(super) fn append(&mut self, source: &mut Leaf<F>, positions: Range<usize>) {
         let sizes =
             positions.clone().filter_map(|position| Some(source.entry(position).value?.as_bytes().len()));
@@ -182,7 +188,8 @@ impl<F: Copy + Default> Leaf<F> {
         self.set_newer(position, newer);
     }
 
-    /// Replaces all versions of a key. The slot takes the writer's copy of the key, whose bytes a TTL and its timer share.
+    /// Replaces all versions of a key. The slot takes the caller's copy of the key, so that a long key shares one allocation with
+    /// the copies in its TTL and its timer.
     pub(super) fn replace(&mut self, position: usize, key: &Key, version: Version<F>) {
         self.slots[position].key = key.clone();
         self.set_oldest(position, version);
@@ -257,8 +264,10 @@ impl<F: Copy + Default> Leaf<F> {
         self.shrink();
     }
 
-    /// See `Tree::defragment`. A key may have any number of versions, so only the oldest and the newest are moved.
-    /// Compaction frees the others.
+    /// Lets `heap` move the allocations of the entries from `from` on, to reduce fragmentation. Returns the key at which to
+    /// continue if `heap` ends the step early.
+    ///
+    /// A key may have any number of versions, so only the oldest and the newest are moved. Compaction frees the others.
     pub(super) fn defragment(&mut self, from: &Key, heap: &mut dyn Heap) -> Option<Key> {
         move_buffer(&mut self.slots, heap);
         move_buffer(&mut self.packed, heap);
@@ -293,7 +302,7 @@ impl<F: Copy + Default> Leaf<F> {
         if len < ENTRIES_MAX {
             return None;
         }
-        // The lower part gets between a quarter and three quarters. The core has no randomness, so a key decides.
+        // The lower part gets between a quarter and three quarters. This crate has no random numbers, so a key's hash decides.
         let lower_len = len / 4 + scramble(&self.slots[ENTRIES_MAX - 1].key) % (len / 2);
         let mut whole = core::mem::take(self);
         let mut upper = Leaf::default();

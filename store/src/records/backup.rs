@@ -1,8 +1,12 @@
-//! Backups: a copy-on-write view of a partition at one log index.
+//! Lets a backup read a partition as it was at one log index, through a copy-on-write view that is called a *pin*.
 //!
-//! That view is a *pin*. A backup pins all partitions at one instant, and tries again in a later *round* if that fails. A
-//! *link* is one backup of a chain: a full base, or a delta (`backup::delta`). A transaction stores its write in a key's lock
-//! before it commits, so a reader *resolves* each pinned lock by saying whether its transaction had committed.
+//! The replica calls `pin`, then `pinned_page` for each page, and then `unpin`. A backup pins all partitions at one instant, its
+//! *cut*, and tries again in a later *round* if that fails. A *link* is one backup of a chain: a full base, or an incremental
+//! *delta* (`backup::delta`). A transaction stores its write in a key's lock before it commits, so a reader *resolves* each
+//! pinned lock by saying whether its transaction had committed.
+//!
+//! A backup's *entries* are the *plain keys*, which are outside collections, and the keys (*items*), leases and quotas of the
+//! collections. A *position* names one entry, and pages are in the order of positions.
 //!
 //! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its former state, so the
 //! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
@@ -45,13 +49,16 @@ pub(crate) struct Pin {
     /// Whether a backup reads this pin. Otherwise a client's snapshot reads it, and it covers only plain keys (`backup::cut`).
     is_of_backup: bool,
     summary: PinSummary,
+    /// The locks that held a transaction's write when the pin was made.
     locks: BTreeMap<Key, Lock>,
     /// The pinned state of the quotas, the locked keys, and the keys and leases that have changed. `None` means absent.
     saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
-    /// For a saved key and its version, the earlier version that had started its TTL.
+    /// For a saved key and its version, the earlier version that had started its TTL. The backup needs that to find the TTL's
+    /// age.
     ttl_starts: BTreeMap<(Key, Index), Index>,
     /// The collections that were replaced as a whole, as they were then.
     kept: BTreeMap<Key, Arc<Collection>>,
+    /// Approximate memory of all that the pin has saved or kept.
     saved_bytes: usize,
     /// Set if the backup is a link of a chain.
     link: Option<Box<LinkPin>>,
@@ -97,7 +104,7 @@ impl Pin {
         revision: Index,
         before: Option<VersionRef<'_>>,
     ) {
-        // A deferred deletion may store a tombstone from before the pin, which is part of the pinned state.
+        // A large deletion stores its tombstones over time. If it took effect before the pin, it is part of the pinned state.
         if self.follows(name) && revision > self.summary.version_max {
             let (position, entry) = item_entry(name, key, before.map(|version| version.item(key)));
             self.save(position, entry);
@@ -119,7 +126,8 @@ impl Pin {
         }
     }
 
-    /// A delta has to visit a collection even if nothing is left of it.
+    /// Keeps a collection that is dropped because it has become empty. Only a link needs it: a delta has to visit even an empty
+    /// one.
     pub(super) fn keep_dropped_collection(&mut self, name: &Key, former: &Arc<Collection>) {
         if self.link.is_some() {
             self.keep_collection(name, former);
@@ -238,7 +246,8 @@ impl Records {
         self.pins.iter().filter(|pin| pin.is_of_backup).map(|pin| (pin.id.backup, pin.saved_bytes))
     }
 
-    /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`.
+    /// About `bytes_max` of the entries after a position, or `None` if there is no such pin at `index`. `committed` lists the
+    /// transactions with pinned locks that had committed (invariant 2).
     pub fn pinned_page(
         &self,
         (id, index): (PinId, Index),

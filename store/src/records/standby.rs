@@ -1,4 +1,5 @@
-//! A standby's partition: it is closed to clients, and moves from one saved point of its source to the next.
+//! Applies the logged steps (`StandbyStep`) by which a standby's partition moves from one backup to the next, and is finally
+//! opened.
 //!
 //! A *standby* is a ring that applies the backups of another ring, its *source*, until a *promotion* opens it to clients. A
 //! *stage* is one numbered attempt to reach the next backup: `Begin` starts it, `Stage` collects its changes, and `Apply`
@@ -17,6 +18,10 @@
 //! | 2 | the last `Apply` | 2 | `Committed` | the second backup |
 //!
 //! The changes of a stage wait in a collection under a reserved name, so snapshots, digests and the memory limit cover them.
+//!
+//! Throughout, `version` is the version that the log entry being applied gives to its writes: its index plus an offset. A stage
+//! raises that offset, so that the partition's versions stay above those in the backup. A *forced recovery* restarts the log of
+//! a partition that has lost its quorum, and may lose entries.
 //!
 //! Invariants:
 //! 1. From a stage's `Begin` until its first `Apply`, the data is exactly the point that the state names.
@@ -42,7 +47,8 @@ use crate::restore::{RESTORED_VERSION_MAX, RestoreState, stage_id};
 use crate::standby::{StagePhase, StagedChange, StandbyState, StandbyStep};
 use crate::value::Value;
 
-/// One `Apply` ends after so many changes or bytes. Both limits are part of its effect. Unit tests get beyond the first with few keys.
+/// One `Apply` ends after so many changes or bytes. All replicas must use the same limits, because they decide the entry's
+/// effect. The count is lower in unit tests, which then need several slices for few keys.
 const SLICE_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 const SLICE_BYTES_MAX: usize = 1 << 20;
 /// Applying a staged change takes about as long as visiting this many keys.
@@ -50,12 +56,14 @@ const VISITS_PER_CHANGE: usize = 4;
 /// The point of a partition that holds no backup completely.
 const NO_POINT: u64 = 0;
 
-/// No restore of a collection can have this name, because the ring's own collection is never restored.
+/// The name of the collection in which a stage's changes wait. It borrows the name under which a restore would load the ring's
+/// internal collection, which is free because that collection is never restored.
 fn stage_name() -> Key {
     staged_name(&Key::new(RING_COLLECTION))
 }
 
-/// A change as a key of the stage's collection. Leases sort last, so that their keys have left them before they are deleted.
+/// Encodes a change as an item of the stage's collection, whose items are applied in key order. Leases sort last, so that a
+/// lease is deleted only after the keys that were attached to it.
 fn staged_item(change: &StagedChange) -> Option<CollectionItem> {
     let position = change.position();
     let sort_prefix = u8::from(matches!(position, BackupPosition::Lease(..)));
@@ -93,7 +101,7 @@ impl Records {
         page
     }
 
-    /// About how many keys a step visits.
+    /// About how many keys a step visits, from which the work of its log entry is estimated.
     pub(super) fn standby_work_keys(&self, step: &StandbyStep) -> usize {
         match step {
             StandbyStep::Reset { .. } => self.len(),
@@ -105,6 +113,7 @@ impl Records {
         }
     }
 
+    /// Applies one step of `stage`. The result is `Aborted` if the partition's state does not allow the step.
     pub(super) fn step_standby(&mut self, version: Index, stage: u64, step: &StandbyStep) -> CommandResult {
         let done = |version| CommandResult::Done { version, value: None };
         let state = match (self.versioning.restore, step) {
@@ -150,6 +159,7 @@ impl Records {
                 changes.iter().for_each(|change| self.stage_change(version, change));
                 done(version)
             }
+            // A repetition: the stage is applied completely.
             StandbyStep::Apply if stage == state.point => done(version),
             // A stage that is partly applied continues even after a forced recovery, because all its changes precede its first
             // `Apply` in the log.
@@ -202,6 +212,7 @@ impl Records {
         let Some(item) = staged_item(change) else { return self.violate("a change has no encoding") };
         let name = stage_name();
         self.rewrite(version, &name, |staged| staged.load_item(&item));
+        // A snapshot that is being sent to another replica may have passed this key already, and has to send it again.
         self.resend_history(&name, &item.key);
     }
 
@@ -230,7 +241,8 @@ impl Records {
         is_complete
     }
 
-    /// Changes a collection without events. Its revision moves to this entry, and so stays above those of the loaded keys.
+    /// Changes a collection without events for watchers. Its revision moves to `version`, and so stays above those of the
+    /// loaded keys.
     fn rewrite<T>(&mut self, version: Index, name: &Key, change: impl FnOnce(&mut Collection) -> T) -> T {
         self.change_collection(name, |collection, _| {
             collection.restart_at(version);
@@ -243,6 +255,8 @@ impl Records {
         self.rewrite(version, name, |_| ());
     }
 
+    /// Writes one change to the data. Its lease is marked as *revived*: the lease may have ended in the source since the
+    /// backup, so it can no longer guard a commit (invariant 4).
     fn apply_change(&mut self, version: Index, change: &StagedChange) {
         match change {
             StagedChange::Put(BackupEntry::Item { collection, item }) => {
@@ -274,6 +288,7 @@ impl Records {
         }
     }
 
+    /// Replaces a key of a collection with `item`, or removes it.
     fn replace_item(&mut self, version: Index, name: &Key, key: &Key, item: Option<&CollectionItem>) {
         let former = self.rewrite(version, name, |collection| {
             let former = collection.unload_item(key);
@@ -287,6 +302,7 @@ impl Records {
         if let Some(item) = item {
             self.resend_lease(name, item.lease);
         }
+        // The replica's secondary indexes are updated from this list.
         if let Some(replaced) = &mut self.replaced {
             let previous = former.and_then(|former| former.value);
             replaced.push(Replaced { collection: Some(name.clone()), key: key.clone(), previous });
@@ -299,12 +315,14 @@ impl Records {
         let first_token = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
         let version = self.renew_lock_tokens(first_token);
         self.start_ttls(version, now_ms);
+        // Collections that are created later start at this version, and earlier reads and commit IDs count as outdated.
         self.collections.record_drop(version);
         self.forget_past(version);
         version
     }
 
-    /// Gives each key of a lock a new fencing token from `first` on, which is the entry's version. Returns its new version.
+    /// Gives new fencing tokens to the keys by which clients hold or await etcd-style locks. A token is the key's create
+    /// revision. They count from `first`, which is the entry's version. Returns the entry's new version.
     fn renew_lock_tokens(&mut self, first: Index) -> Index {
         let locks: Vec<_> =
             self.collections.of_clients().map(|(name, c)| (name.clone(), c.lock_items())).collect();

@@ -4,6 +4,10 @@
 //! A *delta* has the changes between an earlier backup and a *pin*, which is a frozen view of the partition. The change log is
 //! bounded, so it can have a *gap*. The delta then *lists* all that exists instead of naming what was deleted
 //! (`backup::delta`).
+//!
+//! The change log consists of two logs: one for *plain keys*, which are outside collections, and one for collections and their
+//! leases. The pin keeps a map of *saved* entries, which the delta's second phase reads in the order of their names. This phase
+//! adds each removed key, as absent, and each changed lease to that map.
 
 use super::super::{Records, SAVED_KEY_BYTES, lease_entry};
 use super::SEARCH_BYTES;
@@ -57,9 +61,12 @@ impl LogProgress {
     }
 }
 
+/// The progress and the findings of the first phase.
 #[derive(Debug)]
 pub(super) struct DeltaPlan {
+    /// The partition's *mark*: its log index and version at the earlier backup.
     since: PartitionMark,
+    /// The progress in the log of plain keys, and in that of collections.
     keys: LogProgress,
     collections: LogProgress,
     /// The collections that were replaced or removed, or whose quota was set.
@@ -88,8 +95,9 @@ impl DeltaPlan {
 }
 
 impl Records {
-    /// Continues to read the change log for a pin, and breaks if the page is full before that is done. Returns `None` if the
-    /// pin is not that of a backup in a chain, or if it already serves a delta from another mark.
+    /// Continues to read the change log for the pin at `pin_position` in `pins`. It adds no changes to `page`, but counts its
+    /// work there, and breaks if that fills the page. Returns `None` if the pin was not made for a chain of incremental
+    /// backups, or if it already serves a delta from another mark.
     pub(super) fn plan_delta(
         &mut self,
         pin_position: usize,
@@ -104,7 +112,8 @@ impl Records {
         if link.plan.as_ref().is_some_and(|plan| plan.since != since) {
             return None;
         }
-        // The log of plain keys is needed only for removals, since writes are found by their versions.
+        // The log of plain keys is needed only for removals, since writes are found by their versions. `link.removed` is the
+        // version of the last removal.
         let keys = if link.removed > since.version { start } else { LogProgress::Complete };
         let mut plan = link.plan.take().unwrap_or(DeltaPlan {
             since,
