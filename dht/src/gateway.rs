@@ -1,9 +1,12 @@
 //! The gateway: tracks each operation from its arrival at this node to its single result.
 //!
+//! Other modules of this node call `begin`, and name themselves as the operation's `Waiter`. The result appears in `completed`.
+//!
 //! An *attempt* is one transmission of an operation to one node. A *client session* is the partition's record of this gateway's
-//! sequence numbers and their results. In each partition, the gateway has one session for ordinary writes, and one for the
-//! commit decisions of transactions (`for_decisions`). A *probe* asks a leader whether it has a write, without sending the
-//! write's data.
+//! sequence numbers and their results, and a log entry *opens* it. In each partition, the gateway has one session for ordinary
+//! writes, and one for the commit decisions of transactions (`for_decisions`). A *probe* asks a leader whether it has a write,
+//! without sending the write's data. A *hint* is the leader that a node names when it rejects an attempt, and a partition's
+//! *target members* are the nodes that should have its replicas.
 //!
 //! The gateway sends an operation to the leader of its partition, and retries until it has a definite result
 //! or the deadline passes. Each write has a sequence number in this node's client session in that partition,
@@ -75,6 +78,7 @@ const OVERLOADED_BYTES_PER_MS: usize = 64 << 10;
 /// The pending operations of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Gateway {
+    // The table of operations.
     /// The operations, each in the slot that its id names.
     pending: Vec<Option<PendingOperation>>,
     /// The empty slots of `pending`.
@@ -82,24 +86,37 @@ pub(crate) struct Gateway {
     /// The number of pending operations, and the bytes of their keys and values.
     count: usize,
     bytes: usize,
-    /// A counter that is part of each operation id. It is unrelated to the generations of session names.
+    /// A counter that is part of each operation id. It is unrelated to `generation_floor`.
     generation: u32,
+
+    // The state for each partition.
+    /// The client sessions, and the cached leaders.
     sessions: GatewaySessions,
-    /// The latest generation of session names that any partition has refused.
+    /// The gateway may choose a new session's id, its *name*, which has a generation. Partitions refuse old generations, so
+    /// that a late duplicate cannot reopen a closed session. This is the latest generation that any partition has refused.
     generation_floor: u64,
-    /// The value of `Members::deaths_refuted` when the sessions were last doubted, that is, marked for a check before their
-    /// next use.
+    /// How often this node had refuted a rumour of its own death when the sessions were last *doubted*, that is, marked for a
+    /// check before their next use.
     deaths_refuted: u64,
+    /// The results that the sessions still cache, and when to acknowledge them.
     acks: Acks,
+    /// The partitions that have just shown that they have a quorum.
     answers: RecentAnswers,
+    /// The transactions' decisions that have yet to be acknowledged.
     decisions: UnackedDecisions,
+    /// The queues that limit the large writes in flight to each partition.
     windows: Windows,
+
+    // The timers.
     /// The timeouts of ordinary attempts, each with its operation's id, in ascending order. Those of completed operations do
     /// not wake the node.
     timeouts: VecDeque<(Time, u64)>,
     /// The ends of backoffs, and all other timeouts.
     wakeups: BTreeSet<(Time, u64)>,
-    /// Follower reads that have their read index and are ready to be served from the local replica.
+
+    // The outputs, which the node drains.
+    /// Reads for the local replica, each with the decided index that the leader has returned. The node passes them to
+    /// `follower_read`.
     pub(crate) follower_reads: VecDeque<(u64, Index)>,
     /// Results that have yet to be delivered to their waiters.
     pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
@@ -107,7 +124,7 @@ pub(crate) struct Gateway {
 
 /// The low bits of an operation id are its slot in `pending`; the next 32 are a generation counter.
 const SLOT_BITS: u32 = 24;
-/// The highest bits are the boot count, because a leader may still reply to an operation of an earlier boot.
+/// The highest bits count this node's restarts, because a leader may still reply to an operation from before the last one.
 const BOOT_BITS_SHIFT: u32 = 56;
 
 impl Gateway {
@@ -126,7 +143,7 @@ impl Gateway {
         self.sessions.leader(partition)
     }
 
-    /// Whether any write is pending.
+    /// Whether any write is pending, apart from the empty ones that only acknowledge results.
     pub(crate) fn has_pending_writes(&self) -> bool {
         let is_change = |pending: &PendingOperation| {
             pending.operation.action().is_some()
@@ -159,6 +176,7 @@ impl Gateway {
         // A query of a collection may be a long poll, unless it is a transaction.
         let may_poll = matches!(&operation, GatewayOp::Query(_, query) if !matches!(query, Query::Txn(_)));
         let poll_timeout = if may_poll { ctx.config.watch_poll_timeout } else { Duration::ZERO };
+        // `ctx.waited` is the part of its deadline that the request has spent before it got here.
         let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
         // Slots are reused. The generation keeps a late reply from reaching the next operation in its slot.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
@@ -246,6 +264,7 @@ impl Gateway {
         pending.sent_at = ctx.now;
         pending.wake_at = (ctx.now + pending.attempt_timeout(ctx)).min(pending.deadline());
         let PendingOperation { partition, attempt, wake_at, trace, .. } = *pending;
+        // This count shows the leader that this node has voted for no successor, which can save a read its leadership check.
         let promise_count = ctx.process.promise_count(target.id);
         let waits_for_locks = !matches!(
             pending.operation,
@@ -268,7 +287,8 @@ impl Gateway {
         );
     }
 
-    /// What the next attempt of an operation carries. `None` if it has ended, or has begun to wait.
+    /// What the next attempt of an operation carries. `None` if it has ended, or now waits for its session or for
+    /// acknowledgements.
     #[inline]
     fn partition_op(&mut self, ctx: &mut Context, op_id: u64) -> Option<PartitionOp> {
         let pending = self.get(op_id)?;
@@ -326,7 +346,9 @@ impl Gateway {
         })
     }
 
-    /// The cached leader if there is one, or else a target member, which should know the leader.
+    /// The node for the next attempt: the cached leader if there is one, or else a target member, which should know the leader.
+    /// Without a cached leader, a first attempt goes to the member that is best suited to lead (the lowest `leader_key`), and
+    /// retries take the members in turn.
     fn pick_target(&mut self, ctx: &mut Context, op_id: u64) -> Option<NodeRef> {
         let pending = self.get(op_id)?;
         if let GatewayOp::Backup(Some(node), _) = pending.operation {
@@ -367,6 +389,7 @@ impl Gateway {
         candidates.get(next % candidates.len().max(1)).copied()
     }
 
+    /// Schedules the next attempt after a pause, which grows with each backoff.
     fn back_off(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(pending) = self.get(op_id) else { return };
         let resend_ms =
@@ -392,8 +415,8 @@ impl Gateway {
         let Some(pending) = self.get(op_id) else { return };
         let partition = pending.partition;
         match result {
-            // For a read that reserves its key, this is no refusal: the leader has queued the read until its transaction's
-            // turn.
+            // A transaction's read may reserve its key against younger transactions. For such a read, this is no refusal: the
+            // leader has queued it until the older ones are done, which begins its transaction's turn.
             AttemptResult::Rejected(Rejection::Locked) if pending.operation.reserves() => {
                 self.sessions.set_leader(partition, Some(from));
                 self.on_queued(ctx, op_id);
@@ -444,6 +467,7 @@ impl Gateway {
         pending.is_overloaded = rejection == Rejection::Overloaded;
         match rejection {
             Rejection::NotLeader(hint) => {
+                // A hint is useless if it names the node that has just refused, or one that has not joined the ring.
                 let hint = hint.filter(|leader| leader.id != from.id && ctx.member(leader.id).has_joined());
                 pending.redirects += usize::from(hint.is_some());
                 pending.distrusts_hints = hint.is_some() && pending.redirects.is_multiple_of(REDIRECTS_MAX);

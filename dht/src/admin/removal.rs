@@ -8,6 +8,12 @@
 //! is cut off. Unless it reaches a strict majority of every partition, the removal is only *pending*. Otherwise two halves
 //! could remove each other, and both accept writes.
 //!
+//! For example, A, B and C hold every partition. If only C is down, removing it at A takes effect at once. If A reaches neither B
+//! nor C, the removal is pending. It is cancelled if C returns, and becomes final ten seconds after B alone has returned.
+//!
+//! The `Removals` methods decide whether a survey is needed first, `remove` carries out the command, and `check_pending` revisits
+//! the pending removals. A *forced recovery* is the operator's command to restart partitions that have lost their quorum.
+//!
 //! Invariants:
 //! 1. A pending removal is told to no other node, and is no proof of death.
 //! 2. Contact with the member cancels it.
@@ -98,6 +104,7 @@ impl Removals {
     }
 }
 
+/// Acts on a survey that is complete or overdue: answers its command, or else checks the pending removals.
 fn conclude(ctx: &mut Context, replicas: &mut Replicas, survey: &Survey, command: Option<RemoveCommand>) {
     let lacks_majority = may_lack_majority_after(ctx, replicas, survey);
     let Some(RemoveCommand { request, node }) = command else {
@@ -115,7 +122,7 @@ fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
         && !may_be_outvoted(ctx, replicas, ReplacedMembers::Ignored)
 }
 
-/// Removes a node, unless it is still in contact.
+/// Removes a node, unless it is still in contact. With `lacks_majority`, the removal only becomes pending.
 fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority: bool) -> RemoveOutcome {
     if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
@@ -179,14 +186,15 @@ fn may_be_outvoted(ctx: &Context, replicas: &Replicas, replaced: ReplacedMembers
     let is_ignored = |id: NodeId| {
         replaced == ReplacedMembers::Ignored && ctx.members.get(id).is_some_and(Member::is_replaced)
     };
-    // The placement soon leaves out unreachable members, so it does not show who holds the other partitions. Any member but a
-    // gateway may.
+    // The computed placement soon leaves out unreachable members, so it does not show who holds the partitions without a local
+    // replica. Any member may, except a gateway, which stores no data.
     let members = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
     let holders: Vec<NodeId> =
         members.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
     let unreachable = holders.iter().filter(|id| ctx.member(**id).is_missing()).count();
     let live = holders.iter().filter(|id| ctx.member(**id).is_live()).count();
-    // For a partition without a local replica, the whole ring is the estimate.
+    // For a partition without a local replica, the whole ring is the estimate: at least half of it is unreachable, and those
+    // nodes are enough to hold half of a partition's copies.
     let is_minority = unreachable >= live && 2 * unreachable >= ctx.copies();
     ctx.partitions.all().any(|id| match replicas.get(id) {
         Some(p) => is_half_unreachable(ctx, &p.log.members().nodes),
@@ -224,7 +232,7 @@ fn check_pending(ctx: &mut Context, replicas: &mut Replicas, lacks_majority: boo
     }
 }
 
-/// Makes the pending removals final.
+/// Makes the pending removals final, for a forced recovery (invariant 3).
 pub(crate) fn finalize(ctx: &mut Context, replicas: &mut Replicas) {
     for node in pending(ctx).collect::<Vec<_>>() {
         greetings::retire(ctx, replicas, node.id);

@@ -1,8 +1,12 @@
-//! The steps of a restore. All state is in the partitions' logs, so any node can coordinate any step.
+//! Coordinates the restore of a backup into an empty ring. `begin`, `load` and `finish` each turn a request into operations on
+//! the partitions, and `RestorePhase::end` turns their results into the reply or the next phase. All state is in the
+//! partitions' logs, so any node can coordinate any step.
 //!
 //! A restore has three steps. `Begin` *closes* every partition to clients, `Load` adds the backup's entries, and `Finish`
-//! *opens* the partitions again. Before that, an inspection checks that no partition is in use, and looks for an interrupted
-//! restore.
+//! *opens* the partitions again. Before that, an inspection checks that no partition is *in use* (has a client's key, lease or
+//! lock), and looks for an interrupted restore. If a client writes before all partitions are closed, `Cancel` opens them empty.
+//!
+//! `raise_revision` is a separate request, which moves one collection to a later revision.
 //!
 //! Invariants:
 //! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the rest.
@@ -23,6 +27,7 @@ use store::backup::BackupEntry;
 use store::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
 use store::{Action, CommandResult, Key};
 
+/// The step whose results are awaited.
 #[derive(Debug)]
 pub(super) enum RestorePhase {
     Inspect { backup: u64, first_version: Index },
@@ -32,6 +37,8 @@ pub(super) enum RestorePhase {
     RaiseRevision,
 }
 
+/// Starts a restore. `backup` is the backup's fingerprint. `first_version` is above every version in the backup, and later writes
+/// get at least that version.
 pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
     if first_version > RESTORED_VERSION_MAX {
         return Next::Reply(Err(BackupError::VersionTooHigh));
@@ -39,6 +46,7 @@ pub(super) fn begin(ctx: &Context, backup: u64, first_version: Index) -> Next {
     run(RestorePhase::Inspect { backup, first_version }, on_all_leaders(ctx, &BackupOp::Inspect))
 }
 
+/// Sends entries of the backup to their partitions, in batches of limited size.
 pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>) -> Next {
     if let Err(error) = check_entries(ctx, &entries) {
         return Next::Reply(Err(error));
@@ -54,6 +62,7 @@ pub(super) fn load(ctx: &Context, restore: RestoreId, entries: Vec<BackupEntry>)
     run(RestorePhase::LoadOrFinish, loads.collect())
 }
 
+/// Checks that this ring can store the entries: they keep its limits, and all members support the features that they need.
 pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<(), BackupError> {
     for entry in entries {
         if let Some(failure) = limits::check_backup_entry(&ctx.config, entry) {
@@ -111,6 +120,7 @@ impl RestorePhase {
             }
             RestorePhase::Begin { restore, may_cancel } => match applied(results) {
                 Ok(_) => {
+                    // The members of a ring with data never abandon it for another ring.
                     ctx.members.set_has_data(true);
                     Ok(BackupReply::RestoreBegun { restore, is_loaded: false })
                 }
@@ -170,6 +180,7 @@ fn on_inspected(
         return Ok(run(RestorePhase::Cancel, cancel.collect()));
     }
     let restore = RestoreId { backup, run: ctx.rng.next_u64() };
+    // `Begin` caps the first version at `FIRST_VERSION_MAX`. `BeginHigh` is the same step with a higher cap.
     let begin = if first_version > FIRST_VERSION_MAX {
         RestoreStep::BeginHigh { first_version }
     } else {
@@ -180,7 +191,8 @@ fn on_inspected(
     Ok(run(RestorePhase::Begin { restore, may_cancel: loading.is_empty() }, operations))
 }
 
-/// The highest version of steps that have all been applied.
+/// Checks that every partition has applied its step, and returns the highest of their versions. A refusal is `Superseded`:
+/// another restore has taken over or, for `Begin`, the partition is in use.
 fn applied(results: Results) -> Result<Index, BackupError> {
     let mut highest: Index = 0;
     for (_, result) in results {

@@ -1,8 +1,12 @@
-//! The steps of a standby. As in a restore, all state is in the partitions' logs, so any node can coordinate any step.
+//! Carries out a `StandbyRequest`: `begin` turns it into operations on the partitions, and `StandbyPhase::end` turns their
+//! results into the reply or another round. All state is in the partitions' logs, so any node can coordinate any step.
 //!
 //! A *standby* is a ring that is closed to clients, and applies each new backup of another ring. One attempt to apply a backup
 //! is a *stage*, which has a number. The partitions first store the stage's changes separately, and apply them in bounded
 //! slices once the stage is committed. A partition refuses the steps of an earlier stage.
+//!
+//! The caller decides on the order of the steps. To apply an incremental backup, it sends `Begin`, then the changes in several
+//! `Stage` steps, and then `Apply`. This module repeats the `Apply` until every partition has applied its last slice.
 //!
 //! Source: `docs/design/standby.md`.
 
@@ -21,18 +25,19 @@ use store::CommandResult;
 use store::restore::{RestoreStep, stage_id};
 use store::standby::{StagedChange, StandbyStep};
 
+/// The request whose results are awaited.
 #[derive(Debug)]
 pub(super) enum StandbyPhase {
+    /// Reads each partition's stage, and the backup that it holds.
     Inspect,
+    /// Reads pages of the standby's data, to compare it with a backup.
     Read,
-    /// `refused` are the partitions that have refused this step in earlier rounds. Each round applies one more slice.
-    Step {
-        stage: u64,
-        refused: Vec<PartitionId>,
-    },
+    /// One step of a stage. `refused` are the partitions that have refused it in earlier rounds.
+    Step { stage: u64, refused: Vec<PartitionId> },
 }
 
 pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, BackupError> {
+    // During a rolling upgrade, some members may not know these steps yet.
     if !ctx.ring_has(Capability::Standby) {
         return Err(BackupError::UpgradeNotFinished);
     }
@@ -61,6 +66,7 @@ fn operation(stage: u64, step: StandbyStep) -> GatewayOp {
 
 /// Sends changes to their partitions, in batches of limited size.
 fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Result<Operations, BackupError> {
+    // The batch that is being filled for each partition, with its size.
     let mut open: BTreeMap<PartitionId, (Vec<StagedChange>, usize)> = BTreeMap::new();
     let mut batches = Vec::new();
     for change in changes {
@@ -69,7 +75,7 @@ fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Resul
                 check_entries(ctx, core::slice::from_ref(entry))?;
                 ctx.partition(entry.routing_key())
             }
-            // No backup has such an entry, so there is nothing to delete.
+            // No backup has the ring's internal collection or a reserved name, so there is nothing to delete.
             StagedChange::Delete(position)
                 if position.routing_key().is_ring_collection() || position.routing_key().is_reserved() =>
             {
@@ -118,6 +124,7 @@ impl StandbyPhase {
                 for (id, result) in results {
                     let answer = answer(result)?;
                     if matches!(answer, AttemptResult::Applied(CommandResult::Done { .. })) {
+                        // The members of a ring with data never abandon it for another ring.
                         ctx.members.set_has_data(true);
                     } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed)) {
                         unfinished.push((id, operation(stage, StandbyStep::Apply)));

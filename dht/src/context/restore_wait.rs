@@ -1,6 +1,9 @@
 //! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`, or backups in `--backup-to`).
 //!
-//! The node that creates the ring marks its id. So every member knows from its first moment, and nothing has to be written.
+//! The node that creates the ring marks the ring's id. So every member knows from its first moment, and nothing has to be
+//! written. Each node keeps a `RestoreWait`, and updates it from the partitions that it sees. While that is `Closed`, `refusal`
+//! filters its requests. A restore closes all partitions, loads them, and opens them again. A *standby* is a ring that keeps
+//! applying another ring's backups, and stays closed until it is promoted.
 //!
 //! Invariants:
 //! 1. A waiting ring has no data before a restore begins, so its nodes can still switch to another ring that has data.
@@ -14,7 +17,8 @@ use messages::history::HistoryRead;
 use ring::RingId;
 use store::restore::RestoreState;
 
-/// The last six digits of the id of a ring that was created to await a restore. Data directories contain them.
+/// The last six hex digits of the id of a ring that was created to await a restore. Such ids are on disk, so this must not
+/// change.
 const MARK: u64 = 0xba_c0de;
 const MARK_MASK: u64 = 0xff_ffff;
 
@@ -23,7 +27,7 @@ pub fn is_marked_for_restore(ring: RingId) -> bool {
     ring.0 & MARK_MASK == MARK
 }
 
-/// The id of a new ring.
+/// The id of a new ring, which is never 0.
 pub(crate) fn ring_id(random: u64, awaits_restore: bool) -> RingId {
     if awaits_restore {
         return RingId((random & !MARK_MASK) | MARK);
@@ -57,7 +61,8 @@ impl RestoreWait {
         self == RestoreWait::Closed
     }
 
-    /// Learns from the state of any partition. No partition is opened before all are loaded.
+    /// Updates the state from one partition's. One is enough, because a restore opens no partition before all are loaded.
+    /// `is_in_use` says whether the partition has a client's key, lease or lock.
     #[inline]
     pub(crate) fn observe(&mut self, restore: RestoreState, is_in_use: impl FnOnce() -> bool) {
         if *self != RestoreWait::Open {
@@ -71,7 +76,7 @@ impl RestoreWait {
     }
 }
 
-/// The reply to a request that a closed ring does not serve. The ring has data once a restore has begun.
+/// The reply with which a closed ring refuses a request, or `None` if it serves the request.
 pub(crate) fn refusal(ctx: &Context, request: &Request) -> Option<Reply> {
     let failure = if ctx.config.is_standby { Failure::AwaitingPromotion } else { Failure::AwaitingRestore };
     let is_served = match request {
@@ -86,7 +91,8 @@ pub(crate) fn refusal(ctx: &Context, request: &Request) -> Option<Reply> {
             let error = BackupError::Failed(failure);
             return (!is_restore).then(|| Reply::Backup(Box::new(Err(error))));
         }
-        // The ring's own collection has the users and settings. A write to it would give an empty ring data (invariant 1).
+        // The ring's own collection has the users and settings. A write to it would give an empty ring data (invariant 1), so
+        // it is allowed only once a restore has begun, which counts as data.
         Request::Query { collection, .. } => collection.is_ring_collection(),
         Request::Edit { collection, .. } => collection.is_ring_collection() && ctx.members.has_data(),
         Request::History(read) => matches!(**read, HistoryRead::Summary(_)),

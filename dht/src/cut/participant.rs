@@ -1,16 +1,28 @@
-//! A leader's side of the cuts for snapshots and links: its hold, and the life of the snapshots' pins.
+//! A leader's part in taking a consistent view of all partitions, for clients' snapshots and for backups. It answers the messages
+//! of the node that coordinates this, and keeps the view until its snapshots have ended.
 //!
 //! A *cut* is the states that all partitions had at one instant. In its first phase, this node begins a *hold*, during which
 //! new writes wait in the partitions that it leads, and *pins* them, which freezes a copy-on-write view of each. In the second
 //! phase, it confirms the pins and ends the hold. The cut is then *open*: clients' snapshots can read its pins. A *link* is a
 //! full or an incremental backup in a chain of backups, and has pins of its own.
 //!
+//! | input | stage afterwards | reply |
+//! |---|---|---|
+//! | `on_pin` begins the hold | `Pinning` | |
+//! | the entries from before the hold are decided, and all partitions are pinned | `Pinned` | `Pinned` |
+//! | `on_confirm` ends the hold | `Confirming` | |
+//! | quorums have confirmed that this node leads (the *leadership checks*) | open | `Confirmed` or `LinkConfirmed` |
+//!
+//! A transaction's writes wait in its locks until it commits. So the first reply lists the pinned locks and commit decisions,
+//! and the coordinator's confirmation says which of those locks belong to committed transactions.
+//!
 //! Invariants:
 //! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and this node has
 //!    proved that it led then. The first phase therefore needs no leadership check.
 //! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
 //! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory is short.
-//! 4. A link's pins are made with those of the snapshots, and share their fate until the cut is open. Then they are a backup's.
+//! 4. A link's pins are made with those of the snapshots, and are dropped with them until the cut is open. From then on, the
+//!    backup releases them.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, send};
 use crate::context::Context;
@@ -38,8 +50,9 @@ const IDLE_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CutPurpose {
     Snapshots,
-    /// Snapshots may share it.
+    /// A backup of a chain. Snapshots may share its cut.
     Link {
+        /// Whether moves of replicas to other nodes wait, because they add log entries even during a hold.
         postpones_moves: bool,
     },
 }
@@ -51,9 +64,8 @@ type LinkPartitions = Vec<(PartitionId, PartitionProgress)>;
 enum Stage {
     /// This many of the partitions are pinned. The next one waits for its undecided entries.
     Pinning(usize, CutPins),
-    Pinned {
-        nonce: u64,
-    },
+    /// Waits for the second phase. The nonce tells these pins from those that a duplicate of the request could make later.
+    Pinned { nonce: u64 },
     /// The coordinator's message, the leadership checks in progress, and the partitions that have passed theirs.
     Confirming(CutConfirmation, LeadershipProofs, PartitionSet),
 }
@@ -65,11 +77,13 @@ struct Participation {
     coordinator: NodeRef,
     /// The partitions that this node led when the hold began, each with the end of its log.
     led: Vec<(PartitionId, Index)>,
+    /// Set if the cut is for a link.
     link: Option<LinkPartitions>,
     stage: Stage,
     began: Time,
     /// `None` once the hold has ended.
     hold_until: Option<Time>,
+    /// When the cut is dropped unless it is open.
     deadline: Time,
 }
 
@@ -77,7 +91,7 @@ struct Participation {
 #[derive(Debug)]
 struct OpenCut {
     cut: u64,
-    /// The end and the user of each of its snapshots.
+    /// Its snapshots by their reader ids, each with the time when it ends and the logged-in user who has opened it.
     readers: BTreeMap<u64, (Time, Option<u64>)>,
     /// When the last snapshot of each user ends, and when the last of all does.
     users: BTreeMap<u64, Time>,
@@ -111,6 +125,7 @@ fn is_draining(replicas: &Replicas, (id, last): (PartitionId, Index)) -> bool {
     replicas.get(id).is_some_and(|p| p.log.is_leader() && p.log.chosen() < last)
 }
 
+/// Pins one partition, and adds its locks and commit decisions to `pins`. A partition that cannot be pinned is left out.
 fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPartitions>) {
     if !p.log.is_leader() || p.records.is_restoring() {
         return;
@@ -127,6 +142,7 @@ fn pin(p: &mut Partition, cut: u64, pins: &mut CutPins, link: Option<&mut LinkPa
 }
 
 impl CutParticipant {
+    /// Handles the first phase: begins a hold of at most `hold`, and pins the partitions that this node leads.
     pub(super) fn on_pin(
         &mut self,
         ctx: &mut Context,
@@ -143,7 +159,8 @@ impl CutParticipant {
             return;
         }
         let is_link = purpose != CutPurpose::Snapshots;
-        // The next delta reads the change logs, also of the partitions that this node only comes to lead.
+        // The next incremental backup reads the logs of changed keys, also of partitions that this node leads only later. This
+        // flag raises the memory limit of those logs.
         ctx.memory.is_watched |= is_link;
         let led: Vec<_> =
             replicas.iter().filter(|p| p.log.is_leader()).map(|p| (p.id, p.log.last())).collect();
@@ -195,6 +212,7 @@ impl CutParticipant {
         }
     }
 
+    /// Handles the second phase: ends the hold, and starts the leadership checks.
     pub(super) fn on_confirm(
         &mut self,
         ctx: &mut Context,
@@ -217,6 +235,7 @@ impl CutParticipant {
         self.advance(ctx, replicas);
     }
 
+    /// Lets the waiting writes go on, and sets the pause before the next hold.
     fn end_hold(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(current) = &mut self.current else { return };
         let Some(until) = current.hold_until.take() else { return };
@@ -264,6 +283,7 @@ impl CutParticipant {
         }
     }
 
+    /// Completes the current cut: keeps the confirmed pins, registers its snapshots, and replies to the coordinator.
     fn open_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(Participation { cut, coordinator, led, link, stage, .. }) = self.current.take() else {
             return;
@@ -308,6 +328,7 @@ impl CutParticipant {
         held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
     }
 
+    /// Ends one snapshot. Its cut is dropped at the next timeout if no other snapshot reads it.
     pub(super) fn release(&mut self, ctx: &Context, snapshot: ClientSnapshotId) {
         if let Some(open) = self.open.iter_mut().find(|open| open.cut == snapshot.cut) {
             open.readers.remove(&snapshot.reader);

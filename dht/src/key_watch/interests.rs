@@ -2,6 +2,10 @@
 //!
 //! A *feed* is a gateway's one subscription for many watchers. It polls the leaders with prefixes that cover those of all its
 //! watchers, and passes each event only to the requests that want it. Requests are identified by their numbers in the feed.
+//! A *gateway* is the node to which the watchers are connected.
+//!
+//! A poll has room for few prefixes, so they are shortened until enough of them coincide. For example, the 100 prefixes
+//! `work/00/` to `work/99/` are polled as the ten prefixes `work/0` to `work/9`. The polls then also return unwanted keys.
 
 use core::time::Duration;
 use messages::key_watch::has_prefix;
@@ -13,6 +17,7 @@ use store::Key;
 const PREFIXES_MAX: usize = 32;
 const PREFIX_BYTES_MAX: usize = 128;
 
+/// The requests that watch one prefix.
 #[derive(Debug, Default)]
 struct Interest {
     requests: BTreeSet<u64>,
@@ -24,10 +29,11 @@ struct Interest {
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     all: BTreeMap<Vec<u8>, Interest>,
-    /// The lengths of those prefixes.
+    /// The lengths of those prefixes. A key is looked up once for each length.
     lengths: BTreeSet<usize>,
     polled: Vec<Key>,
-    /// By how many bytes the polled prefixes are shorter than the limit. New ones are cut alike, so that they cover their neighbours.
+    /// The polled prefixes have at most `PREFIX_BYTES_MAX - cut_bytes` bytes. New ones are shortened to that length too, so
+    /// that they also cover similar prefixes that are added later.
     cut_bytes: usize,
 }
 
@@ -73,7 +79,7 @@ impl Interests {
         }
     }
 
-    /// The requests that have a prefix of this name.
+    /// The requests that watch a prefix of `name`.
     pub(super) fn requests_for<'a>(&'a self, name: &'a Key) -> impl Iterator<Item = u64> + 'a {
         let prefixes = self.lengths.iter().map_while(move |length| name.as_bytes().get(..*length));
         let interests = prefixes.filter_map(move |prefix| self.all.get(prefix));

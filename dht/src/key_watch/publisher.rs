@@ -1,9 +1,20 @@
 //! Answers the gateways' polls for changes, from the replicas' change logs and histories.
 //!
-//! A *change log* only names the recently changed keys of a partition (`WatchSource::Latest`). A *history* keeps every change
-//! under the prefix of a *rule*. A poll has a *cursor*, a log index, for each partition, and is *parked* here until it has news
-//! or its time is up. The reply has *reports*, each on one part of a partition's log. *Freshness checks* are periodic messages
-//! by which a leader learns that a quorum still follows it.
+//! A *gateway* is a node to which watching clients are connected. It long-polls the partitions' leaders for the changes under
+//! some key prefixes, from one of two sources.
+//!
+//! A *change log* only names the recently changed keys of a partition (`WatchSource::Latest`). A *history* keeps every change, as
+//! an *event*, under the prefix of a configured *rule*. A poll has a *cursor*, a log index, for each partition, and is *parked*
+//! here until it has news or its time is up. The reply has *reports*, each on one part of a partition's log. *Freshness checks*
+//! are periodic messages by which a leader learns that a quorum still follows it.
+//!
+//! For example, a poll for `a/` has the cursor 10. Entry 11 writes `b/1`, so the poll stays parked and its cursor moves on.
+//! Entry 12 writes `a/1`, so the reply reports that key for the part after 10 and up to 12. The gateway's next poll has the
+//! cursor 12.
+//!
+//! Two cursors are not indexes. `CURSOR_NOW` starts at the current end of the log. `CURSOR_UNLISTED` starts a watch of a history
+//! with a *listing* of the existing keys. A watcher's *position* is its cursors with any unfinished work, such as a listing. It
+//! is *lost* if the history cannot continue from it.
 //!
 //! Invariants:
 //! 1. A report has every key with one of the prefixes that changed in its part of the log.
@@ -30,7 +41,8 @@ use store::history::Scope;
 use store::recovery::{recovery_epoch, recovery_id};
 use store::{Intent, Key};
 
-/// The least time between two looks at the change logs of a busy node. A history is read at once, since no read follows its events.
+/// The least time between two looks at the change logs of a busy node. A poll of a history is not delayed like that: its events
+/// carry the values, whereas a change log's keys still have to be read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// A reply ends at about this size. A change in a change log counts as its key and `CHANGE_BYTES`.
 const REPLY_BYTES_MAX: usize = 128 << 10;
@@ -50,7 +62,9 @@ struct Cursor {
     reached: Index,
     /// Unfinished work in a history, such as a listing.
     progress: Option<Box<Progress>>,
+    /// How far the poll is behind the history: see `Cursor::lag_ms`.
     lag_ms: u64,
+    /// Whether the last look at the replica has produced a report.
     has_news: bool,
 }
 
@@ -83,6 +97,7 @@ impl Publisher {
         gateway: NodeRef,
         poll: ChangePoll,
     ) {
+        // This raises the memory limit of the change logs.
         ctx.memory.is_watched = true;
         let poll = ParkedPoll::new(ctx, gateway, WatchSource::Latest, poll, BTreeMap::new());
         self.begin(ctx, replicas, poll);
@@ -114,6 +129,7 @@ impl Publisher {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
+        // `stepped` has the replicas that may have applied an entry, or gained or lost their leadership, since the last check.
         let deadline = self.polls.values().map(|poll| poll.deadline).min()?;
         Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(self.next_check.max(ctx.now)) })
     }
@@ -174,7 +190,7 @@ impl ParkedPoll {
             Some(ids) => ids.iter().filter_map(place).collect(),
             None => (0..self.cursors.len()).collect(),
         };
-        // Otherwise the first partitions could fill every reply.
+        // Each poll starts at another partition. Otherwise the first partitions could fill every reply.
         let first = usize::try_from(self.id).unwrap_or(0).checked_rem(places.len()).unwrap_or(0);
         places.rotate_left(first);
         // Work that was begun makes a position larger, so it is finished first.
@@ -236,7 +252,7 @@ impl ParkedPoll {
         }
         let is_leader_mistaken = report.is_leader != cursor.is_led;
         let starts_elsewhere = report.after != cursor.asked;
-        // The gateway seeks any replica that can move this partition on, even without an event.
+        // The gateway knows no leader that can serve this cursor, so any advance is news to it, even without an event.
         let has_sought_advance = !cursor.is_led && cursor.reached > cursor.asked;
         cursor.has_news = !report.events.is_empty()
             || report.loss.is_some()
@@ -292,6 +308,7 @@ impl Cursor {
         }
     }
 
+    /// Advances through the change log as far as the budget allows, and reports each changed key with one of the prefixes once.
     fn read_change_log(
         &mut self,
         p: &Partition,
@@ -329,6 +346,7 @@ impl Cursor {
         report.events = changes.into_iter().map(event).collect();
     }
 
+    /// Advances through the history as far as the budget allows, and adds its events to the report.
     fn read_history(
         &mut self,
         p: &Partition,
@@ -343,8 +361,8 @@ impl Cursor {
             return Ok(());
         }
         if !is_start && recovery_id(self.reached) != recovery_id(head) {
-            // The upper bits of an index identify the last forced recovery of the log. The entries up to the position may be
-            // among those that a recovery has lost.
+            // A forced recovery restarts a log that has lost its quorum, and the upper bits of an index identify the last one.
+            // The entries up to the position may be among those that it has lost (`Salvaged`).
             let is_later = recovery_epoch(self.reached) > recovery_epoch(head);
             return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
         } else if !is_start && self.reached > head {
@@ -384,7 +402,8 @@ impl Cursor {
         {
             lag = p.event_age(ctx, next.index);
         }
-        // The freshness checks date only the oldest locks.
+        // A transaction's writes wait in its locks. Their age comes from the freshness checks, which can date only the oldest
+        // locks.
         let oldest = p.records.locks().map(|(_, lock)| lock.version).min();
         let is_pending = wanted.scope == Scope::Keys
             && p.records.locks().any(|(key, lock)| {

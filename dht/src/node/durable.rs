@@ -4,6 +4,10 @@
 //! the simulator, takes each batch from `poll_write`, syncs it, and calls `handle_synced`. The *journal* has the records that
 //! are not synced yet, and the effects that wait for them. A *checkpoint* writes a whole replica to the WAL. Until its next
 //! one, the replica *pins* the oldest batch that it needs for a replay.
+//!
+//! Besides the replicas, the WAL has the `NodeRecord`: this node's id, its ring and the members that it knows. `node_record`
+//! builds it, and `durable` and `rejoin` restore it. The remaining methods let the driver report on the disk. An *effect* is an
+//! output of the core, such as a message. A *feature level* says which features all members of the ring support.
 
 use super::DhtNode;
 use crate::config::Config;
@@ -42,12 +46,14 @@ impl DhtNode {
         if replay.node.is_none() && replay.last.batch > 0 {
             return Err(RestoreError::Inconsistent);
         }
+        // A predecessor is a node that used this directory until it left the ring. Its id is retired: it never returns.
         let retired = replay.predecessor.into_iter().collect();
         let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, retired, ..NodeRecord::default() });
         check_may_run(&config, &stored, me)?;
         let mut node = DhtNode::new(config, me, client_addr, seed, now);
         node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);
         let ctx = &mut node.ctx;
+        // Each start has a count and a random token. Peers remember them, and so recognise an older copy of the data directory.
         let token = ctx.rng.next_u64();
         ctx.begin_boot(Boots::after(stored.boots, replay.last.batch, token));
         let mut journal = Journal::default();
@@ -68,6 +74,7 @@ impl DhtNode {
             replay.apply_deferred();
             for (id, replica) in &replay.replicas {
                 journal.pin(*id, Some(replica.pin));
+                // The work of replaying a replica's log is counted, so that a checkpoint is written before restarts get slow.
                 if replica.work_bytes > 0 {
                     journal.replay_work.insert(*id, replica.work_bytes);
                 }
@@ -84,6 +91,7 @@ impl DhtNode {
         Ok(node)
     }
 
+    /// Makes this node a member of its stored ring again: restores the member table and the replicas, and greets the members.
     fn rejoin(&mut self, ring: RingRecord, replay: Replay) -> Result<(), RestoreError> {
         let RingRecord { info, position, founders, founder_profiles, members, peer_marks, .. } = ring;
         let ctx = &mut self.ctx;
@@ -93,7 +101,8 @@ impl DhtNode {
             .ok_or(RestoreError::Inconsistent)?;
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = ring.first_version;
-        // A record from before feature level 5 has no layouts.
+        // A layout is the settings from which replicas are placed. The record has the ring's first and its current one, unless
+        // it is from before feature level 5.
         let older = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
         let (founding, layout) = ring.layouts.unwrap_or((older, older));
         ctx.enter_layout(founding, layout);
@@ -101,6 +110,7 @@ impl DhtNode {
         ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replicas));
         let addresses: Vec<SocketAddr> = members.iter().map(|m| m.node.addr).collect();
         ctx.members.merge(ctx.now, members.into_iter().map(outdate).collect());
+        // A mark is the latest start and synced batch that a peer has reported.
         for (id, mark) in peer_marks {
             ctx.peers.states.entry(id).or_default().mark = Some(mark);
         }
@@ -108,6 +118,7 @@ impl DhtNode {
         self.joining.become_member(ctx, false);
         self.replicas.restore_removals(ring.removed_at);
         for mut replica in replay.replicas.into_values() {
+            // An independent replica is no unconfirmed copy of another, so its agreement counts when replicas are compared.
             if ring.independent.contains(replica.partition.id) {
                 replica.partition.provenance = Provenance::Independent;
             }
@@ -137,7 +148,8 @@ impl DhtNode {
         self.drain_queues();
     }
 
-    /// Sets whether the disk is nearly full. The node is then impaired, and votes while its reserve lasts.
+    /// Sets whether the disk is nearly full. The node then avoids leading and takes no new replicas, but votes while its
+    /// reserve of space lasts.
     pub fn set_disk_full(&mut self, is_full: bool) {
         let ctx = &mut self.ctx;
         if !ctx.disk.set_full(is_full) {
@@ -189,7 +201,8 @@ impl DhtNode {
     /// This node's own state, as it is written to the WAL.
     fn node_record(&self) -> NodeRecord {
         let ctx = &self.ctx;
-        // A partition may need a memory-only member's proof of death for its quorum. The others can be forgotten.
+        // A node is proved dead if it can never vote again, and a partition's quorum may depend on knowing that of a memory-only
+        // member. The proofs for nodes that no partition and no member table entry names can be forgotten.
         let memory_only_voters = self.replicas.memory_only_members();
         let is_proof_needed = |id: &NodeId| {
             (memory_only_voters.contains(id) || ctx.members.get(*id).is_some())
@@ -216,7 +229,8 @@ impl DhtNode {
             return None;
         }
         let info = self.joining.bootstrap.ring_info(ctx)?;
-        // The grace period of an absent member starts again after a restart.
+        // An absent member (durable, and declared dead) has a grace period before it is replaced. Storing it as alive makes that
+        // period start again after a restart. The fields that change often are not stored.
         let entry = |m: &Member| {
             let is_kept = m.is_in_ring() || m.is_in_grace_period(ctx.now, ctx.config.replace_after);
             MemberInfo {
@@ -249,8 +263,8 @@ impl DhtNode {
     }
 }
 
-/// Lowers the incarnation of a member's stored entry, which lacks the member's health and its claims of leadership. Gossip then
-/// replaces the entry even in an idle ring.
+/// Lowers the incarnation, which is the version, of a member's stored entry. That entry lacks the member's health and the
+/// partitions that it leads. Gossip then replaces it with the full one, even in an idle ring.
 fn outdate(mut member: MemberInfo) -> MemberInfo {
     // Incarnation 1 would mean that it has not confirmed its join.
     if member.state == MemberState::Alive && member.incarnation > 2 {

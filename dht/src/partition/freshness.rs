@@ -4,6 +4,9 @@
 //! In a *freshness check*, the node asks the members for the highest index that may have been decided with their votes. Once
 //! the replica has applied the log up to the reports of a quorum, it is *confirmed* as current at the time when the check
 //! began. `stale::freshness` sends the checks, and lists the invariants.
+//!
+//! For example, a check begins at 10 s, and the three members report 40, 42 and 45. Once the replica has applied entry 42, it is
+//! confirmed as of 10 s: no later entry had the votes of a quorum then. At 13 s, its age is 3 s.
 
 use super::Partition;
 use crate::context::Context;
@@ -68,6 +71,7 @@ impl Partition {
         let freshness = &mut self.freshness;
         let Some(check) = freshness.open else { return };
         let Some(index) = self.log.decided_bound(&ctx.process, &freshness.reports) else { return };
+        // A lock has the version of the entry that took it, and `version_at` converts a log index into such a version.
         let first_lock = self.records.locks().map(|(_, lock)| lock.version).min().unwrap_or(Index::MAX);
         let previous = freshness.latest.replace(Confirmation { index, at: check.began });
         if previous.is_some_and(|previous| self.records.version_at(previous.index) < first_lock) {
@@ -76,7 +80,7 @@ impl Partition {
         freshness.open = None;
     }
 
-    /// The age of this replica, or of a key that has a write lock with the version `lock`.
+    /// The age of this replica, or of a key that has a write lock with the version `lock`. `None` if no confirmation covers it.
     pub(crate) fn age(&mut self, ctx: &Context, lock: Option<Index>) -> Option<Duration> {
         self.conclude_check(ctx);
         // If this node is a quorum by itself, it needs no check to know that its replica is current.

@@ -5,7 +5,9 @@
 //! forgotten, a missing id proves that the commit is new (`docs/design/commits.md`). A large commit can take longer to send
 //! than ids are kept, so its client asks the leader to postpone forgetting.
 //!
-//! The read of a point can also reserve keys, and then waits for its transaction's *turn* at them (see `reservations`).
+//! A transaction that has had a conflict *reserves* keys with its reads. Such a read waits until older transactions are done with
+//! those keys, which begins its *turn* (`reservations`). `TurnRead` is that waiting read: of one plain key, or of a point that
+//! reserves keys (*items*) of a collection.
 //!
 //! A postponement is only a hint in the leader's memory. If it is lost, a late commit gets an unknown outcome.
 
@@ -21,19 +23,22 @@ use store::Key;
 
 /// A point is kept for at most this many further retention times.
 const EXTRA_RETENTIONS_MAX: u32 = 10;
-/// Points whose postponements end within this fraction of the retention time share one.
+/// Each postponement is extended by the retention time divided by this. It then also covers the points that are read soon after
+/// it, which keeps the list short.
 const GRANULARITY_DIVISOR: u32 = 4;
 
 /// A read of a point that has reserved keys of a collection.
 #[derive(Clone, Debug)]
 pub(super) struct ItemTurn {
-    /// The names of its reservations, in order.
+    /// The names that its keys have in the leader's table of reservations, in order.
     pub(super) names: Vec<Key>,
+    /// When its transaction began, on a logical clock. The older transaction has its turn first.
     pub(super) started_us: u64,
+    /// How much longer than usual the ids after the point are to be kept.
     pub(super) extra_retention: Duration,
 }
 
-/// A read that has passed its leadership check, and is answered when its transaction has its turn.
+/// A read for which a quorum has confirmed this leader, and which is answered when its transaction has its turn.
 #[derive(Debug)]
 pub(super) enum TurnRead {
     Key(KeyRead),
@@ -57,7 +62,7 @@ impl TurnRead {
     }
 }
 
-/// Until this running time, the commit ids that were recorded after this version are kept.
+/// The commit ids that were recorded after `version` are kept until `until`. That is in running time, which leaves out stalls.
 #[derive(Debug)]
 struct KeptPoint {
     until: Time,
@@ -69,7 +74,7 @@ struct KeptPoint {
 pub(super) struct KeptPoints(VecDeque<KeptPoint>);
 
 impl Partition {
-    /// Answers a read of a point that has passed its leadership check.
+    /// Answers a read of a point, once a quorum has confirmed this leader. Postpones forgetting if `extra_retention` asks for it.
     pub(super) fn answer_point(
         &mut self,
         ctx: &mut Context,

@@ -1,8 +1,11 @@
 //! Linearizable reads at the leader.
 //!
 //! A leader may have been deposed without knowing it, so a read waits until a quorum confirms that this node still leads. That
-//! round trip is a *leadership check*, like Raft's ReadIndex. `ReadTarget` says what to answer after it. The modules
-//! `points`, `reservations` and `backup` explain points, turns and pins.
+//! round trip is a *leadership check*, like Raft's ReadIndex. `ReadTarget` says what to answer after it.
+//!
+//! Usually `handle_read` queues the read. When the node next sends its messages (a *flush*), `assign_check` gives all new reads
+//! one check. `answer_reads` answers them once a quorum has replied. With three members, a read that a follower has sent needs no
+//! check, because its request shows that it still follows this leader, and the two are a quorum.
 //!
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.
@@ -46,33 +49,41 @@ pub(super) enum LeadershipProof {
     NoCheckNeeded,
 }
 
+/// What a read answers once the leader is confirmed.
 #[derive(Clone, Debug)]
 pub(super) enum ReadTarget {
     Key(KeyRead),
-    /// A key that is read when its transaction has its turn.
+    /// A key that a transaction has reserved. It is read at the transaction's *turn*, when older ones are done (`reservations`).
     ReservedKey(KeyRead),
-    /// The point for a commit, and for how much longer than usual it should last.
+    /// The current log position, as the *point* by which repetitions of a commit are recognised (`points`). The duration says how
+    /// much longer than usual the commit ids after it are kept.
     Point(Duration),
-    /// A point that is returned when its transaction has its turn.
+    /// A point that is returned when its transaction has its turn at some keys of a collection.
     ReservedItems(Box<ItemTurn>),
+    /// A query of the keys outside collections.
     Keys(Box<KeyQuery>),
     Find(Box<FindQuery>),
+    /// A read of the changes that are kept for watchers.
     History(Box<HistoryRead>),
     TxStatus(TxId),
     CommitStatus(CommitId),
+    /// A query of the collection with this name.
     Query(Key, Box<Query>),
-    /// A query that is a transaction, and its cost.
+    /// A query that is a transaction. Its cost in bytes counts towards a limit on the waiting ones until it is answered.
     Txn(Key, Box<Query>, usize),
     /// The decided index, up to which a follower has to apply the log before it serves a read.
     ReadIndex,
-    /// A backup's first read, which pins the state.
+    /// A backup's first read, which *pins* the state: it makes a frozen view for the backup to read.
     Pin(PinId),
-    /// The end of the log when a backup's second read arrived.
+    /// The end of the log when a backup's second read arrived. It shows whether the log has grown since the pin.
     Confirm(Index),
+    /// Whether the partition has clients' data, and whether a backup is being restored into it.
     RestoreState,
+    /// Where the partition stands, from which an incremental backup learns whether anything has changed.
     Progress,
+    /// A page of the data of a standby, which is a closed ring that applies another ring's backups.
     StandbyPage(Box<Option<BackupPosition>>),
-    /// The expiries that were due at this running time.
+    /// The leader's own read before it proposes the expiries of keys and leases that were due at this time.
     Expiry(Time),
 }
 
@@ -92,7 +103,7 @@ impl Partition {
             let last = self.log.last();
             self.answer_read(ctx, caller, target);
             if self.log.last() > last {
-                // A renewal had to be logged.
+                // The read has renewed a lease, and that renewal needed a log entry.
                 return AttemptEffect::Proposed;
             }
         } else {
@@ -219,6 +230,7 @@ impl Partition {
             ReadTarget::Query(collection, query) if !self.records.is_closed(&collection) => {
                 return self.answer_query(ctx, caller, collection, *query);
             }
+            // The collection is closed to clients, as during a restore. The gateway retries after `Busy`.
             ReadTarget::Query(..) => return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy)),
             // This is answered during a restore too, because the restore waits until the partition has logged the history's
             // rules. A partition that a restore has closed has no events.

@@ -2,6 +2,11 @@
 //!
 //! A partition's *target* members are computed from the member table. An *override* is a logged list that takes their place, for
 //! example to relieve a full node. A partition is *settled* if its members are its targets.
+//! A *move* replaces a member with a target. A *failure domain* is a zone or a process, and `ctx.overlap` measures how far some
+//! nodes share them.
+//!
+//! For example, a partition is on A, B and C, and C is full. Its leader proposes the override A, B, D. Once that is decided,
+//! `refresh` copies it into the leader's own placement, and `announce` sends it to the other nodes. D is then a target.
 //!
 //! Invariants:
 //! 1. An override that starts a move is proposed only for a partition that is at its target placement, with all members responding.
@@ -19,7 +24,7 @@ use paxos::EntryPayload;
 use ring::{NodeId, NodeRef, PartitionId};
 use store::Command;
 
-/// Copies the override of a partition that this node leads to the context. Returns whether that changed it.
+/// Copies the logged override of a partition that this node leads into this node's placement. Returns whether that changed it.
 pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
     let members = p.records.placement_override();
     let has_changed = ctx.placement.overrides().members(p.id) != members;
@@ -68,7 +73,8 @@ pub(super) fn is_allowed(ctx: &Context, id: PartitionId, present: &[NodeRef], ne
     ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.computed().overridden(id, &ids) == next
 }
 
-/// Proposes the members that `change` makes of the present ones, if this node leads the partition and may do so.
+/// Lets `change` edit the list of present members, and proposes the result as an override. Returns false if this node does not
+/// lead, the partition is not settled, or the result is unchanged or not allowed.
 pub(super) fn propose(
     ctx: &Context,
     replicas: &mut Replicas,
@@ -85,8 +91,8 @@ pub(super) fn propose(
     replicas.propose(id, Command::OverridePlacement { members: next.iter().map(|n| n.id).collect() })
 }
 
-/// The targets, with present members in the places of those that are `called_off`. `None` if the placement would not accept
-/// them, because they share more failure domains or hold no replicas.
+/// The member list that cancels the moves to the targets in `called_off`: a present member stays in the place of each. `None` if
+/// the placement would not accept that list, because its nodes share more failure domains or take no replicas.
 pub(super) fn without_moves(
     ctx: &Context,
     id: PartitionId,

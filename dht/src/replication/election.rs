@@ -4,6 +4,16 @@
 //! to be that a member can vote: `Possibly` (not known to be down), `Presumably` (not silent either) or `Now` (running, with no
 //! overdue sync). A replica is *recovering* from a restart until it has caught up with a leader. A node is *sidelined* while its
 //! disk is stalled, and *starved* while its disk has no space for a replica's next entries.
+//! A member is *proved dead* if it is certain never to vote again, and a partition's *target members* are the nodes that should
+//! have its replicas.
+//!
+//! `schedule_election` sets a partition's timer. When that fires, the parent module calls, in this order:
+//!
+//! 1. `await_quorum`, which puts the election off while too few members are reachable.
+//! 2. `may_campaign`, and `delegate_election` if this node cannot win.
+//! 3. `campaign`, which starts a new ballot.
+//!
+//! The `on_*` functions react to news about other nodes. `drive` gives a replica's Paxos log an input, and processes its outputs.
 
 use super::Replicas;
 use crate::context::Context;
@@ -22,7 +32,8 @@ use store::Command;
 
 /// The most doublings of the election delay while no candidate wins.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
-/// An election waits `suspect_after` for each batch of entries in a promise, for up to this many.
+/// An election waits `suspect_after`, the failure detector's timeout, for each batch of entries in a promise, for up to this
+/// many.
 const BATCHES_AWAITED_MAX: u32 = 6;
 /// The election delay includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in
 /// flight and their own, and the shortest delay is a third of the bound.
@@ -52,7 +63,8 @@ impl VoteDelay {
 }
 
 impl Replicas {
-    /// Schedules an election. Depending on `wait`, the first eligible member skips the random delay.
+    /// Schedules an election. Depending on `wait`, it starts at once, or does so only on the member that is best placed to lead.
+    /// Otherwise it starts after a random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
         let Some(replica) = self.all.get(id).filter(|replica| !replica.is_stopped) else {
             return self.end_election(id);
@@ -79,7 +91,8 @@ impl Replicas {
         self.next_election = Some(self.next_election.map_or(at, |earlier| earlier.min(at)));
     }
 
-    /// Gives the election that is under way time for a message of this size. A new ballot would send it again.
+    /// Delays the next ballot, so that a message of `bytes` in the current one has time to arrive. A new ballot would send it
+    /// again.
     pub(super) fn postpone_election(&mut self, ctx: &Context, id: PartitionId, bytes: usize) {
         let batches = u32::try_from(bytes / ctx.config.batch_bytes_max)
             .map_or(BATCHES_AWAITED_MAX, |n| n.min(BATCHES_AWAITED_MAX));
@@ -105,8 +118,9 @@ impl Replicas {
         }
     }
 
-    /// Puts off an election that cannot be won, or that could not until now, and returns whether it did. The replica
-    /// only asks the other members, and a leader among them answers. Its ballots would otherwise depose that leader.
+    /// Puts off an election while no quorum is reachable, and once more when it has just returned. Returns whether it did.
+    /// Meanwhile the replica asks the other members for catch-up, which a leader among them answers. A ballot would depose that
+    /// leader.
     pub(super) fn await_quorum(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return false;
@@ -166,12 +180,12 @@ impl Replicas {
 
     /// Whether this node can win an election: a quorum responds and, if it is durable, its disk works and it has greeted
     /// a quorum. After a restart it also waits for a leader among those members to contact it, because an election
-    /// would reset its leases.
+    /// would reset the timers of the partition's leases. A non-member gets `true`, since `campaign` only asks for catch-up there.
     pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return true;
         };
-        // A node that is cut off suspects one member a moment before the next.
+        // Silent members do not count either, because a node that is cut off suspects one member a moment before the next.
         if !ctx.has_quorum(&replica.log, Vote::Presumably) {
             return false;
         } else if ctx.journal.is_none() {
@@ -206,7 +220,8 @@ impl Replicas {
     }
 
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
-        // A held node takes no part in its partitions until the ring's feature level is raised.
+        // In `Phase::Held`, the ring's feature level is too old for this release. The node takes no part until that level is
+        // raised.
         if ctx.phase == Phase::Held {
             return self.set_election(id, ctx.now + ctx.config.election_wait_max);
         }
@@ -224,8 +239,8 @@ impl Replicas {
         });
     }
 
-    /// Asks about the local replicas whose target placement excludes this node, since it may have been
-    /// removed without being notified. Returns whether there are any.
+    /// Requests catch-up for the *strays*: the local replicas of partitions whose target members exclude this node. It may have
+    /// been removed from them without being notified. Returns whether there are any.
     pub(crate) fn check_strays(&mut self, ctx: &mut Context) -> bool {
         let is_stray = |replica: &&Partition| {
             let targets = ctx.target_members(replica.id);
@@ -301,7 +316,8 @@ fn wait_after_restart(ctx: &Context, replica: &Partition) -> Duration {
     }
 }
 
-/// Whether this node is the first of the members that would lead best, counting from the preferred leader.
+/// Whether this node is the member that should lead: it is among the best suited, and the first of those in the partition's
+/// order.
 fn is_first(ctx: &Context, replica: &Partition) -> bool {
     ctx.best_leader(replica.id, &replica.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
 }
@@ -314,7 +330,7 @@ fn is_new_member(ctx: &Context, replica: &Partition) -> bool {
         && replica.log.promised() == Ballot::default()
 }
 
-/// Whether another member would lead better than this node.
+/// Whether another member would lead better than this node. A lower `leader_key` is better.
 fn is_unlikely_leader(ctx: &Context, replica: &Partition) -> bool {
     ctx.members_of(&replica.log).any(|member| member.leader_key() < ctx.member(ctx.me.id).leader_key())
 }

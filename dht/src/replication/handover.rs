@@ -5,8 +5,10 @@
 //!
 //! A gateway that is turned away asks the other members in turn. Over long links that takes far longer than the change.
 //!
-//! Invariants:
-//! 1. A held attempt has had no effect. It is handled as if it had just arrived, when the change ends or is overdue.
+//! For example, a leader has sealed its log, and a write arrives. The leader holds the write. When the next membership is in
+//! force, it proposes the write, or names the new leader to the gateway. If the change is overdue, it handles the write anyway.
+//!
+//! Invariant: a held attempt has had no effect. It is handled as if it had just arrived, when the change ends or is overdue.
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;
@@ -23,6 +25,7 @@ const ROUND_TRIPS_MAX: u32 = 4;
 /// The attempts that one node holds. Each is a small write.
 const HELD_MAX: usize = 256;
 
+/// One partition's planned change: the time at which it is overdue, and the attempts that wait for it.
 #[derive(Debug)]
 struct Handover {
     until: Time,
@@ -47,8 +50,10 @@ impl Replicas {
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
         let members = self.all.get(id).into_iter().flat_map(|replica| &replica.log.members().nodes);
         let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
-        // Between near nodes, a gateway finds the next leader quickly by itself, so only a change of membership holds attempts.
+        // Between near nodes, with round trips below `NEGLIGIBLE`, a gateway finds the next leader quickly by itself. There,
+        // only a change of membership holds attempts.
         if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|replica| replica.log.is_sealed()) {
+            // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try elsewhere.
             let round_trip = round_trip.max(NEGLIGIBLE);
             let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
             // Attempts that are held already keep their deadline.
@@ -59,7 +64,8 @@ impl Replicas {
         }
     }
 
-    /// Tells the gateway if a candidate's ballot is about to depose a live leader, as that of a transfer does.
+    /// Tells this node's gateway if a distant candidate is about to depose a live leader, as in a planned transfer of leadership.
+    /// The gateway then sends its small writes straight to the candidate. A ballot is like a Raft term.
     pub(super) fn note_successor(
         &mut self,
         ctx: &Context,

@@ -1,10 +1,22 @@
 //! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
 //! may stay.
 //!
-//! *Live data* is the current keys, values and leases. The *headroom* is the memory for data that it leaves free. History (old
-//! revisions and events) and retained log use the headroom, and are *reclaimable*: they are freed when it gets short. A *pin* is
-//! a frozen view of a replica, for a backup or for a client's snapshot (a *cut*). The *health room* is the part of the headroom
-//! that is kept for changes of the health of services.
+//! The first half computes totals and limits for the rest of the node. `admit` decides whether a leader proposes a write, and
+//! `trim_logs` and `release_history` free memory.
+//!
+//! *Live data* is the current keys, values and leases. The *headroom* is the memory for data that it leaves free. The *unused*
+//! memory is the headroom minus what requests have borrowed, and minus the room for a write that waits. These use the headroom:
+//!
+//! | use | what it is | limit |
+//! |---|---|---|
+//! | indexes | secondary indexes of the values | 3/4 of the unused memory |
+//! | pins of *cuts* | frozen views of replicas, for clients' snapshots | half of what the indexes leave |
+//! | pins of backups | the same, for backups | 3/4 of the headroom that indexes and cuts leave |
+//! | *reclaimable* memory | old revisions and events (history), and decided log entries | `reclaimable_bytes_max` |
+//!
+//! Reclaimable memory is freed when the headroom gets short. So are the *change logs*, which name the recently changed
+//! keys for watches, down to a minimum. The *registry* is the collection for service discovery, and the *health room* is the
+//! part of the headroom that is kept for changes of its services' health.
 //!
 //! Source: `docs/design/memory.md`.
 
@@ -22,7 +34,7 @@ use store::{Action, Command, Key, Records, SessionSeq};
 
 /// A write of tiny keys takes up to this many times its own size in memory.
 const OVERHEAD_FACTOR: usize = 9;
-/// Reservations take at most this fraction of the unused memory.
+/// The reservations by which retried transactions queue for keys take at most this fraction of the unused memory.
 const RESERVATIONS_DIVISOR: usize = 16;
 /// The pins of backups may always take this fraction of the memory limit.
 const PINS_DIVISOR: usize = 64;
@@ -54,7 +66,8 @@ impl ReplicaUsage {
         self.unsettled = self.unsettled + now.unsettled - before.unsettled;
     }
 
-    /// Counts a partition again if a read has left it work for later slices.
+    /// Counts a partition again if a watch has a large revision left to send. The partition then counts as `unsettled`, which
+    /// means that it has background work.
     #[inline]
     pub(super) fn note_unsettled(&mut self, replica: &mut Partition) {
         if replica.has_large_watches() {
@@ -97,7 +110,8 @@ impl Replicas {
         self.usage.cut_bytes
     }
 
-    /// The limit on those pins. Even a full node has room for one cut that has saved nothing, so that it can be exported.
+    /// The limit on those pins. Even a full node has room for one cut during which no key changes, so that its data can be
+    /// exported.
     pub(crate) fn cut_bytes_max(&self, ctx: &Context) -> usize {
         let partitions = usize::try_from(ctx.partitions.count()).unwrap_or(0);
         (self.unused_bytes(ctx).saturating_sub(self.usage.index_bytes) / 2).max(partitions * store::PIN_BYTES)
@@ -108,14 +122,15 @@ impl Replicas {
         self.usage.pinned_bytes
     }
 
-    /// The limit on them. Data, indexes and snapshots come first, but even a full node has room for a backup that saves little.
+    /// The limit on them. Data, indexes and snapshots come first, but even a full node has room for a backup during which few
+    /// keys change.
     pub(super) fn pinned_bytes_max(&self, ctx: &Context) -> usize {
         let free_bytes =
             self.headroom_bytes(ctx).saturating_sub(self.usage.index_bytes + self.usage.cut_bytes);
         (free_bytes / 4 * 3).max(ctx.config.memory_bytes_max / PINS_DIVISOR)
     }
 
-    /// Whether a transaction may reserve a key, and others that take `further_bytes`.
+    /// Whether there is room for a transaction to reserve one key, and further keys that take `further_bytes`.
     pub(super) fn has_room_to_reserve(&self, ctx: &Context, further_bytes: usize) -> bool {
         self.usage.reservation_bytes + further_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
     }
@@ -167,7 +182,8 @@ impl Replicas {
 
     /// The headroom: the memory for data, minus live data and what is about to become that.
     pub(crate) fn headroom_bytes(&self, ctx: &Context) -> usize {
-        // A backup fits into a ring of the size that it came from, whichever release wrote it.
+        // The overhead is not counted during a restore, so that a backup fits into a ring of the size that it came from,
+        // whichever release wrote it.
         let exempt_bytes = if self.usage.restoring > 0 { self.overhead_bytes() } else { 0 };
         let live_bytes = self.live_bytes() - exempt_bytes;
         ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())
@@ -179,6 +195,7 @@ impl Replicas {
         let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
         let headroom = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
         let allowance = (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4));
+        // A request or a transaction that lacks memory may have asked for a lower budget.
         let asked_for = [ctx.memory.external.history_bytes_max, ctx.memory.history_bytes_max];
         asked_for.into_iter().flatten().fold(allowance, usize::min)
     }
@@ -194,12 +211,16 @@ impl Replicas {
         self.health_room_bytes = registry.map_or(0, Partition::health_room_bytes);
     }
 
-    /// Records the sizes of the replicas, from which their growth at smaller members is estimated.
+    /// Records the sizes of the replicas, from which this leader estimates the usage of members with less memory (*smaller
+    /// members*).
     pub(crate) fn sample_sizes(&mut self, ctx: &Context) {
         self.smaller_members.sample(ctx, &self.all);
     }
 
-    /// Admission control at the leader: why a write is not proposed now. Gateways retry unless it is full.
+    /// Admission control at the leader. Returns why a write is not proposed now, or `None` to let it pass. That is also the
+    /// result if this node does not lead, which the caller checks next.
+    ///
+    /// `Full` and `QuotaExceeded` refuse the write. The gateway that has sent it retries after `Busy` and `Overloaded`.
     pub(super) fn admit(
         &mut self,
         ctx: &Context,
@@ -211,6 +232,7 @@ impl Replicas {
         let size_bytes =
             action.size_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
         let headroom_bytes = self.headroom_bytes(ctx);
+        // A sidelined leader proposes nothing, because its disk is stalled.
         if ctx.is_sidelined(&replica.log) {
             return Some(Rejection::Busy);
         } else if let Some(rejection) = replica.check_quota(seq, action) {
@@ -230,7 +252,8 @@ impl Replicas {
         // release is a write that frees as much as it adds, like the release of a lock.
         let is_delayed = (fit == Fit::Doubtful && !replica.is_release(action))
             || (ctx.memory.is_growth_paused && is_growth(replica, action));
-        // A write waits for the room that its event takes, but only for as much as trims can free: it is never refused for that.
+        // The history may record a write as an event with the whole value. The write waits for that room, but for at most half of
+        // the remaining headroom, which trimming can free. So it is never refused for its event.
         let event_bytes =
             replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(size_bytes) / 2);
         let needed_bytes = size_bytes + event_bytes;
@@ -295,15 +318,15 @@ impl Replicas {
         self.usage.recount(replica);
         let collection = replica.records.collections().get(name);
         if collection.is_empty() && collection.lease_count() == 0 {
-            // Only the leader can propose this. It drops the collection with its tombstones.
+            // Only the leader can propose this. Compacting beyond the latest revision drops the collection with its tombstones.
             let compact = Command::Compact { collection: name.clone(), first: collection.revision() + 1 };
             self.propose(id, compact);
         }
     }
 }
 
-/// Why a write for which there is no room is not proposed. It has three exemptions: it unpins tombstones, is a release, or fits
-/// the health room.
+/// The rejection of a write for which there is no room, or `None` if it is exempt: it lets tombstones be compacted, is a release
+/// (frees as much as it adds), or fits the health room.
 fn rejection_when_full(
     ctx: &Context,
     replica: &mut Partition,
@@ -333,7 +356,8 @@ fn has_full_member(ctx: &Context, replica: &Partition) -> bool {
     members.any(|member| member.info.is_full && !member.is_absent())
 }
 
-/// Whether a write waits while growth is paused. The registry is exempt, because only a gateway recognises a change of health.
+/// Whether a write adds data, and so waits while the process exceeds its memory limit. All writes to the registry are exempt,
+/// because a leader cannot tell which of them are changes of health.
 #[cold]
 fn is_growth(replica: &Partition, action: &Action) -> bool {
     let edits_registry = action.edit().is_some_and(|(name, _)| name.as_bytes() == SERVICE_REGISTRY)
@@ -348,8 +372,8 @@ fn lacks_disk_space(ctx: &Context, replica: &Partition) -> bool {
         && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).takes_replicas())
 }
 
-/// Whether a write frees more than it takes, because its revision lets the tombstones of the previous one be
-/// compacted. Without this exception, deleting many small keys at once would leave a full node full.
+/// Whether a write frees more than it takes. The tombstones of a collection's latest revision can be compacted only after another
+/// revision, which this write provides. Without this exception, deleting many small keys at once would leave a full node full.
 fn unpins_tombstones(replica: &Partition, action: &Action) -> bool {
     let Some((collection, edit)) = action.edit() else { return false };
     edit.txn().is_some()

@@ -4,10 +4,18 @@
 //! if it has only a new decided index, which can wait. A *damaged* replica has its log but no usable records. A replica is
 //! *independent* if it is not an unconfirmed copy of another, so that its agreement counts when replicas are compared.
 //!
+//! | topic | functions |
+//! |---|---|
+//! | writing | `track` notes a change, `write_updates` adds it to the batch, and `handle_synced` tells the Paxos log of the sync |
+//! | restarting | `restore` adds a replica from the WAL, and `on_member_restarted` helps another node to find its leaders |
+//! | repairing | `drop_records` and `discard_diverged` make a replica damaged, and `request_repairs` asks for snapshots |
+//!
+//! A replica's *records* are its data, and its *votes* are the promises and accepted entries in its Paxos log.
+//!
 //! Invariants:
 //! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
 //! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that its log continues.
-//! 3. The WAL never has a copy's records while it lists the replica as independent.
+//! 3. Once the WAL has records that were copied from another replica, it no longer lists this replica as independent.
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;
@@ -22,7 +30,7 @@ use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
 use store::Records;
 
-/// Notes that a replica may have changed.
+/// Adds a replica to the journal's dirty or lazy list, if it has something to write and is not listed yet.
 pub(super) fn track(journal: &mut Journal, replica: &mut Partition) {
     if replica.is_dirty {
         return;
@@ -36,7 +44,7 @@ pub(super) fn track(journal: &mut Journal, replica: &mut Partition) {
     }
 }
 
-/// Writes a replica whose data is not that of a snapshot transfer, if this node is durable.
+/// Writes a whole replica to the WAL, if this node is durable. A replica that a snapshot transfer installs is written elsewhere.
 pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
     if ctx.journal.is_none() {
         return;
@@ -45,6 +53,8 @@ pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
     if let Some(journal) = &mut ctx.journal {
         let stream = journal.open_stream(replica.id, StreamKind::Local, unique);
         journal.write_replica(stream, &mut replica.log, &mut replica.records);
+        // This also stores the node's own record, which lists the independent replicas (invariant 3), and holds back all messages
+        // until the batch is synced.
         journal.barrier();
         replica.written_in = journal.head.batch;
     }
@@ -67,8 +77,9 @@ impl Replicas {
         self.schedule_election(ctx, id, ElectionDelay::None);
     }
 
-    /// Repairs a damaged replica from a snapshot that is older than its log, by applying the later entries again.
-    /// No other member may know that they are decided. Returns false if the log no longer has them.
+    /// Repairs a damaged replica from a snapshot that is older than its log, by applying the later entries again. Waiting for a
+    /// newer snapshot might not help, because this may be the only member that knows those entries to be decided. Returns false
+    /// if the log no longer has them.
     pub(super) fn repair_from_older(
         &mut self,
         ctx: &mut Context,
@@ -104,6 +115,7 @@ impl Replicas {
     pub(crate) fn discard_diverged(&mut self, ctx: &mut Context, id: PartitionId, source: NodeRef) {
         self.keep_only_votes(ctx, id);
         if let (Some(journal), Some(log)) = (&mut ctx.journal, self.damaged.get_mut(&id)) {
+            // A checkpoint without any chunks of records makes a restart load the replica as damaged.
             journal.write_checkpoint(Stream { partition: id, id: 0, start: journal.head }, log);
         }
         // The repaired replica then asks for its leader before it campaigns. An idle leader would not contact it.
@@ -111,6 +123,7 @@ impl Replicas {
         self.notices.extend([PartitionNotice::Changed(id), PartitionNotice::NeedsSnapshot(id, source)]);
     }
 
+    /// Turns a replica into a damaged one: frees its records, and keeps its log.
     fn keep_only_votes(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(mut replica) = self.remove(ctx, id) else { return };
         // It learns of its leader again with the snapshot, which ends the election that is then scheduled.
@@ -127,7 +140,7 @@ impl Replicas {
         logs.flat_map(|log| &log.members().nodes).map(|n| n.id).filter(|id| !id.is_durable()).collect()
     }
 
-    /// The replicas that count as witnesses of their own in a comparison.
+    /// The partitions whose local replica is independent.
     pub(crate) fn independent(&self) -> PartitionSet {
         self.iter()
             .filter(|replica| replica.provenance == Provenance::Independent)
@@ -135,7 +148,8 @@ impl Replicas {
             .collect()
     }
 
-    /// The index at which each former replica was removed.
+    /// The log index at which each former replica was removed. It is stored, so that older snapshots are rejected after a
+    /// restart too.
     pub(crate) fn removals(&self) -> Vec<(PartitionId, Index)> {
         self.removed_at.iter().map(|(id, index)| (*id, *index)).collect()
     }
@@ -171,12 +185,14 @@ impl Replicas {
         }
     }
 
+    /// Tells a replica's log that its updates up to `point` are on disk.
     pub(super) fn handle_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         let Some(replica) = self.all.get_mut(id) else { return };
         if replica.log.is_leader() || replica.log.has_announced_entries() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.on_synced(&ctx.process, point, out));
         } else {
-            // Any other follower has no output.
+            // The sync can decide entries only at a leader, or at a follower to which the leader has announced its own vote.
+            // Here it has no output to process.
             replica.log.on_synced(&ctx.process, point, &mut self.out);
         }
     }

@@ -1,6 +1,7 @@
 //! Checks that no other sending of a commit was applied, before the client gets the reply that its commit was not.
 //!
-//! A *sending* is one copy of a commit's request, and a *denial* is a reply that says "not applied". A proxy
+//! A *sending* is one copy of a commit's request, and a *denial* is a reply that says "not applied". The *decision partition* is
+//! the one whose log entry commits the transaction and records its id, which it keeps for a limited time. A proxy
 //! may repeat a request unchanged, and the client then sees only the reply to the last sending. For example:
 //!
 //! 1. A client reads `stock` at version 7, and commits a new value with the id X.
@@ -13,8 +14,8 @@
 //! for a denial can end. A ring that was full for this sending may have room for one that is still on its
 //! way. The question is then a log entry that *fences* the id, so that the partition refuses later sendings.
 //!
-//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept. The denial of a commit
-//! with a point (see `coordinator::once`) is always fenced, and holds for ever.
+//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept. A commit may also carry a
+//! *point*, a log position from before its first sending (`coordinator::once`). Its denial is always fenced, and holds for ever.
 //!
 //! Source: `docs/design/commits.md`.
 
@@ -52,7 +53,7 @@ pub(super) struct Inquiry {
 }
 
 impl Inquiry {
-    /// Asks the partitions on behalf of a job.
+    /// Asks the partitions. `job` is the number under which the caller gets their answers, and passes them to `on_result`.
     pub(super) fn begin(&self, ctx: &mut Context, gateway: &mut Gateway, job: u64) {
         // `Action::Resolve` fences the id for as long as it is kept. `Action::Fence` would last longer, but
         // makes the partition's slow transactions conflict.

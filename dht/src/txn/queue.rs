@@ -1,5 +1,8 @@
 //! Starts a transaction's call when the quota has room for it.
 //!
+//! A *call* is one request of a transaction, and a *run* is one attempt at it. The *quota* bounds the memory and the operations
+//! that this node's transactions use together, and a call's *charge* is its share. `jobs` are the runs in progress.
+//!
 //! A small call starts at once or is refused. Large calls wait in the order of their arrival, and are refused as overload
 //! after half of the operation's deadline. With less time left, a healthy ring would seem to have no quorum.
 
@@ -33,14 +36,16 @@ impl Transactions {
                 Ok(()) => {
                     let run = first.remove();
                     let waited = run.client.waited + ctx.now.since(run.client.began);
-                    // The gateway shortens the deadlines of new operations by `ctx.waited`. That value
-                    // belongs to the input that has freed the room, which gets it back afterwards.
+                    // New operations get their deadline shortened by `ctx.waited`, the time that the current request has
+                    // already spent. That request is the one which has freed the room, so its value is swapped out while this
+                    // call starts.
                     let of_caller = core::mem::replace(&mut ctx.waited, waited);
                     self.quota.add(ctx, run.charge);
                     self.start(ctx, gateway, run);
                     ctx.waited = of_caller;
                 }
                 // Only room that other calls have taken is worth waiting for.
+                // The queue's key begins with the end of the call's wait.
                 Err(Failure::Busy) if first.key().0 > ctx.now => return,
                 Err(failure) => ctx.reply(first.remove().client.request, Reply::Failed(failure)),
             }

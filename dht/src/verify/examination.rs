@@ -3,6 +3,11 @@
 //! A *slice* is a bounded part of a partition's state, and a *group* is a set of replicas whose hashes were all equal. One
 //! member of each group sends a *listing* of the slice's items. The work is bounded, because a replica that is wrong keeps
 //! serving meanwhile.
+//!
+//! The leader's comparison of the replicas calls `include` for each slice whose hashes differ, and then sets `listers`. In each
+//! *round*, it requests their listings from `next_cursor` on, and passes them to `add`. An *item* is one piece of state, such
+//! as a key, and a `DigestCursor` both names an item and marks a position. The `items` that are found go into the operator's
+//! report.
 
 use messages::verify::DifferingItem;
 use ring::{NodeId, NodeRef};
@@ -75,7 +80,8 @@ impl Examination {
             return false;
         };
         let Some(slice) = self.slices.pop_front() else { return true };
-        // A replica with an additional item ends its listing earlier than the others.
+        // Listings are limited in size, so a replica with an additional item ends its listing earlier than the others. Only the
+        // range that all listings cover is compared.
         let end = listings.iter().filter_map(|listing| listing.next.as_ref()).chain(&slice.until).min();
         for item in differences(&listings, end.map(|end| &**end)) {
             self.items_bytes += item.size_bytes();

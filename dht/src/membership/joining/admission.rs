@@ -1,4 +1,4 @@
-//! Admitting other nodes to this node's ring.
+//! Answers other nodes' requests to join this node's ring: admits the node, refuses it, or remembers it for later.
 //!
 //! A node that may create (*bootstrap*) a ring first creates an empty one, and waits on *probation* in case an existing ring
 //! takes it back. The nodes with which a ring is created are its *founders*, and have replicas from the start. A lone member of
@@ -6,6 +6,8 @@
 //! procedure.
 //!
 //! In a join request, `has_ring` says that the sender is in a ring of its own, which it will abandon if it is admitted.
+//! `may_abandon_ring` holds if this node is alone in a ring without data. A ring's *feature level* says which features all its
+//! members must support, and a *durable* node keeps its id and its data on disk.
 
 use super::{Joining, may_abandon_ring, probation_period};
 use crate::context::Context;
@@ -20,8 +22,8 @@ use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 
 /// Why a node does not fit this ring, if it does not.
 fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Option<JoinRefusal> {
-    // The replication factor is checked only while the ring has its first layout. After a change, a node may be configured with
-    // any factor that the ring has had, and those are not recorded.
+    // The replication factor is checked only until the ring's placement settings, its layout, first change. After that, a node
+    // may be configured with any factor that the ring has had, and those are not recorded.
     let own = ctx.layout().copies.get();
     if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != own) {
         return Some(JoinRefusal::ReplicationFactor { ring: own });
@@ -58,7 +60,7 @@ impl Joining {
         admits_while_leaving: bool,
     ) {
         let from = info.node;
-        // A retired id is refused for good, whatever the node's release.
+        // The id of a node that has left or was removed is refused for good, whatever the node's release.
         if ctx.peers.retired.contains(&from.id) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
         }
@@ -99,10 +101,12 @@ impl Joining {
         }
         // The flag covers only this admission. If the ring is later lone and empty again, a new bootstrap is tried first.
         self.keeps_ring = false;
+        // Choose the node's position on the hash ring.
         let jitter = ctx.rng.next_u64();
         let position = positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);
         info.position = position;
-        // The node raises its incarnation when it changes its own entry. Until then, 1 marks its join as unconfirmed.
+        // An incarnation is the version of a member's gossiped entry. The node raises it when it changes its own entry. Until
+        // then, 1 marks its join as unconfirmed.
         info.incarnation = 1;
         info.state = MemberState::Alive;
         info.replicas = 0;
@@ -121,7 +125,7 @@ impl Joining {
             ctx.emit(Event::OldNodeRefused(node));
         }
         let answer = match self.bootstrap.ring_info(ctx) {
-            // A node checks the level in a grant first, and exits with the reason.
+            // A grant without members serves as the refusal: the node checks the level in it first, and exits with the reason.
             Some(info) if is_member => {
                 let grant = JoinGrant { info, position: 0, members: Vec::new(), founders: Vec::new() };
                 Message::JoinAcceptedAtLevel(Box::new(grant), ctx.peers.feature_level, Vec::new())
@@ -133,7 +137,11 @@ impl Joining {
         ctx.send(node, answer);
     }
 
-    /// Remembers a node to admit or probe as soon as this node is a member of a ring.
+    /// Remembers a node to admit, or to invite with a rejoin probe, as soon as this node is a member of a ring. It may also
+    /// extend this node's probation (`defer_until`).
+    ///
+    /// For example, nodes 3 and 7 start together, and each creates a ring and asks the other to join. Node 7 then stays on
+    /// probation, so that node 3 can bootstrap first and invite it.
     fn remember_pending_join(&mut self, ctx: &Context, info: MemberInfo, has_ring: bool) {
         if !matches!(ctx.phase, Phase::Probation | Phase::Member) {
             return;

@@ -3,8 +3,9 @@
 //! A *rejoin probe* invites the node at an address to join the sender's ring. A ring *gives way* when its nodes abandon it to
 //! join the other. A node on *probation* has just created an empty ring, and serves no client yet in case such a probe arrives.
 //!
-//! A member probes the addresses of lost members, and the join addresses that have no member. A node whose
-//! ring has no data abandons it for a ring with data. Of two rings without data, the higher id gives way.
+//! A member probes the addresses of lost members, and the *join addresses* (*seeds*: where it was configured, or has learnt, to
+//! look for a ring) that have no member. A node whose ring has no data abandons it for a ring with data. Of two rings without
+//! data, the higher id gives way. `may_abandon_ring` holds for a node that is alone in a ring without data.
 //!
 //! For example, a probe comes from a ring of three members that has data:
 //!
@@ -30,11 +31,12 @@ use ring::{NodeId, NodeRef, RingId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-/// A node that restarts bootstraps its own ring unless a probe reaches it during probation. So each member
-/// probes up to this many addresses per round. Beyond that, the members share them, several per address.
+/// A node that restarts creates (*bootstraps*) its own ring unless a probe reaches it during probation. So each member probes all
+/// addresses in every round, up to this many.
 const PROBES_MAX: usize = 16;
+/// With more addresses, the members share them, so that about this many probe each address in a round.
 const PROBERS_PER_ADDRESS: usize = 4;
-/// Larger rings always share the addresses, so that probes do not overwhelm a member that is only slow.
+/// Rings with more members than this always share the addresses, so that probes do not overwhelm a member that is only slow.
 const PROBERS_MAX: usize = 16;
 
 /// Whether another ring takes precedence over this node's, provided that this one has no data.
@@ -90,6 +92,7 @@ impl Joining {
         other: &RingInfo,
         members: u32,
     ) {
+        // The other ring was bootstrapped to replace this empty one, so there is nothing to compare.
         if Bootstrap::is_replaced(ctx, replicas, other) {
             self.bootstrap.add_replaced(&other.replaced);
             self.abandon_ring(ctx, replicas);
@@ -98,7 +101,8 @@ impl Joining {
         // Only a ring of one node without data, which may still give way, reports a single member.
         let is_other_established = members > 1;
         let is_on_probation = ctx.phase == Phase::Probation;
-        // Addresses are reused, so the probe may be meant for a former node of a foreign ring.
+        // Addresses are reused, so the probe may be meant for a former node of a foreign ring. A node therefore does not follow
+        // it if its own join addresses point to another ring, or if it is in a ring with one of them already (`is_with_seed`).
         let may_follow = if is_on_probation {
             self.may_follow_probe(ctx, from.addr)
         } else {
@@ -127,6 +131,7 @@ impl Joining {
             self.abandon_ring(ctx, replicas);
         } else if is_on_probation || is_other_established || takes_precedence(ctx, other) {
             // This node gives way, and must not begin to serve while it waits for its admission.
+            // `defer_until` extends its probation.
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         } else {
             // The other ring has to give way, and may not know this node's address.
@@ -142,7 +147,8 @@ impl Joining {
     fn on_probe_from_own_ring(&mut self, ctx: &mut Context, from: NodeRef) {
         ctx.members.record_contact(ctx.now, from.id);
         if from.id.is_durable() || ctx.me.id.is_durable() {
-            // Either node may have moved to another address.
+            // A durable node keeps its id across restarts, so either node may have moved. A greeting exchanges their identities
+            // again.
             greetings::greet_unless_recent(ctx, from);
         }
         if ctx.phase == Phase::Member && ctx.members.get(from.id).is_none() {
@@ -179,6 +185,7 @@ impl Joining {
         self.send_join(ctx, addr);
     }
 
+    /// Remembers that a second ring exists which does not give way, and emits an event for the operator if that is news.
     fn report_foreign_ring(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
         let before = self.foreign.replace(ForeignRing { ring, by, last_contact: ctx.now });
         if before.is_none_or(|f| f.ring != ring) {
@@ -199,7 +206,7 @@ impl Joining {
         let (live, silent): (Vec<_>, Vec<_>) =
             ctx.members.in_ring().partition(|m| ctx.member(m.node.id).is_responsive());
         let live: Vec<SocketAddr> = live.iter().map(|m| m.node.addr).collect();
-        // No partition waits for a replaced member, so it needs no frequent probes.
+        // A member is replaced once every partition does without it. It then needs no frequent probes.
         let lost = ctx.members.iter().filter(|m| m.info.state == MemberState::Dead && !m.is_replaced());
         let mut addresses: Vec<SocketAddr> = lost.map(|m| m.info.node.addr).collect();
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
@@ -219,7 +226,8 @@ impl Joining {
         let silent_neighbours =
             silent.iter().filter(|m| ctx.members.is_monitored(m.node.id)).map(|m| m.node.addr);
         let suspects = ctx.members.iter().filter(|m| m.is_suspected).map(|m| m.info.node.addr);
-        // Few members know of a suspicion or of a neighbour's silence, so that probing cannot be shared.
+        // In a large ring, only a node's neighbours monitor it. Few members thus know that it is silent or suspected, so this
+        // node cannot leave those addresses to the others.
         let mut chosen: BTreeSet<SocketAddr> = suspects
             .chain(silent_neighbours)
             .filter(|a| addresses.contains(a))

@@ -2,7 +2,20 @@
 //!
 //! In the first phase, the other partitions have locked their keys, and stored the new values in the locks as *write intents*.
 //! Now one log entry in the *decision partition*, the *conclusion*, checks and writes that partition's keys, and commits. Other
-//! nodes may log an abort there, and only the first decision counts. `once` explains *sendings*, *points* and *fences*.
+//! nodes may log an abort there, and only the first decision counts.
+//!
+//! Each request (`decide`, `confirm`, `abort`, `unlock`) submits a round of operations, and an `on_*` function takes its results:
+//!
+//! | case | rounds |
+//! |---|---|
+//! | the usual commit | `decide`, the reply to the client, `unlock` |
+//! | the conclusion's outcome is unknown | `decide`, the reply "unknown", `abort` until it is answered, `unlock` |
+//! | the transaction has only read under locks | `confirm`, in place of `decide` |
+//!
+//! A client or a proxy may repeat a commit, and each copy is a *sending*. A commit may carry a *point*, a position in the
+//! decision partition's log, by which that partition recognises repetitions (`once`). A *fence* is an entry that makes it
+//! refuse later sendings. `self.log` is not a partition's log, but the record of what the transaction has read and written. Its
+//! *steps* are the operations that the client has asked for, and a *run* is one attempt at them.
 //!
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 
@@ -17,6 +30,7 @@ use store::transaction::access::{Evaluated, Evaluation};
 use store::{Action, CommandResult, SessionSeq, TxStatus};
 
 impl Coordinator {
+    /// The place of the decision partition in `participants`, which are sorted by partition.
     pub(super) fn decider_index(&self) -> usize {
         self.participants.partition_point(|participant| participant.id < self.decider)
     }
@@ -41,12 +55,13 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Sends the conclusion to the decision partition.
     pub(super) fn decide(&mut self) {
         let keys = self.participants[self.decider_index()].keys.clone();
         let action = self.conclusion(self.accesses(keys));
         let operation = match self.tx {
-            // The transaction's id is the sequence number of its decision. The gateway fills in
-            // `acked_up_to`.
+            // The transaction's id is a sequence number in the gateway's session with that partition, and the conclusion is sent
+            // under that number. The gateway fills in `acked_up_to`.
             Some(tx) => GatewayOp::ExecuteWithSeq(
                 SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 },
                 action,
@@ -56,6 +71,7 @@ impl Coordinator {
         self.submit(Stage::Deciding, smallvec![(0, self.decider, operation)]);
     }
 
+    /// Handles the result of the conclusion. An error means that the run ends with that failure.
     pub(super) fn on_decided(&mut self, result: OperationResult) -> Result<(), Failure> {
         let index = self.decider_index();
         match result {
@@ -100,6 +116,7 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Handles a conclusion whose updates the decision partition has evaluated on its own values.
     pub(super) fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
         let index = self.decider_index();
         // For a commit with a point, the conclusion has recorded a refusal itself, so that needs no fence. The entry's position
@@ -123,8 +140,8 @@ impl Coordinator {
                 self.end(TxOutcome::Failed(key));
             }
             Evaluation::TooLarge => {
-                // The partition has written nothing. The next run reads those values under locks, and
-                // computes the writes itself.
+                // The values were too large for the partition to evaluate, and it has written nothing. The next run reads them
+                // under locks, and computes the writes itself.
                 self.call.locks_decider = true;
                 self.outputs.push_back(CoordinatorOutput::Restart);
                 self.unlock();
@@ -147,6 +164,7 @@ impl Coordinator {
         self.end(TxOutcome::Committed(versions.into_iter().collect()));
     }
 
+    /// Logs an abort in the decision partition. Its answer shows whether the conclusion has committed first.
     fn abort(&mut self) {
         // Without an id, the transaction has taken no locks that depend on its decision.
         let Some(tx) = self.tx else { return self.unlock() };
@@ -183,7 +201,8 @@ impl Coordinator {
         }
     }
 
-    /// Whether the call's charge in the quota covers its values. The server's charge for them ends with the reply.
+    /// Whether the values fit the memory that every call is charged for in `txn::quota`. Larger ones must not stay in memory
+    /// after the reply, because the server counts a request's values only until then.
     fn has_small_values(&self) -> bool {
         let size_bytes: usize = self.participants.iter().map(Participant::size_bytes).sum();
         size_bytes + self.collection_bytes() <= CALL_VALUE_BYTES + STEP_VALUE_BYTES * self.participants.len()

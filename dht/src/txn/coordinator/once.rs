@@ -1,4 +1,5 @@
-//! The decision of a commit with a point.
+//! The steps of a transaction's coordinator that are specific to a commit which is applied at most once, however often it is
+//! sent.
 //!
 //! A client or a proxy may send a commit several times, and each copy is a *sending*. All sendings have the same id and the
 //! same *point*: a partition, and a position that its log had reached before the first sending. That *decision partition*
@@ -7,8 +8,11 @@
 //! The *conclusion* is the log entry that tries to commit there. A *denial* is the reply that the commit is not applied, and a
 //! *fence* is an entry that only records a denial, so that later sendings are refused.
 //!
-//! A commit with a point thus needs none of the timers and second reads of `resolving`. The coordinator only has to send each
-//! outcome through the decision partition.
+//! For example, one sending finds a conflict while another is still on its way. The coordinator logs a fence before it reports
+//! the conflict, so the other sending cannot commit afterwards. If that one has committed first, the client gets that outcome
+//! instead. Commits without a point need timers and second reads for this (`resolving`).
+//!
+//! Besides *plain keys*, such a commit may edit one *collection* (an etcd-like key space). The conclusion carries that edit.
 //!
 //! Invariants:
 //! 1. The point alone names the decision partition, so it is the same for all sendings.
@@ -46,7 +50,8 @@ impl Coordinator {
         }
     }
 
-    /// Replies with a denial once the decision partition has made it final for all sendings.
+    /// Replies with a denial once the decision partition has made it final for all sendings. `ticket` identifies the commit
+    /// there.
     pub(super) fn deny_once(&mut self, ticket: OnceTicket, denial: Reply) {
         // A failure speaks only for one sending, and the client would repeat the request. This denial is final, so it is
         // reported as an outcome.
