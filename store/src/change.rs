@@ -41,7 +41,7 @@ pub enum Condition {
     Version(u64),
 }
 
-/// A change of one key.
+/// A change of one key. A variant that does not mention the key's TTL removes it (see [`Change::ttl_effect`]).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Writes `value`.
@@ -174,7 +174,7 @@ impl TtlEffect {
 /// The name of a value type.
 pub type TypeName = &'static str;
 
-/// Why a change was not applied. Every variant describes the key's current state.
+/// Why a change does not apply to the key's current state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeRefusal {
     /// The key does not exist.
@@ -209,7 +209,7 @@ pub enum ChangeRefusal {
     NotFinite,
 }
 
-/// Serializes a type name as its index in a fixed list.
+/// Serializes a type name as its index in a fixed list, from which deserializing gets a `&'static str` again.
 mod type_name {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -255,7 +255,7 @@ pub enum ChangeOutcome {
 impl Patch {
     /// The effect of this patch on a key's value.
     pub(crate) fn apply(&self, current: Option<&Value>) -> ChangeOutcome {
-        // These usually hold JSON as text, which a merge patch would silently replace.
+        // Strings and bytes usually hold JSON as text. A merge patch would silently replace such a value instead of editing it.
         if let Some(found @ ("string" | "bytes")) = current.map(Value::type_name) {
             return ChangeOutcome::Refused(ChangeRefusal::WrongType { found, needed: "object" });
         }
@@ -374,14 +374,16 @@ impl Change {
         outcome
     }
 
-    /// The value that it writes, if it succeeds and has the same effect whatever the key's record is.
+    /// The value of an unconditional put within the size limit. Such a write succeeds whatever the key's record is, so the caller
+    /// need not read that first.
     pub(crate) fn blind_write(&self, value_max_bytes: usize) -> Option<&Value> {
         let Change::Put { value, condition: Condition::Always } = self else { return None };
         // A value that is too large is left to `apply`, which refuses it.
         if value.as_bytes().len() > value_max_bytes { None } else { Some(value) }
     }
 
-    /// Whether a transaction commits although this change is refused. That holds for the deletion of a missing key.
+    /// Whether a transaction commits even if this change is refused. That holds only for an unconditional deletion, whose
+    /// refusal means that the key is gone already.
     pub fn is_optional(&self) -> bool {
         matches!(self, Change::Delete { condition: Condition::Always })
     }
@@ -425,11 +427,15 @@ impl Change {
         }
         let current_bytes = current.map_or(0, |value| value.as_bytes().len());
         if matches!(self, Change::Patch { .. }) {
-            return self.work_bytes(None, current_bytes) / PATCH_PASSES_PER_EDIT;
+            // The bytes of all passes over the document. `work_bytes` adds the size of its first argument to the second, so the
+            // document's size can be passed in place of the document.
+            let passed_bytes = self.work_bytes(None, current_bytes);
+            return passed_bytes / PATCH_PASSES_PER_EDIT;
         }
         let Change::AddDelOnList { add, remove } = self else { return 0 };
         let list_bytes = add.as_bytes().len() + remove.as_bytes().len() + current_bytes;
-        list_bytes + self.removed_items() * REMOVED_ITEM_BYTES
+        let search_bytes = self.removed_items() * REMOVED_ITEM_BYTES;
+        list_bytes + search_bytes
     }
 
     /// Whether the reply includes the new value, as that of an addition does. See [`NUMBER_BYTES_MAX`].
@@ -458,15 +464,7 @@ impl Change {
                 Some(_) => ChangeOutcome::Refused(ChangeRefusal::ValueDiffers),
             },
             Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } => add_number(current, by),
-            Change::Increment { by, .. } => {
-                let outcome = add_number(current, by);
-                if let ChangeOutcome::Write(Some(sum)) = &outcome
-                    && !is_finite(sum)
-                {
-                    return ChangeOutcome::Refused(ChangeRefusal::NotFinite);
-                }
-                outcome
-            }
+            Change::Increment { by, .. } => add_finite_number(current, by),
             Change::AddDelOnList { add, remove } => edit_list(current, add, remove),
             Change::Patch { patch, condition } => match check_condition(*condition, record) {
                 Ok(()) => patch.apply(current),
@@ -501,7 +499,8 @@ fn wrong_type(found: &Value, needed: TypeName) -> ChangeOutcome {
     ChangeOutcome::Refused(ChangeRefusal::WrongType { found: found.type_name(), needed })
 }
 
-/// The nearest double, or an infinity. The size is checked first, so that a huge integer is never formatted.
+/// The nearest double, or an infinity. It converts through decimal text, which would be slow for a huge integer, so the size is
+/// checked first.
 fn to_double(i: &BigInt) -> f64 {
     if i.bits() > DOUBLE_BITS_MAX {
         return if i.sign() == Sign::Minus { f64::NEG_INFINITY } else { f64::INFINITY };
@@ -532,10 +531,22 @@ fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
         (Data::Int(a), Data::Double(b)) => Data::Double(to_double(&a) + b),
         (Data::Double(a), Data::Int(b)) => Data::Double(a + to_double(&b)),
         (Data::Double(a), Data::Double(b)) => Data::Double(a + b),
+        // The types were checked above, so these two arms only make the match exhaustive.
         (Data::Int(_) | Data::Double(_), _) => return wrong_type(by, NUMBER),
         _ => return wrong_type(current, NUMBER),
     };
     ChangeOutcome::Write(Some(Value::encode(&sum)))
+}
+
+/// Like `add_number`, but refuses a sum that is infinite or not a number.
+fn add_finite_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
+    let outcome = add_number(current, by);
+    if let ChangeOutcome::Write(Some(sum)) = &outcome
+        && !is_finite(sum)
+    {
+        return ChangeOutcome::Refused(ChangeRefusal::NotFinite);
+    }
+    outcome
 }
 
 /// Prepends the items of `add`, and removes one occurrence of each item of `remove`. It works on the encoded items without
@@ -559,14 +570,9 @@ fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutc
     let mut has_removed = false;
     let all_items = added_items.chain(current_items.into_iter().flatten());
     let kept = all_items.filter(|item| {
-        let Some(occurrences) = to_remove.get_mut(item) else { return true };
-        if *occurrences > 1 {
-            *occurrences -= 1;
-        } else {
-            to_remove.remove(item);
-        }
-        has_removed = true;
-        false
+        let is_removed = take_one(&mut to_remove, item);
+        has_removed |= is_removed;
+        !is_removed
     });
     let size_hint = add.as_bytes().len() + current.map_or(0, |value| value.as_bytes().len());
     let edited = Value::list(kept, size_hint);
@@ -575,6 +581,18 @@ fn edit_list(current: Option<&Value>, add: &Value, remove: &Value) -> ChangeOutc
     } else {
         ChangeOutcome::Write(Some(edited))
     }
+}
+
+/// Takes one occurrence of `item` out of a multiset. Returns whether there was one.
+#[inline]
+fn take_one(counts: &mut BTreeMap<&[u8], usize>, item: &[u8]) -> bool {
+    let Some(occurrences) = counts.get_mut(item) else { return false };
+    if *occurrences > 1 {
+        *occurrences -= 1;
+    } else {
+        counts.remove(item);
+    }
+    true
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@
 //! versions. [`Histories`] has all keys in a `PackedMap`, a tree whose entries (`Stored`) have a key's oldest version and its
 //! `newer` ones.
 //!
-//!
 //! For example, a key is put at the revisions 3 and 5, and deleted at 8, which gives it a *tombstone*: a version without a value.
 //! A read at 6 sees the version of 5. A *purge* at 6 frees the version of 3, which no read from 6 on can see. A purge at 9 frees
 //! all of them, and the key. A key is *live* if its last version is no tombstone.
@@ -31,10 +30,13 @@ const VERSION_BYTES: usize = 48;
 /// so that it takes no memory, and travels in snapshots with the versions.
 pub(super) const JOINT_BIT: u32 = 1 << 31;
 
-/// The state of a key as written by one revision. With `V = ()`, it has only the fields that are stored beside the value.
+/// The state of a key as written by one revision. `V` is its value: owned, borrowed (`VersionRef`), or `()` in the map, which
+/// stores values apart from these fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyVersion<V = Option<Value>> {
+    /// The revision that wrote this version.
     pub(crate) mod_revision: Index,
+    /// The revision that created the key.
     pub(crate) create_revision: Index,
     /// The number of writes since the key was created.
     pub(super) version: u32,
@@ -76,6 +78,7 @@ impl KeyVersion {
 }
 
 impl<'a> VersionRef<'a> {
+    /// The reverse of `item`. An item has no sub-revision, so that is 0.
     #[inline]
     pub(super) fn of(item: &'a CollectionItem) -> VersionRef<'a> {
         let CollectionItem { mod_revision, create_revision, version, lease, .. } = *item;
@@ -110,6 +113,7 @@ impl<'a> VersionRef<'a> {
         self.with_value(self.value.map(ValueRef::to_value))
     }
 
+    /// The memory that is accounted for this version, without its key.
     pub(super) fn size_bytes(self) -> usize {
         VERSION_BYTES + self.value.map_or(0, |v| v.as_bytes().len())
     }
@@ -187,7 +191,7 @@ impl Deletion {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyHistory<'a> {
     stored: Stored<'a, KeyVersion<()>>,
-    /// The last version, if that is the tombstone of a deferred deletion.
+    /// The tombstone that a deferred deletion still owes this key. It counts as a version after those in `stored`.
     unstored: Option<&'a KeyVersion<()>>,
     /// The revision of the collection's last restore from a backup. Older versions are shown with this revision.
     restored_at: Index,
@@ -228,6 +232,7 @@ impl<'a> KeyHistory<'a> {
         if self.version(0).mod_revision >= revision {
             return 0;
         }
+        // `revision` is above `restored_at` here, so a restore does not affect the comparison of the stored revisions with it.
         let stored = 1 + self.stored.newer.partition_point(|(fields, _)| fields.mod_revision < revision);
         let is_tombstone_before = self.unstored.is_some_and(|tombstone| tombstone.mod_revision < revision);
         stored + usize::from(is_tombstone_before)
@@ -261,7 +266,7 @@ impl<'a> KeyHistory<'a> {
         Some(self.version(number))
     }
 
-    /// The version of exactly this revision, and the one before it.
+    /// The version of exactly this revision, and the one before it if that is retained.
     pub(super) fn at(self, revision: Index) -> Option<(VersionRef<'a>, Option<VersionRef<'a>>)> {
         let version = self.up_to(revision).filter(|v| v.mod_revision == revision)?;
         let previous = if revision == 0 { None } else { self.up_to(revision - 1) };
@@ -294,6 +299,7 @@ pub(super) struct Histories {
     pub(super) restored_at: Index,
 }
 
+/// Compares the versions as reads see them, so it does not matter which tombstones are stored yet.
 impl PartialEq for Histories {
     fn eq(&self, other: &Histories) -> bool {
         let mut pairs = self.iter_from(Bound::Unbounded).zip(other.iter_from(Bound::Unbounded));
@@ -305,11 +311,13 @@ impl PartialEq for Histories {
 }
 
 impl Histories {
+    /// The number of keys that have a version, live or not.
     pub(super) fn len(&self) -> usize {
         self.map.len()
     }
 
-    /// Lets `heap` move allocations, from the key `from` on. Returns the key at which to continue, if it has stopped early.
+    /// Lets `heap` move the allocations of the keys from `from` on, to empty sparse pages of memory. Returns the key at which to
+    /// continue, if `heap` has run out of its budget.
     pub(super) fn defragment(&mut self, from: Option<Key>, heap: &mut dyn Heap) -> Option<Key> {
         self.map.defragment(from, heap)
     }
@@ -324,7 +332,7 @@ impl Histories {
         self.map.rounding_bytes()
     }
 
-    /// No stored version has a later revision.
+    /// An upper bound of the revisions of all stored versions.
     pub(super) fn newest(&self) -> Index {
         self.map.summary().newest
     }
@@ -340,6 +348,7 @@ impl Histories {
         self.map.get(key).map(|stored| self.history(stored))
     }
 
+    /// A scan of the map's entries in a range. They are as stored, so `history` has to be applied to get what reads see.
     pub(super) fn cursor(&self, span: &KeyRange) -> Cursor<'_, KeyVersion<()>> {
         match &span.until {
             RangeEnd::SingleKey => self.map.only(&span.from),
@@ -355,7 +364,8 @@ impl Histories {
         self.map.iter_from(start).map(|stored| (stored.key, self.history(stored)))
     }
 
-    /// The keys after `after`, except for most of those that have not changed since the revision `floor`.
+    /// The keys after `after` that have changed since the revision `floor`, or all of them without a `floor`. It may return
+    /// unchanged keys too.
     pub(super) fn iter_newer(
         &self,
         after: Option<&Key>,
@@ -371,7 +381,7 @@ impl Histories {
         newer.map(|stored| (stored.key, self.history(stored)))
     }
 
-    /// The deleted keys whose tombstones are not stored yet.
+    /// The totals of the deleted keys whose tombstones are not stored yet.
     #[inline]
     pub(super) fn unstored(&self) -> KeyTotals {
         self.deletions.iter().fold(KeyTotals::default(), |sum, deletion| sum.and(deletion.left))
@@ -382,16 +392,19 @@ impl Histories {
         self.deletions.iter().filter(|d| d.tombstone.mod_revision == revision).map(|d| d.left.keys).sum()
     }
 
-    /// The keys that a deferred deletion of a range has taken from this lease, which was granted at the index `granted`.
+    /// The totals of a lease's keys that deferred deletions of ranges have deleted. The lease itself still counts them, until
+    /// their tombstones are stored. It was granted at the index `granted`.
     pub(super) fn in_deleted_ranges(&self, lease: LeaseId, granted: Index) -> KeyTotals {
         let mut totals = KeyTotals::default();
         // A deletion from before the grant cannot have taken any of its keys.
         for deletion in self.deletions.iter().filter(|d| d.tombstone.mod_revision > granted) {
             let DeletedKeys::Range(span) = &deletion.keys else { continue };
             let mut cursor = self.cursor(span);
+            // A key that lacks its tombstone is still live in the map, so subtrees without live keys are skipped.
             while let Some(passed) = cursor.step(Direction::Ascending, &|summary| summary.live == 0) {
                 let Passed::Entry(stored) = passed else { continue };
                 let (last, value) = stored.last();
+                // A key that several deletions cover counts only for the one that owes it its tombstone.
                 if last.lease == lease && self.history(stored).unstored == Some(&deletion.tombstone) {
                     totals = totals.and(KeyTotals::of(stored.key, last.with_value(value)));
                 }
@@ -400,7 +413,8 @@ impl Histories {
         totals
     }
 
-    /// Removes a key from its deferred deletion, if it has one. The caller stores the tombstone.
+    /// Returns the tombstone that a deferred deletion owes this key, if any, which the caller must then store. The deletion no
+    /// longer counts the key, and ends with its last one.
     pub(super) fn take_tombstone(&mut self, key: &Key) -> Option<KeyVersion<()>> {
         let stored = self.map.get(key)?;
         let position = self.deletions.iter().position(|deletion| deletion.selects(stored))?;
@@ -414,8 +428,8 @@ impl Histories {
         Some(tombstone)
     }
 
-    /// Adds the version that `build` makes from the key's last stored one. `build` also gets the map's own copy of the key,
-    /// so that its clones share those bytes.
+    /// Appends the version that `build` returns. `build` gets the key and its last stored version, if any. For a known key, it
+    /// gets the map's own copy, so that clones of the key share those bytes.
     pub(super) fn push(&mut self, key: &Key, build: impl FnOnce(&Key, Option<VersionRef<'_>>) -> KeyVersion) {
         self.map.push(key, |stored| {
             let last = stored
@@ -434,26 +448,28 @@ impl Histories {
     /// Drops a key's versions that are not visible at `revision` or later.
     pub(super) fn purge(&mut self, key: &Key, revision: Index) -> PurgedVersions {
         let Some(history) = self.get(key) else { return PurgedVersions::default() };
-        // Most calls find the key purged already, so a binary search of a long history would be wasted.
-        // `current` is the version that a read at `revision` sees.
-        let reached = history.since(0).take_while(|v| v.mod_revision <= revision);
-        let Some((older_count, current)) = reached.enumerate().last() else {
+        // Most calls find the key purged already, so a scan from the oldest version ends sooner than a binary search would.
+        let up_to_revision = history.since(0).take_while(|v| v.mod_revision <= revision);
+        // `seen` is the version that a read at `revision` sees. All older ones are dropped.
+        let Some((older_count, seen)) = up_to_revision.enumerate().last() else {
             return PurgedVersions::default();
         };
-        // A tombstone of exactly this revision stays, because its event can still be read.
-        let is_current_visible = current.value.is_some() || current.mod_revision == revision;
-        let count = if is_current_visible { older_count } else { older_count + 1 };
+        // A tombstone is dropped too, unless it is of exactly this revision, whose event can still be read.
+        let keeps_seen = seen.value.is_some() || seen.mod_revision == revision;
+        let count = if keeps_seen { older_count } else { older_count + 1 };
         let is_key_gone = count == history.len();
         PurgedVersions { bytes: self.drop_oldest(key, count), is_key_gone }
     }
 
-    /// Drops a key's versions that were replaced before `revision`, and returns their bytes.
+    /// Drops a key's versions that were replaced before `revision`, and returns their bytes. Unlike `purge`, it always keeps the
+    /// last version, even a tombstone.
     pub(super) fn drop_replaced_before(&mut self, key: &Key, revision: Index) -> usize {
         let successors = self.get(key).into_iter().flat_map(|history| history.since(0).skip(1));
         let replaced = successors.take_while(|next| next.mod_revision < revision).count();
         self.drop_oldest(key, replaced)
     }
 
+    /// Hands the map to `garbage`, which frees it a little at a time, so that the node does not stall.
     pub(super) fn discard(self, garbage: &mut Garbage) {
         self.map.discard(garbage);
     }
