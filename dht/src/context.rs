@@ -9,7 +9,8 @@
 //! its data directory is outdated. Its `journal` collects changes into numbered *batches*, one for each sync of the WAL, and
 //! holds the effects that depend on a batch until that is synced.
 //!
-//! The *gateway* is the component that forwards the requests of this node's clients to the partitions' leaders.
+//! The *ring* is the cluster. The *gateway* is the component that forwards the requests of this node's clients to the
+//! partitions' leaders.
 
 pub(crate) mod boots;
 mod capabilities;
@@ -56,12 +57,14 @@ use store::history::Rules;
 use store::{CommandResult, Key, SessionSeq};
 use tx_clock::TxClock;
 
-/// A log entry that this node's gateway has asked for.
+/// Identifies a log entry that this node's gateway has asked for. A follower on this node that applies the entry passes the
+/// result to the gateway directly (`Context::local_results`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OwnEntry {
-    /// The action with this sequence number.
+    /// The write with this sequence number in one of the gateway's client sessions, which keep a retry from being applied twice.
     Execute(SessionSeq),
-    /// The opening of the client session with this nonce. `leader` is the leader that the local replica follows.
+    /// The opening of a client session. `nonce` is the serial number of that request, and `leader` is the leader that the local
+    /// replica follows.
     OpenSession { nonce: u64, leader: Option<NodeRef> },
 }
 
@@ -198,7 +201,7 @@ impl Context {
         }
     }
 
-    /// Makes `ring` this node's ring.
+    /// Makes `ring` this node's ring. `has_data` says whether that ring may have acknowledged a write.
     pub(crate) fn enter_ring(&mut self, ring: RingId, has_data: bool) {
         self.ring = Some(ring);
         self.members.set_has_data(has_data);
@@ -212,7 +215,7 @@ impl Context {
     }
 
     /// Starts a boot of a durable node. Peers remember the counters of its earlier boots, so each counter jumps ahead by having
-    /// the boot's number in its high bits.
+    /// the boot's number in its high bits. One of them is the *incarnation*, which orders the gossip about this node.
     pub(crate) fn begin_boot(&mut self, boots: Boots) {
         let boot = boots.current().boot;
         self.boots = boots;
@@ -228,7 +231,8 @@ impl Context {
         }
     }
 
-    /// Like `store_node`, but also holds back all effects until that write is synced.
+    /// Like `store_node`, but also holds back all effects until that write is synced, so that none reveals a state which a crash
+    /// could undo.
     pub(crate) fn barrier(&mut self) {
         if let Some(journal) = &mut self.journal {
             journal.barrier();
@@ -242,6 +246,7 @@ impl Context {
         self.emit(why);
     }
 
+    /// Queues a message. It may be dropped here (see `route`), as it may be in the network.
     #[inline]
     pub(crate) fn send(&mut self, to: NodeRef, message: Message) {
         self.send_traced(self.trace, to, message);
@@ -268,7 +273,8 @@ impl Context {
             return;
         }
         let effect = Effect::Send { to, message, trace: None };
-        // Behind a barrier, all effects wait for the sync, and the message has to keep its place among them.
+        // The journal holds the message until the batch is synced. It goes to `effects` instead if there is nothing to wait for,
+        // or if a `barrier` holds back all of `effects` anyway, among which the message has to keep its place.
         if let Some(journal) = &mut self.journal
             && !journal.next.has_barrier
             && let Some(held) = journal.held_for(batch)
@@ -288,20 +294,21 @@ impl Context {
 
     /// The part of `route` for a ring with durable members.
     fn route_in_durable_ring(&mut self, mut to: NodeRef, message: &Message) -> Option<NodeRef> {
-        // A node becomes known through these messages, so they cannot wait for a greeting.
+        // A node becomes known through greetings, and through the messages that are valid between different rings. These
+        // therefore cannot wait for a greeting.
         if message.is_cross_ring() || matches!(message, Message::Greeting(_)) {
             return Some(to);
         }
         if to.id.is_durable()
-            && let Some(m) = self.members.get(to.id)
+            && let Some(member) = self.members.get(to.id)
         {
-            // An absent member is a durable one that is declared dead. Its log messages are dropped.
-            // Leaders retry for as long as a member is absent, which may be days.
-            if m.is_absent() && matches!(message, Message::Log { .. }) {
+            // An *absent* member is a durable one that is declared dead. Leaders keep retrying their log messages to it, possibly
+            // for days, so those are dropped.
+            if member.is_absent() && matches!(message, Message::Log { .. }) {
                 return None;
             }
             // It may have restarted at another address.
-            to = m.info.node;
+            to = member.info.node;
         }
         // The message is dropped and a greeting is queued instead. The sender's retry gets through after the greeting.
         if self.is_ungreeted(to.id) {
@@ -346,12 +353,14 @@ impl Context {
         let incarnation = match self.members.get(gateway) {
             Some(m) => m.info.incarnation,
             None if gateway == self.me.id => self.members.me().incarnation,
-            // A restart forgets the memory-only nodes that were gone by then. A live one would have been heard of by now.
+            // The gateway is unknown. In a durable ring, a session can outlive its gateway's entry, because a restart
+            // forgets the memory-only nodes that were gone by then. A live gateway would have been heard of within `GONE_AFTER`.
             None => return self.placement.has_durable() && self.uptime() >= GONE_AFTER,
         };
         // A durable node keeps its id through a restart. The nonce and the gossiped incarnation both have the boot's number in
-        // their high bits (see `begin_boot`), so this tests whether the nonce is from an earlier boot.
-        gateway.is_durable() && nonce >> BOOT_SHIFT < incarnation >> BOOT_SHIFT
+        // their high bits (see `begin_boot`).
+        let (opening_boot, current_boot) = (nonce >> BOOT_SHIFT, incarnation >> BOOT_SHIFT);
+        gateway.is_durable() && opening_boot < current_boot
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -46,7 +46,7 @@ impl SessionKey {
 /// How a session is opened, or found to be still open.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Opening {
-    /// The partition chooses the ID of the session with this nonce.
+    /// The partition chooses the ID. The field is the nonce.
     Numbered(u64),
     /// The gateway has chosen the ID, so that a write can follow without waiting for the reply.
     Named(SessionName),
@@ -95,19 +95,21 @@ pub(super) struct GatewaySession {
     generation: Option<u64>,
     /// Whether it has a name, and the partition has yet to confirm that it is open.
     is_unconfirmed: bool,
-    /// Whether the partition has refused a new name because of its nonce, and not its generation. Further names could fail
-    /// likewise, so the sessions are numbered from then on.
+    /// Whether the partition has refused a new name because its nonce was not above that of this gateway's last closed session.
+    /// A higher generation does not cure that, so the sessions are numbered from then on.
     has_refused_nonce: bool,
     /// Whether the partition may have closed the open session. It is then opened again before the next write, with the same
     /// nonce, which finds it if it still exists.
     is_doubted: bool,
+    /// The operation that carries the opening in flight.
     pub(super) opened_by: Option<Opener>,
-    /// Operations that wait for the session to open.
+    /// The IDs of the operations that wait for the session to open.
     waiting: Vec<u64>,
 }
 
 impl GatewaySession {
-    /// Assigns the next sequence number, if the session is open or has a name.
+    /// Assigns the next sequence number to the operation with this ID. `None` if there is no session or it is doubted, so that
+    /// the operation has to wait for an opening.
     pub(super) fn next_seq(&mut self, operation: u64) -> Option<SessionSeq> {
         let session_id = self.session_id?;
         if self.is_doubted {
@@ -149,12 +151,13 @@ impl GatewaySession {
         self.is_doubted = self.session_id.is_some();
     }
 
-    /// Whether the session with this ID is the open one.
+    /// Whether the session with this ID is the current one, even if it is unconfirmed or doubted.
     pub(super) fn is_open_as(&self, session_id: Index) -> bool {
         self.session_id == Some(session_id)
     }
 
-    /// The sequence number up to which all operations have ended.
+    /// The sequence number up to which all operations of the session with this ID have ended. For any session but the current
+    /// one it is 0, which acknowledges nothing.
     pub(super) fn acked_up_to(&self, session_id: Index) -> u64 {
         if self.session_id != Some(session_id) {
             return 0;
@@ -162,7 +165,8 @@ impl GatewaySession {
         self.in_flight.front().map_or(self.last_seq, |oldest| oldest.seq - 1)
     }
 
-    /// The number of operations that have ended, but cannot be acknowledged before an earlier one.
+    /// The number of operations that have ended, but cannot be acknowledged before an earlier one. For example, if 3 and 6 are in
+    /// flight and 7 is the last number, then 4, 5 and 7 are blocked.
     fn blocked_count(&self) -> u64 {
         let Some(oldest) = self.in_flight.front() else { return 0 };
         let unacknowledged = self.last_seq + 1 - oldest.seq;
@@ -241,9 +245,9 @@ impl GatewaySession {
 
     /// The partition will never open a session with this name. It refuses all generations up to `generation_floor`.
     pub(super) fn on_name_spent(&mut self, name: SessionName, generation_floor: u64) {
-        // If the generation was not the reason, a later one would not help. The partition then numbers the
-        // sessions.
-        self.has_refused_nonce |= self.is_unconfirmed(name.session) && name.generation > generation_floor;
+        // A new name is refused for its generation or for its nonce. If the generation was high enough, it was the nonce.
+        let was_generation_valid = name.generation > generation_floor;
+        self.has_refused_nonce |= self.is_unconfirmed(name.session) && was_generation_valid;
         self.on_closed(name.session);
     }
 
@@ -255,9 +259,11 @@ impl GatewaySession {
             self.is_doubted = false;
             self.is_unconfirmed = false;
         }
-        // A higher ID is a new session, whose numbers start again. A lower one comes from a lagging local
-        // replica, and is an earlier session with this nonce that has been closed since.
-        if matches!(opening, Opening::Numbered(_)) && session_id > self.session_id {
+        // A numbered opening returns the current ID if a doubted session still exists, and a higher one for a new session. A lower
+        // one comes from a lagging replica on this node, and is an earlier session with this nonce that has been closed since.
+        // `None` compares below every ID, so a first session is new, and a failure changes nothing.
+        let is_new_session = matches!(opening, Opening::Numbered(_)) && session_id > self.session_id;
+        if is_new_session {
             self.session_id = session_id;
             self.last_seq = 0;
             self.in_flight.clear();
@@ -274,10 +280,12 @@ pub(super) struct GatewaySessions {
     /// Sessions for decisions that were replaced because they were blocked. Their transactions go on, and an idle one is used
     /// again. There is at most one for each concurrent transaction.
     set_aside: BTreeMap<(PartitionId, Index), GatewaySession>,
+    /// The last known leader of each partition, by the partition's index.
     leaders: Vec<Option<NodeRef>>,
 }
 
 impl GatewaySessions {
+    /// The state of the current session for `key`. It is created on first use, with no session open.
     pub(super) fn get(&mut self, key: SessionKey) -> &mut GatewaySession {
         let i = key.partition.index() * 2 + usize::from(key.for_decisions);
         if i >= self.sessions.len() {
@@ -308,6 +316,7 @@ impl GatewaySessions {
             return;
         }
         let of_partition = (key.partition, 0)..=(key.partition, Index::MAX);
+        // This removes only the first idle session, because the iterator is dropped after one step.
         let idle = self.set_aside.extract_if(of_partition, |_, session| session.in_flight.is_empty()).next();
         let mut next = idle.map(|(_, session)| session).unwrap_or_default();
         // `doubt_all` has not reached it while it was set aside, so it may have been closed unnoticed.

@@ -33,6 +33,10 @@ use store::{Key, Records};
 pub(super) const SKIPPED_BYTES: usize = 4;
 /// The most entries of `Progress::relisted`. The client stores them with its position, so a watch with more fails.
 const RELISTED_MAX: usize = 4096;
+/// The fixed part of `WatchEvent::size_bytes`. The event of a collection's key also counts the collection's name.
+const EVENT_BYTES_MIN: usize = 48;
+/// The fixed part of `CollectionItem::size_bytes`. An *item* is a key of a collection with its value.
+const ITEM_BYTES_MIN: usize = 40;
 
 /// What is left of the work and the size of one reply.
 #[derive(Debug)]
@@ -74,28 +78,41 @@ impl HistoryReader<'_> {
     pub(super) fn read(&mut self) -> Result<(), PositionLoss> {
         if self.budget.is_spent() {
             return Ok(());
-        } else if *self.index == CURSOR_UNLISTED {
+        }
+        if *self.index == CURSOR_UNLISTED {
             // This special index marks a watch that has yet to begin its listing. It needs no earlier changes.
             (*self.index, self.progress.unlisted_from) = (self.head, Some(Key::new(b"")));
         }
-        // A client supplies the position, which must not lead to a collection that its watch does not cover.
+        self.drop_unfinished_if_unwatched();
+        let has_caught_up = self.read_changes()?;
+        self.prune_relisted()?;
+        // Invariant 2: the listing goes on only at the end of the log.
+        if has_caught_up {
+            match self.queue.rule().scope {
+                Scope::Keys => self.list_keys(),
+                Scope::Collections => self.list_collections(),
+            }
+        }
+        Ok(())
+    }
+
+    /// A client supplies the position, so `unfinished` could name any collection. Only one that the watch covers may be read.
+    fn drop_unfinished_if_unwatched(&mut self) {
         let (scope, prefixes) = (self.queue.rule().scope, self.prefixes);
         self.progress.unfinished.take_if(|Unfinished { collection, .. }| {
             let is_internal = collection.is_reserved() || collection.is_ring_collection();
-            scope != Scope::Collections || is_internal || !has_prefix(collection, prefixes)
+            let is_watched = scope == Scope::Collections && !is_internal && has_prefix(collection, prefixes);
+            !is_watched
         });
-        let has_caught_up = self.read_changes()?;
+    }
+
+    /// Forgets the repeated listings that the position has passed, and fails if too many remain. Each one serves only to hide
+    /// its collection's changes up to the index `up_to`, which the listing has included.
+    fn prune_relisted(&mut self) -> Result<(), PositionLoss> {
         let index = *self.index;
-        // A repeated listing hides the collection's changes up to `up_to`, so it can be forgotten once the position is past
-        // them.
         self.progress.relisted.retain(|_, up_to| *up_to > index);
         if self.progress.relisted.len() > RELISTED_MAX {
             return Err(PositionLoss::TooManyGaps);
-        }
-        match scope {
-            _ if !has_caught_up => {}
-            Scope::Keys => self.list_keys(),
-            Scope::Collections => self.list_collections(),
         }
         Ok(())
     }
@@ -104,39 +121,36 @@ impl HistoryReader<'_> {
     fn read_changes(&mut self) -> Result<bool, PositionLoss> {
         let queue = self.queue;
         let lost = |floor: Floor| PositionLoss::History(floor.loss);
-        // `passed` counts an entry's changes of all keys, watched or not. If a trim may have discarded any of them, skipping
-        // that many would lose events.
-        if self.progress.passed > 0 && *self.index < queue.floor().index {
+        // Resuming within an entry skips `passed` changes, which are those of all keys, watched or not. If a trim may have
+        // discarded any of them, skipping that many would lose events.
+        if self.is_within_entry() && *self.index < queue.floor().index {
             return Err(lost(queue.floor()));
         }
         let changes = queue.after_for(*self.index, self.prefixes).map_err(lost)?;
         let mut changes =
             changes.skip(usize::try_from(self.progress.passed).unwrap_or(usize::MAX)).peekable();
-        // The size of the current entry's events.
-        let mut entry_bytes = 0;
-        while self.finish_collection() {
+        // The size of the current entry's events in this reply.
+        let mut reported_bytes = 0;
+        // An unfinished collection comes before any further change (invariant 3).
+        while self.try_finish_collection() {
             let Some(change) = changes.next() else {
                 (*self.index, self.progress.passed) = (self.head, 0);
                 return Ok(true);
             };
-            if self.progress.passed == 0 {
-                entry_bytes = 0;
+            // Invariant 4: a spent budget ends the read only between entries. Within one, only the size of a message does.
+            if !self.is_within_entry() {
+                reported_bytes = 0;
                 if self.budget.is_spent() {
                     break;
                 }
-            } else if entry_bytes > 0 && entry_bytes + change.size_bytes() > self.budget.entry_bytes {
-                // Invariant 4: the rest of this entry does not fit the message.
+            } else if reported_bytes > 0 && reported_bytes + change.size_bytes() > self.budget.entry_bytes {
                 self.budget.bytes = 0;
                 break;
             }
-            // `passed` counts the events that were read of an entry. The index moves only with the entry's last event.
-            if changes.peek().is_some_and(|next| next.index == change.index) {
-                self.progress.passed = self.progress.passed.saturating_add(1);
-            } else {
-                (*self.index, self.progress.passed) = (change.index, 0);
-            }
+            let is_last_of_entry = changes.peek().is_none_or(|next| next.index != change.index);
+            self.move_past(change, is_last_of_entry);
             if self.is_wanted(change) {
-                entry_bytes += change.size_bytes();
+                reported_bytes += change.size_bytes();
                 self.report_change(change);
             } else {
                 self.budget.spend(SKIPPED_BYTES);
@@ -145,13 +159,26 @@ impl HistoryReader<'_> {
         Ok(false)
     }
 
-    /// Whether a change is watched and is in no listing: neither in one that is still to come, nor in a repeated one (invariant
-    /// 2).
+    /// Whether some, but not all, changes of the entry after `index` have been read.
+    fn is_within_entry(&self) -> bool {
+        self.progress.passed > 0
+    }
+
+    /// Moves the position past one change. If entry 8 has three, `(index, passed)` becomes `(7, 1)`, `(7, 2)` and `(8, 0)`.
+    fn move_past(&mut self, change: &Event, is_last_of_entry: bool) {
+        if is_last_of_entry {
+            (*self.index, self.progress.passed) = (change.index, 0);
+        } else {
+            self.progress.passed = self.progress.passed.saturating_add(1);
+        }
+    }
+
+    /// Whether a change is watched, and no listing includes it (invariant 2).
     fn is_wanted(&self, change: &Event) -> bool {
         let Progress { unlisted_from, relisted, .. } = &*self.progress;
-        has_prefix(&change.key, self.prefixes)
-            && unlisted_from.as_ref().is_none_or(|from| change.key < *from)
-            && relisted.get(&change.key).is_none_or(|up_to| change.index > *up_to)
+        let will_be_listed = || unlisted_from.as_ref().is_some_and(|from| change.key >= *from);
+        let was_relisted = || relisted.get(&change.key).is_some_and(|up_to| change.index <= *up_to);
+        has_prefix(&change.key, self.prefixes) && !will_be_listed() && !was_relisted()
     }
 
     /// Adds the event for a change, or begins the collection whose keys supply the events.
@@ -166,8 +193,8 @@ impl HistoryReader<'_> {
                 });
             }
             Cause::CollectionChanged => {
-                // The queue has only the collection's name and revision. `finish_collection` reads the changed keys from the
-                // collection.
+                // The queue has only the collection's name and revision. `try_finish_collection` reads the changed keys
+                // from the collection, in the order of their *sub-revisions* (their places within the revision) and names.
                 let (sub_revision, from) = (Some(0), Key::new(b""));
                 self.progress.unfinished =
                     Some(Unfinished { collection: key, revision: version, sub_revision, from });
@@ -188,7 +215,7 @@ impl HistoryReader<'_> {
         // The events carry the index of the entry that is being read. While more changes of that entry follow, `self.index` is
         // still before it, so the index comes from the queue.
         let mut index = *self.index;
-        if self.progress.passed > 0
+        if self.is_within_entry()
             && let Ok(mut changes) = self.queue.after_for(index, self.prefixes)
             && let Some(next) = changes.next()
         {
@@ -215,58 +242,80 @@ impl HistoryReader<'_> {
         }
     }
 
+    /// Makes the listing of a collection at `revision` the unfinished work, which `try_finish_collection` sends.
     fn begin_listing(&mut self, collection: Key, revision: Index) {
         self.progress.unfinished =
             Some(Unfinished { collection, revision, sub_revision: None, from: Key::new(b"") });
     }
 
     /// Sends the next part of `progress.unfinished`, if there is one. Returns whether nothing is unfinished any more.
-    fn finish_collection(&mut self) -> bool {
-        let records = self.records;
+    fn try_finish_collection(&mut self) -> bool {
         while let Some(Unfinished { collection: name, revision, sub_revision, from }) =
             self.progress.unfinished.take()
         {
-            let collection = records.collections().get(&name);
-            let rest =
-                |sub_revision, from| Unfinished { collection: name.clone(), revision, sub_revision, from };
-            // With a `sub_revision`, the changes of one revision are read, and otherwise a page of a listing. If the collection
-            // no longer has that revision, the watcher gets a gap and a new listing.
-            if let Some(sub_revision) = sub_revision {
-                let Some((items, next)) =
-                    collection.revision_part(revision, (sub_revision, from), self.part_bytes_max(&name))
-                else {
-                    self.relist(name, EventKind::Gap);
-                    continue;
-                };
-                self.push_items(&name, EventKind::Revised { is_partial: next.is_some() }, items);
-                self.progress.unfinished = next.map(|(sub_revision, from)| rest(Some(sub_revision), from));
-            } else if self.budget.is_spent() {
-                self.progress.unfinished = Some(rest(None, from));
-            } else {
-                let range = RangeQuery { revision, ..RangeQuery::of(KeyRange { from, ..KeyRange::all() }) };
-                // An event takes at least 48 bytes and the collection's name (`WatchEvent::size_bytes`). The `1 +` ensures
-                // progress.
-                let keys_max = self.budget.events.min(1 + self.budget.bytes / (48 + name.as_bytes().len()));
-                let budget = PageBudget {
-                    keys_max: ring::to_u64(keys_max),
-                    bytes_max: ring::to_u64(self.budget.bytes),
-                };
-                let Ok(page) = collection.page(&range, budget) else {
-                    self.relist(name, EventKind::Gap);
-                    continue;
-                };
-                self.push_items(&name, EventKind::Listed, page.items);
-                self.progress.unfinished = page.next.map(|from| rest(None, from));
+            let has_revision = match sub_revision {
+                Some(sub_revision) => self.send_revision_part(&name, revision, sub_revision, from),
+                None => self.send_listing_page(&name, revision, from),
+            };
+            if has_revision {
+                break;
             }
-            break;
+            // The watcher gets a gap and a new listing instead, which the next iteration begins to send.
+            self.relist(name, EventKind::Gap);
         }
         self.progress.unfinished.is_none()
     }
 
-    /// The most bytes of items in one part of a revision. An item counts at least 40 bytes, and its event adds the collection's
-    /// name, so the limit is divided by about the factor by which the events can be larger.
+    /// Sends the next part of the keys that one revision has changed, and leaves the rest in `progress.unfinished`. Returns
+    /// `false` if the collection no longer has that revision.
+    fn send_revision_part(&mut self, name: &Key, revision: Index, sub_revision: u32, from: Key) -> bool {
+        let records = self.records;
+        let collection = records.collections().get(name);
+        let Some((items, next)) =
+            collection.revision_part(revision, (sub_revision, from), self.part_bytes_max(name))
+        else {
+            return false;
+        };
+        self.push_items(name, EventKind::Revised { is_partial: next.is_some() }, items);
+        self.progress.unfinished = next.map(|(sub_revision, from)| Unfinished {
+            collection: name.clone(),
+            revision,
+            sub_revision: Some(sub_revision),
+            from,
+        });
+        true
+    }
+
+    /// Sends the next page of a collection's listing if the budget allows, and leaves the rest in `progress.unfinished`. Returns
+    /// `false` if it finds that the collection no longer has the listed revision.
+    fn send_listing_page(&mut self, name: &Key, revision: Index, from: Key) -> bool {
+        let records = self.records;
+        let collection = records.collections().get(name);
+        let rest = |from| Unfinished { collection: name.clone(), revision, sub_revision: None, from };
+        if self.budget.is_spent() {
+            self.progress.unfinished = Some(rest(from));
+            return true;
+        }
+        let range = RangeQuery { revision, ..RangeQuery::of(KeyRange { from, ..KeyRange::all() }) };
+        let Ok(page) = collection.page(&range, self.page_budget(name)) else { return false };
+        self.push_items(name, EventKind::Listed, page.items);
+        self.progress.unfinished = page.next.map(rest);
+        true
+    }
+
+    /// What is left of the budget, as the limits of a page of the collection `name`.
+    fn page_budget(&self, name: &Key) -> PageBudget {
+        let smallest_event_bytes = EVENT_BYTES_MIN + name.as_bytes().len();
+        // The `1 +` lets the listing advance even if less than one event is left of the bytes.
+        let keys_max = self.budget.events.min(1 + self.budget.bytes / smallest_event_bytes);
+        PageBudget { keys_max: ring::to_u64(keys_max), bytes_max: ring::to_u64(self.budget.bytes) }
+    }
+
+    /// The most bytes of items in one part of a revision, so that their events fit about `entry_bytes`. Each event adds the
+    /// collection's name to its item. For example, a name of 80 bytes triples the smallest item, so a part gets a third.
     fn part_bytes_max(&self, name: &Key) -> usize {
-        self.budget.entry_bytes / (1 + name.as_bytes().len().div_ceil(40))
+        let growth_factor = 1 + name.as_bytes().len().div_ceil(ITEM_BYTES_MIN);
+        self.budget.entry_bytes / growth_factor
     }
 
     /// Continues the first listing of plain keys, if it is not complete.
@@ -302,9 +351,10 @@ impl HistoryReader<'_> {
                     return;
                 }
                 self.budget.spend(SKIPPED_BYTES);
+                // The collection counts as listed from here on. What does not fit this reply stays in `unfinished`.
                 self.progress.unlisted_from = Some(name.successor());
                 self.begin_listing(name.clone(), collection.revision());
-                if !self.finish_collection() {
+                if !self.try_finish_collection() {
                     return;
                 }
             }

@@ -55,13 +55,15 @@ pub(super) enum ReadTarget {
     Key(KeyRead),
     /// A key that a transaction has reserved. It is read at the transaction's *turn*, when older ones are done (`reservations`).
     ReservedKey(KeyRead),
-    /// The current log position, as the *point* by which repetitions of a commit are recognised (`points`). The duration says how
-    /// much longer than usual the commit ids after it are kept.
+    /// The current log position, as the *point* that a commit will carry (`points`). For example, a client reads the point 100
+    /// before it first sends its commit. If the partition still has the ids of all commits after 100, and this one is not among
+    /// them, the commit is no repetition. The duration says how much longer than usual those ids are to be kept.
     Point(Duration),
     /// A point that is returned when its transaction has its turn at some keys of a collection.
     ReservedItems(Box<ItemTurn>),
-    /// A query of the keys outside collections.
+    /// A query of the keys outside collections. A *collection* is a named key space with etcd's data model.
     Keys(Box<KeyQuery>),
+    /// A query by a filter.
     Find(Box<FindQuery>),
     /// A read of the changes that are kept for watchers.
     History(Box<HistoryRead>),
@@ -69,7 +71,8 @@ pub(super) enum ReadTarget {
     CommitStatus(CommitId),
     /// A query of the collection with this name.
     Query(Key, Box<Query>),
-    /// A query that is a transaction. Its cost in bytes counts towards a limit on the waiting ones until it is answered.
+    /// Like `Query`, for a query that is a transaction. The last field is its cost in bytes, which counts towards the limit on
+    /// `read_cost_bytes` while it waits.
     Txn(Key, Box<Query>, usize),
     /// The decided index, up to which a follower has to apply the log before it serves a read.
     ReadIndex,
@@ -81,14 +84,18 @@ pub(super) enum ReadTarget {
     RestoreState,
     /// Where the partition stands, from which an incremental backup learns whether anything has changed.
     Progress,
-    /// A page of the data of a standby, which is a closed ring that applies another ring's backups.
+    /// The page after this position of the data of a *standby*, a cluster that refuses clients and applies another's backups.
     StandbyPage(Box<Option<BackupPosition>>),
     /// The leader's own read before it proposes the expiries of keys and leases that were due at this time.
     Expiry(Time),
 }
 
 impl Partition {
-    /// Handles a new read, without a leadership check if the caller's own vote completes a quorum.
+    /// Handles a new read, without a leadership check if the request itself shows that a quorum follows this leader.
+    ///
+    /// The request carries the caller's *promise count*, which rises whenever the caller promises a ballot that supersedes one of
+    /// this node's. Its *votes*, the replies to this leader's `Accept` messages, carry the count too. If the two counts are equal,
+    /// the caller still followed this leader when it sent the read.
     pub(super) fn handle_read(
         &mut self,
         ctx: &mut Context,
@@ -99,17 +106,15 @@ impl Partition {
             return self.queue_read(caller, target);
         }
         let after = self.log.highest_sent();
-        if after <= self.log.chosen() {
-            let last = self.log.last();
-            self.answer_read(ctx, caller, target);
-            if self.log.last() > last {
-                // The read has renewed a lease, and that renewal needed a log entry.
-                return AttemptEffect::Proposed;
-            }
-        } else {
+        if after > self.log.chosen() {
+            // A follower may know these entries as decided before this leader does, and may have reported their results.
             self.defer_read(caller, target, after);
+            return AttemptEffect::Nothing;
         }
-        AttemptEffect::Nothing
+        let last_before = self.log.last();
+        self.answer_read(ctx, caller, target);
+        // A query that renews a lease may append a log entry.
+        if self.log.last() > last_before { AttemptEffect::Proposed } else { AttemptEffect::Nothing }
     }
 
     /// Queues a read that needs no further leadership check until the entries up to `after` are applied.
@@ -133,8 +138,8 @@ impl Partition {
         AttemptEffect::ReadQueued
     }
 
-    /// Makes a quorum confirm this leader, unless a read is waiting for that already. It queues a read without a caller, so
-    /// that the check is repeated like that of any read.
+    /// Makes the followers confirm this leader again, unless a read is waiting for that already. This is no election, since a
+    /// *vote* is a reply to an `Accept`. It queues a read whose reply is dropped, so that the check is retried like any other.
     pub(crate) fn request_votes(&mut self, ctx: &Context) {
         if !self.has_unconfirmed_reads() {
             self.queue_read(AttemptCaller::internal(ctx.me), ReadTarget::ReadIndex);
@@ -169,97 +174,127 @@ impl Partition {
         self.pending.reads.iter().any(|read| read.proof != LeadershipProof::NoCheckNeeded)
     }
 
-    /// Answers the reads that are confirmed.
+    /// Answers the reads whose leadership checks have succeeded, and whose awaited entries are decided.
     pub(crate) fn answer_reads(&mut self, ctx: &mut Context) {
         if self.pending.reads.is_empty() {
             return;
         }
         let (log, process) = (&self.log, &ctx.process);
-        // The highest check that was found to be confirmed.
-        let mut confirmed: Option<u64> = None;
-        let is_done = |read: &mut PendingRead| {
+        let mut highest_confirmed: Option<u64> = None;
+        let is_ready = |read: &mut PendingRead| {
             if read.after > log.chosen() {
                 return false;
             }
             let check_id = match read.proof {
                 LeadershipProof::CheckDue => return false,
-                // The awaited entries may have ended the membership, and the caller may not be in the next
-                // one.
+                // The awaited entries may have changed the partition's members. The caller may not be among the new ones, so
+                // its confirmation counts only while this node goes on leading.
                 LeadershipProof::NoCheckNeeded => return log.is_leader(),
                 LeadershipProof::CheckSent(check_id) => check_id,
             };
-            // Reads are mostly in the order of their checks, and a later check also confirms earlier reads.
-            if confirmed.is_none_or(|highest| check_id > highest) && log.is_confirmed(process, check_id) {
-                confirmed = Some(check_id);
+            // A check also confirms the reads of all earlier checks, so the log is asked only about a later one.
+            let is_later_check = highest_confirmed.is_none_or(|highest| check_id > highest);
+            if is_later_check && log.is_confirmed(process, check_id) {
+                highest_confirmed = Some(check_id);
             }
-            confirmed.is_some_and(|highest| check_id <= highest)
+            highest_confirmed.is_some_and(|highest| check_id <= highest)
         };
-        let done: SmallVec<[PendingRead; 1]> = self.pending.reads.extract_if(.., is_done).collect();
-        for read in done {
+        let ready: SmallVec<[PendingRead; 1]> = self.pending.reads.extract_if(.., is_ready).collect();
+        for read in ready {
             self.answer_read(ctx, read.caller, read.target);
         }
     }
 
+    /// Serves a read that satisfies the invariant. Some targets wait again before they reply, such as a reserved key for its turn.
     pub(super) fn answer_read(&mut self, ctx: &mut Context, caller: AttemptCaller, target: ReadTarget) {
+        if self.is_refused_by_restore(&target) {
+            // The node that has forwarded the client's request retries after `Busy`.
+            return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
+        }
         let backup = |result| AttemptResult::Backup(Box::new(result));
-        let read = match target {
-            ReadTarget::Pin(id) => {
-                let result = self.pin(ctx, id);
-                return caller.respond(ctx, backup(result));
+        match target {
+            // Reads of keys and collections.
+            ReadTarget::Key(read) => self.read_key(ctx, caller, read),
+            ReadTarget::Keys(query) => {
+                let page = self.query_keys(ctx, &query);
+                caller.respond(ctx, AttemptResult::Keys(page));
             }
-            ReadTarget::Confirm(index) => {
-                return caller.respond(ctx, backup(BackupOpResult::Confirmed(index)));
-            }
-            ReadTarget::RestoreState => {
-                let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
-                return caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
-            }
-            ReadTarget::StandbyPage(after) => {
-                let result = self.standby_page(ctx, Option::as_ref(&after));
-                return caller.respond(ctx, backup(result));
-            }
-            ReadTarget::Progress => {
-                let (progress, repair) = (self.records.progress(self.log.chosen()), ctx.last_repair);
-                return caller.respond(ctx, backup(BackupOpResult::Progress { progress, repair }));
-            }
+            ReadTarget::Find(query) => self.begin_find(ctx, caller, *query),
+            ReadTarget::Query(collection, query) => self.answer_query(ctx, caller, collection, *query),
             ReadTarget::Txn(collection, query, cost_bytes) => {
                 self.pending.read_cost_bytes -= cost_bytes;
-                return self.answer_read(ctx, caller, ReadTarget::Query(collection, query));
+                self.answer_read(ctx, caller, ReadTarget::Query(collection, query));
             }
-            ReadTarget::Expiry(began) => return self.on_expiry_confirmed(ctx, began),
-            ReadTarget::Query(collection, query) if !self.records.is_closed(&collection) => {
-                return self.answer_query(ctx, caller, collection, *query);
-            }
-            // The collection is closed to clients, as during a restore. The gateway retries after `Busy`.
-            ReadTarget::Query(..) => return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy)),
-            // This is answered during a restore too, because the restore waits until the partition has logged the history's
-            // rules. A partition that a restore has closed has no events.
             ReadTarget::History(read) => {
                 let answer = Box::new(self.read_history(ctx, &read));
-                return caller.respond(ctx, AttemptResult::History(answer));
+                caller.respond(ctx, AttemptResult::History(answer));
             }
-            _ if self.records.is_restoring() => {
-                return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
-            }
+            ReadTarget::ReadIndex => caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
+
+            // Reads that prepare a commit, or ask for its outcome.
+            ReadTarget::ReservedKey(read) => self.read_in_turn(ctx, caller, TurnRead::Key(read)),
+            ReadTarget::ReservedItems(turn) => self.read_in_turn(ctx, caller, TurnRead::Items(turn)),
+            ReadTarget::Point(extra_retention) => self.answer_point(ctx, caller, extra_retention),
             ReadTarget::TxStatus(tx) => {
-                return caller.respond(ctx, AttemptResult::TxStatus(self.records.tx_status(&tx)));
+                caller.respond(ctx, AttemptResult::TxStatus(self.records.tx_status(&tx)));
             }
             ReadTarget::CommitStatus(id) => {
                 let status =
                     if self.records.has_committed(&id) { TxStatus::Committed } else { TxStatus::Pending };
-                return caller.respond(ctx, AttemptResult::TxStatus(status));
+                caller.respond(ctx, AttemptResult::TxStatus(status));
             }
-            ReadTarget::ReadIndex => return caller.respond(ctx, AttemptResult::ReadIndex(self.log.chosen())),
-            ReadTarget::Keys(query) => {
-                let page = self.query_keys(ctx, &query);
-                return caller.respond(ctx, AttemptResult::Keys(page));
+
+            // Reads for backups and restores.
+            ReadTarget::Pin(id) => {
+                let result = self.pin(ctx, id);
+                caller.respond(ctx, backup(result));
             }
-            ReadTarget::Find(query) => return self.begin_find(ctx, caller, *query),
-            ReadTarget::ReservedKey(read) => return self.read_in_turn(ctx, caller, TurnRead::Key(read)),
-            ReadTarget::Point(extra_retention) => return self.answer_point(ctx, caller, extra_retention),
-            ReadTarget::ReservedItems(turn) => return self.read_in_turn(ctx, caller, TurnRead::Items(turn)),
-            ReadTarget::Key(read) => read,
-        };
-        self.read_key(ctx, caller, read);
+            ReadTarget::Confirm(index) => caller.respond(ctx, backup(BackupOpResult::Confirmed(index))),
+            ReadTarget::RestoreState => {
+                let (is_in_use, restore) = (self.records.is_in_use(), self.records.restore_state());
+                caller.respond(ctx, backup(BackupOpResult::Inspected { is_in_use, restore }));
+            }
+            ReadTarget::StandbyPage(after) => {
+                let result = self.standby_page(ctx, Option::as_ref(&after));
+                caller.respond(ctx, backup(result));
+            }
+            ReadTarget::Progress => {
+                let (progress, repair) = (self.records.progress(self.log.chosen()), ctx.last_repair);
+                caller.respond(ctx, backup(BackupOpResult::Progress { progress, repair }));
+            }
+
+            // The leader's own read.
+            ReadTarget::Expiry(began) => self.on_expiry_confirmed(ctx, began),
+        }
+    }
+
+    /// Whether the read is refused because a restore from a backup has closed the partition to clients.
+    #[inline]
+    fn is_refused_by_restore(&self, target: &ReadTarget) -> bool {
+        match target {
+            ReadTarget::Key(_)
+            | ReadTarget::Keys(_)
+            | ReadTarget::Find(_)
+            | ReadTarget::ReadIndex
+            | ReadTarget::ReservedKey(_)
+            | ReadTarget::ReservedItems(_)
+            | ReadTarget::Point(_)
+            | ReadTarget::TxStatus(_)
+            | ReadTarget::CommitStatus(_) => self.records.is_restoring(),
+            // The cluster's own collection, which has the users, stays open.
+            ReadTarget::Query(collection, _) => self.records.is_closed(collection),
+            // Its cost has to be released first. It is then checked as a `Query`.
+            ReadTarget::Txn(..) => false,
+            // The restore waits until the partition has logged the rules that say which changes are kept for watchers, so this
+            // read must be answered. A closed partition has no events that it could reveal.
+            ReadTarget::History(_) => false,
+            // These serve backups, restores and the leader itself.
+            ReadTarget::Pin(_)
+            | ReadTarget::Confirm(_)
+            | ReadTarget::RestoreState
+            | ReadTarget::StandbyPage(_)
+            | ReadTarget::Progress
+            | ReadTarget::Expiry(_) => false,
+        }
     }
 }

@@ -48,11 +48,12 @@ use store::{Command, Key};
 const RESERVATIONS_MAX: usize = 16 << 10;
 /// The memory of a reservation and its waiting read, without the key.
 const RESERVATION_BYTES: usize = 256;
-/// A turn that has only read its key is followed by this many, so a queue of readers drains exponentially.
+/// A turn that has only read its key is followed by this many at once. Readers therefore pass in rounds of 1, 4, 16 and so on.
 const TURNS_AFTER_READER: usize = 4;
-/// A turn that has expired is followed by this many. More would overload clients that are merely slow, and let more turns expire.
+/// A turn that has expired is followed by this many at once, in case their clients have vanished too. More would overload
+/// clients that are merely slow, and let more turns expire.
 const TURNS_AFTER_EXPIRY: usize = 32;
-/// A read behind more than this many others will wait for long, so its gateway should not repeat it.
+/// A read behind more than this many others will wait for long. Its gateway gets a notice, so that it does not repeat the read.
 const LONG_QUEUE_MIN: usize = 32;
 
 /// One transaction's place in the queue of one key.
@@ -60,9 +61,16 @@ const LONG_QUEUE_MIN: usize = 32;
 struct Reservation {
     /// How long its turn may take.
     duration: Duration,
-    /// The end of its turn, or of its wait for that.
+    /// When it expires: the end of its turn if `has_turn`, and otherwise the end of its wait.
     until: Time,
     has_turn: bool,
+}
+
+/// The transactions that have started between two times, both included.
+#[derive(Clone, Copy, Debug)]
+struct AgeRange {
+    oldest_us: u64,
+    youngest_us: u64,
 }
 
 /// The reservations of one key.
@@ -72,9 +80,9 @@ struct Queue {
     by_age: BTreeMap<u64, Reservation>,
     /// How many of the oldest may have their turns together.
     turns_max: usize,
-    /// The oldest and the youngest transaction whose turns have expired.
-    expired_us: Option<(u64, u64)>,
-    /// Whether a transaction in `expired_us` has sent its commit after all. The key's clients are then slow and have not
+    /// Covers all transactions whose turns have expired.
+    expired: Option<AgeRange>,
+    /// Whether a transaction in `expired` has sent its commit after all. The key's clients are then slow and have not
     /// vanished, so their turns last longer.
     is_slow: bool,
 }
@@ -96,19 +104,20 @@ pub(super) struct Reservations {
     pub(super) bytes: usize,
 }
 
+/// The memory of one reservation of this key.
 fn size_bytes(key: &Key) -> usize {
     RESERVATION_BYTES + key.as_bytes().len()
 }
 
 impl Queue {
     fn new() -> Queue {
-        Queue { by_age: BTreeMap::new(), turns_max: 1, expired_us: None, is_slow: false }
+        Queue { by_age: BTreeMap::new(), turns_max: 1, expired: None, is_slow: false }
     }
 
-    /// Removes the reservation of a transaction that has ended, if it has one.
+    /// Removes the reservation of a transaction that has ended, if it has one, and adapts `turns_max` to how it has ended.
     fn end(&mut self, started_us: u64, end: TurnEnd) {
         let has_expired =
-            self.expired_us.is_some_and(|(oldest, youngest)| (oldest..=youngest).contains(&started_us));
+            self.expired.is_some_and(|ages| (ages.oldest_us..=ages.youngest_us).contains(&started_us));
         let Some(reservation) = self.by_age.remove(&started_us) else {
             // A commit has arrived after its turn had expired. The clients are slow and not gone, so go back to single turns.
             if has_expired && matches!(end, TurnEnd::Writer) {
@@ -118,8 +127,8 @@ impl Queue {
             return;
         };
         if reservation.has_turn {
-            // A write returns the key to single turns, and a turn that only read lets more begin (invariant 4). Its own place
-            // becomes free too, hence the `- 1`.
+            // A write returns the key to single turns, and a turn that only read lets more begin (invariant 4). The turn that
+            // ends makes room for one of them, so the limit grows by one less than their number.
             self.turns_max = match end {
                 TurnEnd::Writer => 1,
                 TurnEnd::Reader => self.turns_max.saturating_add(TURNS_AFTER_READER - 1),
@@ -127,18 +136,20 @@ impl Queue {
         }
     }
 
-    /// Removes the reservations whose time is over, and adds their transactions to `expired`.
-    fn expire(&mut self, ctx: &Context, expired: &mut BTreeSet<u64>) {
+    /// Removes the reservations whose time is over, and adds their transactions to `transactions`.
+    fn expire(&mut self, ctx: &Context, transactions: &mut BTreeSet<u64>) {
         for (started_us, ended) in self.by_age.extract_if(.., |_, reservation| reservation.until <= ctx.now) {
-            expired.insert(started_us);
+            transactions.insert(started_us);
             if !ended.has_turn {
                 continue;
             }
-            let (oldest, youngest) = self.expired_us.unwrap_or((started_us, started_us));
-            self.expired_us = Some((oldest.min(started_us), youngest.max(started_us)));
-            // If the clients are known to be slow, only the expiry of a turn of the full length suggests that they have
-            // vanished.
-            if !self.is_slow || ended.duration >= ctx.config.lock_age_max {
+            let ages =
+                self.expired.get_or_insert(AgeRange { oldest_us: started_us, youngest_us: started_us });
+            ages.oldest_us = ages.oldest_us.min(started_us);
+            ages.youngest_us = ages.youngest_us.max(started_us);
+            // Clients that are known to be slow are expected to miss a turn that is shorter than the maximum.
+            let may_have_vanished = !self.is_slow || ended.duration >= ctx.config.lock_age_max;
+            if may_have_vanished {
                 self.turns_max = self.turns_max.max(TURNS_AFTER_EXPIRY);
                 self.is_slow = false;
             }
@@ -187,7 +198,7 @@ impl Reservations {
         self.queues.get(key).and_then(|queue| queue.by_age.get(&started_us)).is_some_and(|own| !own.has_turn)
     }
 
-    /// Whether older transactions take all turns at the key, or at any key of the prefix.
+    /// Whether older transactions fill all `turns_max` places of a queue that overlaps `key`, which may stand for a prefix.
     fn is_behind(&self, key: &Key, started_us: u64) -> bool {
         let span = prefix_of(key).map_or_else(|| KeyRange::one(key.clone()), KeyRange::prefix);
         self.overlapping(&span).any(|queue| queue.has_at_least_older(queue.turns_max, started_us))
@@ -198,6 +209,15 @@ impl Reservations {
         self.queues.get(key).is_some_and(|queue| queue.has_at_least_older(LONG_QUEUE_MIN + 1, started_us))
     }
 
+    /// Whether one of the sorted `names` is in `span`, or is a reserved prefix that covers the start of `span`.
+    fn any_overlaps(&self, names: &[Key], span: &KeyRange) -> bool {
+        let first_from_start = names.get(names.partition_point(|name| *name < span.from));
+        if first_from_start.is_some_and(|name| span.contains(name)) {
+            return true;
+        }
+        self.prefixes.covering(&span.from).any(|prefix| names.binary_search(&prefix).is_ok())
+    }
+
     /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
     pub(super) fn add(&mut self, ctx: &Context, caller: AttemptCaller, key: &Key, turn: &Turn) -> bool {
         if self.queues.get(key).is_some_and(|queue| queue.by_age.contains_key(&turn.started_us)) {
@@ -206,7 +226,7 @@ impl Reservations {
             return false;
         }
         let config = &ctx.config;
-        // A gateway of release 0.8 would report a long wait as a missing quorum.
+        // A gateway of release 0.8 would report a long wait as a missing quorum, so its reads get a short limit.
         let wait_max =
             if accepts_long_wait(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
         let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
@@ -237,6 +257,7 @@ impl Reservations {
         heads.filter(|(_, reservation)| !reservation.has_turn).map(|(started_us, _)| *started_us)
     }
 
+    /// Removes and returns the waiting reads of one transaction.
     fn take_waiting(&mut self, started_us: u64) -> Vec<(AttemptCaller, TurnRead)> {
         let reads = self.waiting.remove(&started_us).unwrap_or_default();
         self.awaited_keys -= reads.iter().map(|(_, read)| read.names().len()).sum::<usize>();
@@ -252,7 +273,7 @@ impl Reservations {
         }
     }
 
-    /// Changes each queue with `remove`, which may only take reservations away.
+    /// Calls `remove` on each queue, which may only take reservations away. Then updates the totals, and drops empty queues.
     fn remove_from_queues(&mut self, mut remove: impl FnMut(&mut Queue)) {
         self.queues.retain(|key, queue| {
             let before = queue.by_age.len();
@@ -273,7 +294,8 @@ fn accepts_long_wait(ctx: &Context, caller: AttemptCaller) -> bool {
     caller.node.id == ctx.me.id || ctx.peer_has(caller.node.id, Capability::LongQueues)
 }
 
-/// About the memory of the reservations that an operation asks for, beyond that of one key.
+/// Estimates the memory of the reservations that an operation asks for, except the first, which the caller allows for. Only
+/// `PartitionOp::Point`, the read of a log position for a commit, can reserve several keys.
 pub(crate) fn further_reservation_bytes(op: &PartitionOp) -> usize {
     let PartitionOp::Point(read) = op else { return 0 };
     read.reservation.iter().flat_map(|reservation| &reservation.keys).skip(1).map(size_bytes).sum()
@@ -293,23 +315,25 @@ impl Partition {
     ) -> AttemptEffect {
         let ReservingRead { key, value_bytes_max, turn } = read;
         if self.pending.reservations.add(ctx, caller, &key, &turn) {
+            // The leader's logical clock advances to the latest time that it has seen.
             self.pending.locks.raise_clock(turn.clock_us);
         }
         let read = KeyRead { key, wants_point: true, value_bytes_max, started_us: Some(turn.started_us) };
         self.handle_read(ctx, caller, ReadTarget::ReservedKey(read))
     }
 
-    /// Answers a read that has just passed its leadership check, now or when its transaction has its turn.
+    /// Answers a read for which a quorum has just confirmed this leader: now, or when its transaction has its turn.
     pub(super) fn read_in_turn(&mut self, ctx: &mut Context, caller: AttemptCaller, read: TurnRead) {
         let started_us = read.started_us();
         let is_repeated = caller.attempt > 1;
         if is_repeated {
             self.pending.reservations.drop_earlier_attempt(caller, started_us);
         }
-        let is_long = is_repeated
+        // A repeated attempt suggests that the gateway has already waited for long.
+        let is_long_wait = is_repeated
             || read.names().iter().any(|name| self.pending.reservations.is_far_behind(name, started_us));
-        if is_long && accepts_long_wait(ctx, caller) && self.awaits_turn(&read) {
-            // This tells the gateway that the read is queued. It is still answered when its turn comes.
+        if is_long_wait && accepts_long_wait(ctx, caller) && self.awaits_turn(&read) {
+            // For a reserving read, `Locked` is no refusal but a notice that it is queued. The answer follows at its turn.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }
         self.answer_or_enqueue(ctx, caller, read);
@@ -337,33 +361,32 @@ impl Partition {
         }
     }
 
-    /// Whether a read has to wait for older transactions.
+    /// Whether a read has to wait for older transactions: for their reservations, or for their writes.
     fn awaits_turn(&self, read: &TurnRead) -> bool {
-        let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
+        let reservations = &self.pending.reservations;
         let (names, started_us) = (read.names(), read.started_us());
-        // A read does not wait if it has no reservation, or if its turn has begun. Otherwise it waits for older reservations,
-        // and then for older writes of its keys in the queue for locks.
+        // A read does not wait if it has no reservation, or if its turn has begun. The turn begins at all of its names together,
+        // so the first stands for all.
         if !names.first().is_some_and(|name| reservations.is_waiting(name, started_us)) {
             return false;
-        } else if names.iter().any(|name| reservations.is_behind(name, started_us)) {
-            return true;
         }
-        // Whether this read has reserved a key in `span`, or a prefix that covers it.
-        let is_reserved = |span: &KeyRange| {
-            // The names are sorted.
-            let first_from_start = names.get(names.partition_point(|name| *name < span.from));
-            if first_from_start.is_some_and(|name| span.contains(name)) {
-                return true;
-            }
-            reservations.prefixes.covering(&span.from).any(|prefix| names.binary_search(&prefix).is_ok())
-        };
+        names.iter().any(|name| reservations.is_behind(name, started_us)) || self.awaits_older_write(read)
+    }
+
+    /// Whether an older write of something that the read has reserved is waiting in the queue for locks.
+    fn awaits_older_write(&self, read: &TurnRead) -> bool {
+        let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
+        let started_us = read.started_us();
         match read {
             TurnRead::Key(read) => locks.has_older_write(&read.key, started_us),
-            TurnRead::Items(_) => locks.older_item_writes(started_us).any(is_reserved),
+            TurnRead::Items(turn) => {
+                locks.older_item_writes(started_us).any(|span| reservations.any_overlaps(&turn.names, span))
+            }
         }
     }
 
-    /// Reads a key once the undecided writes of it are applied.
+    /// Reads a key once the writes of it that are in the log, but not decided yet, are applied. An earlier value would make the
+    /// transaction conflict again.
     fn read_after_writes(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
         let writes = self.log.undecided().filter(|(_, entry)| {
             matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. })
@@ -395,11 +418,13 @@ impl Partition {
     /// Ends the reservations of a transaction that has its outcome, or that no longer waits.
     pub(crate) fn end_turn(&mut self, ctx: &mut Context, started_us: u64, end: TurnEnd) {
         self.pending.reservations.remove_from_queues(|queue| queue.end(started_us, end));
+        // Its own waiting reads have no reservation any more, and are answered now.
         self.retry_waiting_reads(ctx, [started_us].into());
+        // This lets the delayed writes proceed, and calls `begin_turns`.
         self.grant_locks(ctx);
     }
 
-    /// Ends the reservations and the waits that have taken too long.
+    /// Ends the reservations that have taken too long, and the waits of the writes that they have delayed for too long.
     pub(crate) fn expire_reservations(&mut self, ctx: &mut Context) {
         let mut expired = BTreeSet::new();
         self.pending.reservations.remove_from_queues(|queue| queue.expire(ctx, &mut expired));
