@@ -26,7 +26,7 @@ use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How a snapshot marks the ring's first version in place of a dropped revision. No version is that high.
+/// The bit in which a snapshot stores `is_at_first_version`, together with `dropped`. No version is that high.
 const FIRST_VERSION_MARK: Index = 1 << 63;
 
 /// The name of the staged copy that a restore of this collection loads. It sorts after the names of clients.
@@ -39,7 +39,8 @@ pub(crate) fn is_of_clients(name: &Key) -> bool {
     !name.is_reserved() && !name.is_ring_collection()
 }
 
-/// A new collection at `revision`. `is_first_version` is `Collections::is_at_first_version`.
+/// A new collection at `revision`. That revision counts as compacted, because its events were lost with a dropped collection.
+/// The exception is the ring's first version, which had no events and stays readable.
 fn empty_collection(revision: Index, is_first_version: bool) -> Collection {
     let mut collection = Collection::new(revision);
     if is_first_version {
@@ -92,7 +93,7 @@ impl Totals {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
-    /// The highest revision of any dropped collection, or else the version after which the ring has started.
+    /// The revision at which new collections start: the highest one of any dropped collection, or else the ring's first version.
     pub(crate) dropped: Index,
     /// Whether `dropped` is the ring's first version. Like revision 1 in etcd, that revision has no events, and so is not
     /// compacted.
@@ -105,7 +106,8 @@ pub struct Collections {
 impl Collections {
     /// The collection with this name, or an empty one if it does not exist.
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
-        // A drop at revision 1 comes from an edit that left a new collection empty. No event was lost, so reads ignore that drop.
+        // Revisions start at 1, so a drop at revision 1 comes from an edit that left a new collection empty. No event was lost,
+        // so reads ignore that drop, and do not see revision 1 as compacted.
         let revision = if self.dropped == 1 { 0 } else { self.dropped };
         let empty = || Cow::Owned(empty_collection(revision, self.is_at_first_version));
         self.all.get(name).map_or_else(empty, Cow::Borrowed)
@@ -207,7 +209,7 @@ impl Collections {
     pub(crate) fn has_data(&self) -> bool {
         let has_only_layout =
             |collection: &Collection| collection.len() == 1 && self.layout_record().is_some();
-        !self.all.iter().all(|(name, collection)| name.is_ring_collection() && has_only_layout(collection))
+        self.all.iter().any(|(name, collection)| !name.is_ring_collection() || !has_only_layout(collection))
     }
 
     /// Whether there is no collection.
@@ -225,6 +227,7 @@ impl Collections {
         self.totals.history_bytes
     }
 
+    /// The memory that they take beyond [`Collections::bytes`].
     pub(crate) fn overhead_bytes(&self) -> usize {
         self.totals.overhead_bytes
     }
@@ -239,12 +242,12 @@ impl Collections {
         self.totals.unsettled.iter()
     }
 
-    /// Whether any collection [`Collection::is_deleting`].
+    /// Whether any collection has tombstones left to store.
     pub(crate) fn is_deleting(&self) -> bool {
         self.unsettled().any(|name| self.get(name).is_deleting())
     }
 
-    /// The leases after one of them, by collection and ID. Those of staged copies come last.
+    /// The leases that follow `after`, or all, ordered by collection and ID. Those of staged copies come last.
     pub(crate) fn leases_after(
         &self,
         after: Option<(Key, LeaseId)>,
@@ -260,7 +263,7 @@ impl Collections {
         })
     }
 
-    /// Does work on a collection that needs no log entry.
+    /// Does background work, which needs no log entry, on a collection if it exists. Keeps the totals current.
     pub(crate) fn maintain(&mut self, name: &Key, work: impl FnOnce(&mut Collection)) {
         if let Some(collection) = self.all.get_mut(name) {
             self.totals.subtract(name, collection);
@@ -270,12 +273,12 @@ impl Collections {
         }
     }
 
-    /// Live keys in all of them.
+    /// The number of live keys in the clients' collections.
     pub fn key_count(&self) -> usize {
         self.totals.keys
     }
 
-    /// Leases in all of them.
+    /// The number of leases in the clients' collections.
     pub fn lease_count(&self) -> usize {
         self.totals.leases
     }
@@ -296,23 +299,26 @@ impl Collections {
         removed
     }
 
-    /// Applies a log entry to a collection, which is created if necessary. Also returns the collection if the entry has dropped
-    /// it. `observer` learns of each change, for the backups and snapshots in progress.
+    /// Applies a log entry to a collection, which is created if necessary. Returns the result of `change`, and the collection if
+    /// the entry has dropped it. `observer` learns of each change, for the backups and snapshots in progress.
     pub(crate) fn change<T>(
         &mut self,
         name: &Key,
         observer: &mut dyn Observer,
         change: impl FnOnce(&mut Collection, &mut dyn Observer) -> T,
     ) -> (T, Option<Collection>) {
+        // The collection is out of the totals while it changes, and is added again at the end unless it is dropped.
         let entry =
             self.all.entry(name.clone()).and_modify(|collection| self.totals.subtract(name, collection));
         let has_existed = matches!(entry, Entry::Occupied(_));
         let collection = entry.or_insert_with(|| empty_collection(self.dropped, self.is_at_first_version));
         let result = change(collection, observer);
+        // Each entry also frees one batch of compacted history.
         collection.purge(observer);
         self.violation = self.violation.or(collection.violation);
         // A staged copy stays although it is empty, because its revision identifies the restore.
-        if collection.is_droppable() && !name.is_reserved() {
+        let is_staged_copy = name.is_reserved();
+        if collection.is_droppable() && !is_staged_copy {
             let revision = collection.revision();
             // If the collection is created again, it continues from this revision (invariant 1).
             self.record_drop(revision);
@@ -324,6 +330,7 @@ impl Collections {
         (result, None)
     }
 
+    /// What a snapshot has of each collection besides its keys. Without `with_leases`, the caller sends the leases separately.
     pub(crate) fn metadata(&self, with_leases: bool) -> Vec<CollectionMetadata> {
         self.all.iter().map(|(name, c)| c.metadata(name, with_leases)).collect()
     }
