@@ -3,12 +3,12 @@
 //! and collects the results, and the submodules decide what each phase does.
 //!
 //! For example, `Begin` runs the phases `Pin` and `Confirm`, and replies with the backup's id. The client then reads the
-//! backup's *stream* of entries with `Next` requests, each of which fetches data in a phase `Pages`.
+//! backup's *stream* of entries with `BackupRequest::Next`, each of which fetches data in a phase `Pages`.
 //!
 //! A backup reads a *cut*: the states that all partitions had at one instant. Each leader keeps its partition's state at the
 //! cut in a *pin*, which is a frozen view. A *chain* consists of *links*: a full backup, the *base*, and incremental ones, the
-//! *deltas*. A *probe* asks whether clients' data has changed since a link. A *standby* is a closed ring that applies another
-//! ring's links.
+//! *deltas*. A *probe* asks whether clients' data has changed since a link. A *standby* is a ring that is closed to clients,
+//! and applies another ring's links.
 //!
 //! Source: `docs/design/cuts.md`, "Backup and restore" and "Deltas".
 
@@ -37,7 +37,9 @@ use standby::StandbyPhase;
 use std::collections::BTreeMap;
 use stream::Streams;
 
+/// The operations of a phase, each with its partition.
 type Operations = Vec<(PartitionId, GatewayOp)>;
+/// Their results, in the order of arrival.
 type Results = Vec<(PartitionId, OperationResult)>;
 
 /// The job id of operations for whose results no phase waits.
@@ -54,17 +56,19 @@ enum Phase {
     Pages(u64),
     /// The partitions report whether they have changed since this link.
     Probe(ChainPosition),
+    /// A step of loading a backup into this ring.
     Restore(RestorePhase),
+    /// A step of a request to this ring as a standby.
     Standby(StandbyPhase),
     /// An operator's step on one collection. `if_aborted` is the error to report if the partition answers that it was aborted.
-    Collection {
-        if_aborted: BackupError,
-    },
+    Collection { if_aborted: BackupError },
 }
 
 /// What follows a request or a phase.
 enum Next {
+    /// Start this phase.
     Run(Phase, Operations),
+    /// End the request with this reply.
     Reply(Result<BackupReply, BackupError>),
 }
 
@@ -96,6 +100,7 @@ impl Backups {
         request: BackupRequest,
     ) {
         let next = match request {
+            // A backup covers the whole ring, all but some partitions, or one collection (a key space as in etcd).
             BackupRequest::Begin => Cut::new(ctx, None).pin(ctx),
             BackupRequest::BeginPartial { skipped } => Cut::partial(ctx, skipped).pin(ctx),
             BackupRequest::BeginCollection { collection } => {
@@ -109,6 +114,7 @@ impl Backups {
             }
             BackupRequest::BeginLink { since } => {
                 match since.map(|since| chain::decode(ctx, &since)).transpose() {
+                    // `Cuts` takes a link's cut instead of the phases here, and `on_link_opened` then replies.
                     Ok(since) => return cuts.begin_link(ctx, id, since),
                     Err(error) => Next::Reply(Err(error)),
                 }
@@ -143,7 +149,7 @@ impl Backups {
             let result = chain::open(ctx, &mut self.streams, since.as_ref(), &link.cut);
             ctx.reply(request, Reply::Backup(Box::new(result)));
         }
-        // The request has timed out or failed, so no stream will read these pins.
+        // If there is no stream, the request has timed out or failed, and nothing will read these pins.
         if !self.streams.contains(link.cut.pin.backup) {
             chain::release(ctx, gateway, &link.cut);
         }
@@ -157,13 +163,7 @@ impl Backups {
         (job_id, partition): (u64, PartitionId),
         result: OperationResult,
     ) {
-        // Of the results for `NO_JOB`, only that of the inspection in `maintain` matters.
-        let Some(job) = self.jobs.get_mut(&job_id) else {
-            if let Ok(BackupOpResult::Inspected { is_in_use, restore }) = backup_answer(result) {
-                ctx.restore_wait.observe(restore, || is_in_use);
-            }
-            return;
-        };
+        let Some(job) = self.jobs.get_mut(&job_id) else { return on_result_without_job(ctx, result) };
         job.results.push((partition, result));
         if job.results.len() == job.awaited
             && let Some(Job { request, phase, results, .. }) = self.jobs.remove(&job_id)
@@ -172,6 +172,7 @@ impl Backups {
         }
     }
 
+    /// Lets the phase's submodule evaluate its complete results, and goes on as that decides.
     fn end_phase(
         &mut self,
         ctx: &mut Context,
@@ -196,33 +197,48 @@ impl Backups {
     fn proceed(&mut self, ctx: &mut Context, gateway: &mut Gateway, request: RequestId, next: Next) {
         match next {
             Next::Reply(result) => ctx.reply(request, Reply::Backup(Box::new(result))),
+            // No result would arrive to end an empty phase.
             Next::Run(phase, operations) if operations.is_empty() => {
                 self.end_phase(ctx, gateway, request, phase, Vec::new());
             }
             Next::Run(phase, operations) => {
-                let id = ctx.next_id();
-                self.jobs.insert(id, Job { request, phase, awaited: operations.len(), results: Vec::new() });
+                let job_id = ctx.next_id();
+                self.jobs
+                    .insert(job_id, Job { request, phase, awaited: operations.len(), results: Vec::new() });
                 for (partition, operation) in operations {
-                    gateway.begin(ctx, Waiter::Backup(id, partition), partition, operation);
+                    gateway.begin(ctx, Waiter::Backup(job_id, partition), partition, operation);
                 }
             }
         }
     }
 
-    /// Forgets the backups whose client has stopped reading. Their pins expire by themselves.
+    /// The periodic work: forgets the backups whose client has stopped reading, and looks out for the end of an awaited restore.
     pub(crate) fn maintain(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
+        // The pins of those backups expire by themselves.
         self.streams.expire(ctx);
-        // A ring that awaits a restore refuses clients until the restore has finished. A node without replicas sees that in no
-        // log, so it asks a random partition.
+        // A ring that awaits a restore has no data until that restore begins.
         if ctx.awaits_restore() && ctx.members.has_data() {
-            let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());
-            let inspect = GatewayOp::Backup(None, Box::new(BackupOp::Inspect));
-            gateway.begin(ctx, Waiter::Backup(NO_JOB, partition), partition, inspect);
+            inspect_random_partition(ctx, gateway);
         }
     }
 }
 
-/// The nodes that have pins of a backup, each with one of those partitions.
+/// Asks a partition whether the awaited restore has finished. This node refuses clients until it knows that, and if it has no
+/// replicas, it sees it in no log.
+fn inspect_random_partition(ctx: &mut Context, gateway: &mut Gateway) {
+    let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());
+    let inspect = GatewayOp::Backup(None, Box::new(BackupOp::Inspect));
+    gateway.begin(ctx, Waiter::Backup(NO_JOB, partition), partition, inspect);
+}
+
+/// Handles a result for which no phase waits. Only the answer to `inspect_random_partition` matters.
+fn on_result_without_job(ctx: &mut Context, result: OperationResult) {
+    if let Ok(BackupOpResult::Inspected { is_in_use, restore }) = backup_answer(result) {
+        ctx.restore_wait.observe(restore, || is_in_use);
+    }
+}
+
+/// The nodes that have pins of a backup, each with one of the partitions that it has pinned, since an operation must name one.
 #[derive(Debug, Default)]
 struct Holders(BTreeMap<NodeRef, PartitionId>);
 

@@ -122,6 +122,7 @@ impl AttemptCaller {
         self.node.id == other.node.id && self.operation == other.operation
     }
 
+    /// Sends the reply to this attempt.
     pub(crate) fn respond(self, ctx: &mut Context, outcome: AttemptResult) {
         let (operation, attempt) = (self.operation, self.attempt);
         let is_read = matches!(
@@ -152,6 +153,9 @@ impl AttemptCaller {
 /// The limit on the *change log*, which names the recently changed keys for watchers, while the WAL is replayed at a start.
 /// Nothing else trims it then.
 const REPLAYED_CHANGES_BYTES_MAX: usize = 4 << 10;
+
+/// Stands for the number of a WAL batch that is not built yet.
+const UNBUILT_BATCH: u64 = u64::MAX;
 
 /// Matches an applied command with the callers that wait for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -189,6 +193,17 @@ impl ProposalKey {
             | Command::OverridePlacement { .. } => None,
         }
     }
+}
+
+/// What a proposed command counts against the limits on undecided entries and on memory.
+#[derive(Clone, Copy)]
+struct ProposalCost {
+    /// Its size, and what it may add to the data beyond that, as a JSON patch that copies a value does.
+    bytes: usize,
+    /// The estimated work of applying it.
+    work_bytes: usize,
+    /// What its events in the history will take beyond its own size.
+    recorded_bytes: usize,
 }
 
 /// The requests that are pending at a leader.
@@ -425,32 +440,45 @@ impl Partition {
             + self.pending.holds.waiting.len()
     }
 
-    /// Handles an attempt at the leader.
+    /// Handles an attempt at the leader, or rejects it as busy.
     pub(crate) fn handle_attempt(
         &mut self,
         ctx: &mut Context,
         caller: AttemptCaller,
         op: PartitionOp,
     ) -> AttemptEffect {
-        let is_closed = self.records.is_restoring() && !is_served_during_restore(&op);
-        // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
-        let is_full =
-            self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
-        if is_closed || is_full {
+        if self.is_too_busy_for(ctx, &op) {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
             return AttemptEffect::Nothing;
         }
-        // Count the operations on collections, for the measurement of load.
-        let is_edit = matches!(&op, PartitionOp::Execute(_, action) if action.edit().is_some());
-        if is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex) {
+        if is_collection_operation(&op) {
             self.collection_operations += 1;
         }
-        // A transaction's read `wants_point`: it also returns the log position at which it was served.
+        self.dispatch_attempt(ctx, caller, op)
+    }
+
+    /// Whether a restore, or the limit on pending operations, keeps this operation out.
+    fn is_too_busy_for(&self, ctx: &Context, op: &PartitionOp) -> bool {
+        let awaits_restore = self.records.is_restoring() && !is_served_during_restore(op);
+        // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
+        let is_full =
+            self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
+        awaits_restore || is_full
+    }
+
+    /// Passes an admitted attempt to the handler of its operation.
+    fn dispatch_attempt(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        op: PartitionOp,
+    ) -> AttemptEffect {
         match op {
             PartitionOp::Read(key) => {
                 let read = KeyRead { key, wants_point: false, value_bytes_max: u64::MAX, started_us: None };
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
+            // With `wants_point`, a transaction also gets the log position at which its read was served.
             PartitionOp::TxRead(key) => {
                 let read = KeyRead { key, wants_point: true, value_bytes_max: u64::MAX, started_us: None };
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
@@ -469,20 +497,7 @@ impl Partition {
             PartitionOp::TxStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
-            PartitionOp::Backup(op) => match *op {
-                BackupOp::Pin { id, hold_ms } => self.begin_pin(ctx, caller, id, hold_ms),
-                BackupOp::Confirm(id) => self.confirm_pin(ctx, caller, id),
-                BackupOp::Inspect => self.handle_read(ctx, caller, ReadTarget::RestoreState),
-                BackupOp::Progress => self.handle_read(ctx, caller, ReadTarget::Progress),
-                BackupOp::StandbyPage(after) => {
-                    self.handle_read(ctx, caller, ReadTarget::StandbyPage(Box::new(after)))
-                }
-                // These need no leader, and `Replicas` has answered them.
-                BackupOp::Page { .. }
-                | BackupOp::Changes(_)
-                | BackupOp::KeepAlive(_)
-                | BackupOp::Release(_) => AttemptEffect::Nothing,
-            },
+            PartitionOp::Backup(op) => self.dispatch_backup_op(ctx, caller, *op),
             PartitionOp::Probe(probe) => {
                 self.handle_probe(ctx, caller, probe);
                 AttemptEffect::Nothing
@@ -503,6 +518,28 @@ impl Partition {
         }
     }
 
+    /// Passes a step of a backup or a restore to its handler.
+    fn dispatch_backup_op(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        op: BackupOp,
+    ) -> AttemptEffect {
+        match op {
+            BackupOp::Pin { id, hold_ms } => self.begin_pin(ctx, caller, id, hold_ms),
+            BackupOp::Confirm(id) => self.confirm_pin(ctx, caller, id),
+            BackupOp::Inspect => self.handle_read(ctx, caller, ReadTarget::RestoreState),
+            BackupOp::Progress => self.handle_read(ctx, caller, ReadTarget::Progress),
+            BackupOp::StandbyPage(after) => {
+                self.handle_read(ctx, caller, ReadTarget::StandbyPage(Box::new(after)))
+            }
+            // These need no leader, and `Replicas` has answered them.
+            BackupOp::Page { .. } | BackupOp::Changes(_) | BackupOp::KeepAlive(_) | BackupOp::Release(_) => {
+                AttemptEffect::Nothing
+            }
+        }
+    }
+
     /// Whether this action has to be preceded by `Command::KeepFirstRevision`.
     ///
     /// A new collection starts with all revisions compacted up to the highest one of any dropped collection. An edit that
@@ -513,9 +550,11 @@ impl Partition {
         let Some(collection) = edited.or(action.admin_step().map(|(collection, _)| collection)) else {
             return false;
         };
-        let dropped = self.records.collections().revision_if_missing(collection);
-        // `dropped` is the highest revision of any dropped collection. An undecided edit may still raise it from 0 to 1.
-        dropped == Some(1) || dropped == Some(0) && self.proposed_bytes > 0
+        // This is `None` if the collection exists, so that the action creates none.
+        let dropped_revision = self.records.collections().revision_if_missing(collection);
+        // An undecided edit may still drop a collection at revision 1.
+        let may_become_one = dropped_revision == Some(0) && self.proposed_bytes > 0;
+        dropped_revision == Some(1) || may_become_one
     }
 
     /// Appends a command to the log, and registers `caller` for its result. During a hold, the command is queued instead.
@@ -527,32 +566,47 @@ impl Partition {
             return AttemptEffect::Nothing;
         }
         let proposal_key = ProposalKey::of(&command);
-        // The amplification is what a command may add to the data beyond its own size, as a patch that copies does.
-        let bytes = command.size_bytes() + command.amplification_bytes();
         // If a proposal with this key is still undecided, the caller waits for that entry instead of adding another.
         if let Some(key) = proposal_key
             && self.pending.proposals.join(key, caller)
         {
             return AttemptEffect::Nothing;
         }
-        // `recorded_bytes` is what the command's events will take beyond its own size.
-        let (work_bytes, recorded_bytes) = if let Command::Execute { action, .. } = &command {
-            (self.expected_work_bytes(action), self.records.recorded_bytes(action))
-        } else {
-            (0, 0)
-        };
+        let cost = self.proposal_cost(&command);
         self.spend_write_credit(&command);
         // The gateway can take these results from its own replica, see `own_entry`.
-        let is_awaited = matches!(proposal_key, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
+        let gateway_may_learn =
+            matches!(proposal_key, Some(ProposalKey::Seq(..) | ProposalKey::OpenSession(..)));
         let Some(index) = self.log.propose(command) else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
         // If the gateway's vote and the leader's form a quorum, the news of the leader's sync lets it decide the entry itself.
-        if is_awaited && ctx.journal.is_some() {
+        if gateway_may_learn && ctx.journal.is_some() {
             self.log.announce_to(caller.node.id, index);
         }
         self.has_unsent = true;
+        self.count_proposed(ctx, index, cost);
+        self.trace = self.trace.or(ctx.trace);
+        if let Some(key) = proposal_key {
+            self.pending.proposals.begin(key, index, caller);
+        }
+        AttemptEffect::Proposed
+    }
+
+    fn proposal_cost(&self, command: &Command) -> ProposalCost {
+        let bytes = command.size_bytes() + command.amplification_bytes();
+        let (work_bytes, recorded_bytes) = if let Command::Execute { action, .. } = command {
+            (self.expected_work_bytes(action), self.records.recorded_bytes(action))
+        } else {
+            (0, 0)
+        };
+        ProposalCost { bytes, work_bytes, recorded_bytes }
+    }
+
+    /// Accounts for the entry that was just proposed at `index`, until `count_decided` takes it out again.
+    fn count_proposed(&mut self, ctx: &mut Context, index: Index, cost: ProposalCost) {
+        let ProposalCost { bytes, work_bytes, recorded_bytes } = cost;
         self.proposed_bytes += bytes;
         self.undecided.on_proposed(index, bytes, work_bytes);
         self.undecided.expect_events(index, recorded_bytes);
@@ -560,11 +614,6 @@ impl Partition {
             self.log.set_work(index, work_bytes);
         }
         ctx.count_for_batch(bytes);
-        self.trace = self.trace.or(ctx.trace);
-        if let Some(key) = proposal_key {
-            self.pending.proposals.begin(key, index, caller);
-        }
-        AttemptEffect::Proposed
     }
 
     /// Proposes a command that has no caller. Returns whether the log accepted the proposal.
@@ -624,26 +673,8 @@ impl Partition {
             if self.log.is_stale(&entry) {
                 continue;
             }
-            let ttl_writes = self.ttl_writes(index, command);
-            let answer = self.indexes.apply(&mut self.records, index, command, &mut index_steps);
-            // The logical clock that gives transactions their ages follows the log. Otherwise the first transactions that this
-            // node coordinates could count as older than all that are under way.
-            if let Some(evaluated) = answer.evaluated() {
-                ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
-            }
-            if let Command::FinishTx { tx, .. } = command {
-                self.unblock_reads(ctx, *tx);
-                have_locks_changed = true;
-            } else if let Command::Execute { action, .. } = command {
-                have_locks_changed |= action.lock_holder().is_some();
-            }
-            if self.log.is_leader() {
-                self.start_ttls(ctx, ttl_writes);
-                self.track_expiry(ctx, self.records.version_at(index), command);
-            } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
-                ctx.local_results.push_back((self.id, own, answer.clone()));
-            }
-            self.answer_callers(ctx, index, command, &answer);
+            self.apply_and_answer(ctx, index, command, &mut index_steps);
+            have_locks_changed |= may_change_locks(command);
         }
         self.hash_if_due(self.log.chosen());
         if have_locks_changed {
@@ -653,6 +684,34 @@ impl Partition {
         self.note_events(ctx);
         self.notify_watches(ctx);
         work_bytes
+    }
+
+    /// Applies one decided command to the records and their indexes, and passes on its result. `index_steps` is the remaining
+    /// budget for the indexes.
+    fn apply_and_answer(
+        &mut self,
+        ctx: &mut Context,
+        index: Index,
+        command: &Command,
+        index_steps: &mut usize,
+    ) {
+        let ttl_writes = self.ttl_writes(index, command);
+        let answer = self.indexes.apply(&mut self.records, index, command, index_steps);
+        // The logical clock that gives transactions their ages follows the log. Otherwise the first transactions that this node
+        // coordinates could count as older than all that are under way.
+        if let Some(evaluated) = answer.evaluated() {
+            ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
+        }
+        if let Command::FinishTx { tx, .. } = command {
+            self.unblock_reads(ctx, *tx);
+        }
+        if self.log.is_leader() {
+            self.start_ttls(ctx, ttl_writes);
+            self.track_expiry(ctx, self.records.version_at(index), command);
+        } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
+            ctx.local_results.push_back((self.id, own, answer.clone()));
+        }
+        self.answer_callers(ctx, index, command, &answer);
     }
 
     /// Passes the result of an applied entry to the callers that wait for it here.
@@ -708,16 +767,15 @@ impl Partition {
         }
     }
 
-    /// Sends the log's outgoing messages. On a durable node, promises and votes wait for this replica's state.
+    /// Sends the log's outgoing messages. On a durable node, promises and votes wait until the WAL has synced them.
     pub(crate) fn send_messages(&self, ctx: &mut Context, out: &mut Outbox<Command>) {
         if out.messages.is_empty() && out.deferred.is_empty() {
             return;
         }
         for (to, message) in out.messages.drain(..) {
             if ctx.journal.is_some() && message.body.requires_sync() {
-                // The message waits for the WAL batch with this replica's vote. `u64::MAX` stands for a batch that is not built
-                // yet.
-                let batch = if self.log.has_unwritten_vote() { u64::MAX } else { self.written_in };
+                // The message waits for the WAL batch with this replica's vote.
+                let batch = if self.log.has_unwritten_vote() { UNBUILT_BATCH } else { self.written_in };
                 ctx.send_after_sync(batch, to, Message::Log { partition: self.id, message });
             } else {
                 ctx.count_for_link(to.id, Lane::Log(self.id), log_size_estimate(&message.body));
@@ -728,6 +786,18 @@ impl Partition {
             ctx.links.defer(follower, self.id, entry_bytes);
         }
     }
+}
+
+/// Whether an operation reads or writes a collection, and so counts towards the partition's load.
+fn is_collection_operation(op: &PartitionOp) -> bool {
+    let is_edit = matches!(op, PartitionOp::Execute(_, action) if action.edit().is_some());
+    is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex)
+}
+
+/// Whether applying a command may take or release a transaction's key locks.
+fn may_change_locks(command: &Command) -> bool {
+    matches!(command, Command::FinishTx { .. })
+        || matches!(command, Command::Execute { action, .. } if action.lock_holder().is_some())
 }
 
 /// Whether this result ends the operation. One that met a lock or a closed session is retried.
@@ -760,9 +830,11 @@ fn learns_result_locally(
     let Command::Execute { action, .. } = command else { return false };
     // A repeated or a traced attempt always gets a reply.
     let may_learn = caller.attempt == 1 && !caller.is_traced;
-    // Gateways take only these results from their replicas.
-    let is_one_step = matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
-    let is_taken_locally = is_one_step || action.accesses().is_some();
+    // Gateways take only the results of these two kinds of actions from their replicas.
+    let is_single_entry_write =
+        matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
+    let is_commit_step = action.accesses().is_some();
+    let is_taken_locally = is_single_entry_write || is_commit_step;
     may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(caller.node.id, index)
 }
 

@@ -60,14 +60,31 @@ pub(super) enum CutPurpose {
 /// The partitions that a link has pinned.
 type LinkPartitions = Vec<(PartitionId, PartitionProgress)>;
 
+/// How far the current cut has come.
 #[derive(Debug)]
 enum Stage {
-    /// This many of the partitions are pinned. The next one waits for its undecided entries.
-    Pinning(usize, CutPins),
+    /// The first `done_count` of the led partitions are dealt with. The next one waits for its undecided entries. `pins` collects
+    /// the reply.
+    Pinning { done_count: usize, pins: CutPins },
     /// Waits for the second phase. The nonce tells these pins from those that a duplicate of the request could make later.
     Pinned { nonce: u64 },
-    /// The coordinator's message, the leadership checks in progress, and the partitions that have passed theirs.
-    Confirming(CutConfirmation, LeadershipProofs, PartitionSet),
+    /// Waits for the leadership checks.
+    Confirming {
+        /// The coordinator's message.
+        confirmation: CutConfirmation,
+        /// The leadership checks in progress.
+        proofs: LeadershipProofs,
+        /// The partitions that have passed theirs.
+        confirmed: PartitionSet,
+    },
+}
+
+/// A partition that this node led when the hold began.
+#[derive(Clone, Copy, Debug)]
+struct LedPartition {
+    id: PartitionId,
+    /// The end of its log at that time.
+    last: Index,
 }
 
 /// The cut that is being taken.
@@ -75,33 +92,41 @@ enum Stage {
 struct Participation {
     cut: u64,
     coordinator: NodeRef,
-    /// The partitions that this node led when the hold began, each with the end of its log.
-    led: Vec<(PartitionId, Index)>,
+    led: Vec<LedPartition>,
     /// Set if the cut is for a link.
     link: Option<LinkPartitions>,
     stage: Stage,
-    began: Time,
+    hold_began: Time,
     /// `None` once the hold has ended.
     hold_until: Option<Time>,
     /// When the cut is dropped unless it is open.
     deadline: Time,
 }
 
+/// A client's snapshot that reads an open cut.
+#[derive(Clone, Copy, Debug)]
+struct Reader {
+    ends_at: Time,
+    /// The user who has opened it, if the client has logged in.
+    user: Option<u64>,
+}
+
 /// A cut whose pins can be read.
 #[derive(Debug)]
 struct OpenCut {
     cut: u64,
-    /// Its snapshots by their reader ids, each with the time when it ends and the logged-in user who has opened it.
-    readers: BTreeMap<u64, (Time, Option<u64>)>,
-    /// When the last snapshot of each user ends, and when the last of all does.
+    /// Its snapshots by their reader ids.
+    readers: BTreeMap<u64, Reader>,
+    /// When the last snapshot of each user ends.
     users: BTreeMap<u64, Time>,
+    /// When the last of all its snapshots ends.
     ends_at: Time,
 }
 
 impl OpenCut {
-    fn new(now: Time, cut: u64, readers: BTreeMap<u64, (Time, Option<u64>)>) -> OpenCut {
+    fn new(now: Time, cut: u64, readers: BTreeMap<u64, Reader>) -> OpenCut {
         let (mut users, mut ends_at) = (BTreeMap::new(), now);
-        for &(end, user) in readers.values() {
+        for &Reader { ends_at: end, user } in readers.values() {
             ends_at = ends_at.max(end);
             if let Some(user) = user {
                 let last = users.entry(user).or_insert(end);
@@ -112,16 +137,28 @@ impl OpenCut {
     }
 }
 
+/// The cut that this node is helping to take, and those whose pins it keeps.
 #[derive(Debug, Default)]
 pub(super) struct CutParticipant {
     current: Option<Participation>,
     /// The oldest comes first.
     open: Vec<OpenCut>,
+    /// No hold begins before this time (invariant 2).
     paused_until: Time,
 }
 
+/// The id under which the partitions know the hold of a cut.
+fn hold_id(cut: u64) -> PinId {
+    PinId { backup: cut, round: 0 }
+}
+
+/// The backup id under which a link's pins are kept. The snapshots' pins are kept under the id of the cut itself.
+fn link_id(cut: u64) -> u64 {
+    link_pin(cut).backup
+}
+
 /// Whether a partition has yet to decide the entries that were proposed before the hold.
-fn is_draining(replicas: &Replicas, (id, last): (PartitionId, Index)) -> bool {
+fn is_draining(replicas: &Replicas, LedPartition { id, last }: LedPartition) -> bool {
     replicas.get(id).is_some_and(|p| p.log.is_leader() && p.log.chosen() < last)
 }
 
@@ -152,48 +189,57 @@ impl CutParticipant {
         hold: Duration,
         purpose: CutPurpose,
     ) {
-        let current = self.current.as_ref().map(|current| current.cut);
-        let is_open = self.open.iter().any(|open| open.cut == cut);
-        // The request is a duplicate.
-        if current == Some(cut) || is_open || replicas.knows_backup(link_pin(cut).backup) {
+        if self.has_seen(replicas, cut) {
             return;
         }
         let is_link = purpose != CutPurpose::Snapshots;
         // The next incremental backup reads the logs of changed keys, also of partitions that this node leads only later. This
         // flag raises the memory limit of those logs.
         ctx.memory.is_watched |= is_link;
-        let led: Vec<_> =
-            replicas.iter().filter(|p| p.log.is_leader()).map(|p| (p.id, p.log.last())).collect();
-        // A cut that is still in progress is an obstacle only during its hold. After that, the new cut replaces it.
+        let leading = replicas.iter().filter(|p| p.log.is_leader());
+        let led: Vec<_> = leading.map(|p| LedPartition { id: p.id, last: p.log.last() }).collect();
         if led.is_empty() {
             return send(ctx, coordinator, CutMessage::Pinned(cut, CutPins::default()));
-        } else if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
+        }
+        if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
             return send(ctx, coordinator, CutMessage::Refused(cut, obstacle, pause));
-        } else if let Some(abandoned) = current {
+        }
+        // A cut that is still in progress is an obstacle only during its hold. After that, the new cut replaces it.
+        if let Some(abandoned) = self.current.as_ref().map(|current| current.cut) {
             self.drop_cut(ctx, replicas, abandoned);
         }
         let until = ctx.now + hold.min(HOLD_MAX);
-        for (id, _) in &led {
-            let Some(p) = replicas.get_mut(*id) else { continue };
-            p.begin_hold(PinId { backup: cut, round: 0 }, until);
+        for partition in &led {
+            let Some(p) = replicas.get_mut(partition.id) else { continue };
+            p.begin_hold(hold_id(cut), until);
             if matches!(purpose, CutPurpose::Link { postpones_moves: true }) {
                 p.postpone_moves(ctx, until);
             }
         }
         if is_link {
-            replicas.expect_pins(ctx, link_pin(cut).backup);
+            replicas.expect_pins(ctx, link_id(cut));
         }
         self.current = Some(Participation {
             cut,
             coordinator,
             led,
             link: is_link.then(Vec::new),
-            stage: Stage::Pinning(0, CutPins { nonce: ctx.next_id(), ..CutPins::default() }),
-            began: ctx.now,
+            stage: Stage::Pinning {
+                done_count: 0,
+                pins: CutPins { nonce: ctx.next_id(), ..CutPins::default() },
+            },
+            hold_began: ctx.now,
             hold_until: Some(until),
             deadline: until + 2 * ctx.timeout(Timing::Reply),
         });
         self.advance(ctx, replicas);
+    }
+
+    /// Whether this node has begun this cut before, so that a request for it is a duplicate.
+    fn has_seen(&self, replicas: &Replicas, cut: u64) -> bool {
+        self.current.as_ref().is_some_and(|current| current.cut == cut)
+            || self.open.iter().any(|open| open.cut == cut)
+            || replicas.knows_backup(link_id(cut))
     }
 
     /// Why this node takes part in no cut now, and for how long.
@@ -202,7 +248,8 @@ impl CutParticipant {
             true => replicas.iter().all(|p| !p.log.is_leader() || p.records.has_room_for_backup()),
             false => self.open.len() < CUTS_MAX,
         };
-        if self.paused_until > ctx.now || self.current.as_ref().is_some_and(|c| c.hold_until.is_some()) {
+        let is_holding = self.current.as_ref().is_some_and(|current| current.hold_until.is_some());
+        if self.paused_until > ctx.now || is_holding {
             Some((CutObstacle::Pause, self.paused_until.since(ctx.now)))
         } else if !has_room() {
             Some((CutObstacle::TooMany, IDLE_PAUSE))
@@ -227,10 +274,11 @@ impl CutParticipant {
         }
         // Invariant 1: leadership is proved only for the partitions whose log still ends at the pinned entry.
         let is_unchanged = |p: &Partition| p.at_cut(cut).is_some_and(|view| view.index() == p.log.last());
+        // The promise count shows whether the coordinator still follows this leader, so that it can count towards the quorums.
         let caller = (current.coordinator.id, confirmation.promise_count);
         let proofs = LeadershipProofs::begin(ctx, replicas, caller, is_unchanged);
         confirmation.committed.sort_unstable();
-        current.stage = Stage::Confirming(confirmation, proofs, PartitionSet::default());
+        current.stage = Stage::Confirming { confirmation, proofs, confirmed: PartitionSet::default() };
         self.end_hold(ctx, replicas);
         self.advance(ctx, replicas);
     }
@@ -241,14 +289,16 @@ impl CutParticipant {
         let Some(until) = current.hold_until.take() else { return };
         // The end of a hold proposes the writes that have waited, so a longer log counts as a delayed write (invariant 2).
         let mut has_delayed = false;
-        for (id, last) in &current.led {
+        for LedPartition { id, last } in &current.led {
             replicas.change(*id, |p| {
-                p.end_hold(ctx, PinId { backup: current.cut, round: 0 });
+                p.end_hold(ctx, hold_id(current.cut));
                 has_delayed |= p.log.last() > *last;
             });
         }
-        let pause = ctx.now.min(until).since(current.began) * PAUSE_FACTOR;
-        self.paused_until = ctx.now + if has_delayed { pause } else { pause.min(IDLE_PAUSE) }.max(PAUSE_MIN);
+        let held_for = ctx.now.min(until).since(current.hold_began);
+        let full_pause = held_for * PAUSE_FACTOR;
+        let pause = if has_delayed { full_pause } else { full_pause.min(IDLE_PAUSE) };
+        self.paused_until = ctx.now + pause.max(PAUSE_MIN);
     }
 
     /// Pins or confirms the partitions that are ready for it, and replies after the last one.
@@ -257,12 +307,12 @@ impl CutParticipant {
             return;
         };
         match stage {
-            Stage::Pinning(count, pins) => {
-                while let Some((id, _)) = led.get(*count).filter(|next| !is_draining(replicas, **next)) {
-                    replicas.change(*id, |p| pin(p, *cut, pins, link.as_mut()));
-                    *count += 1;
+            Stage::Pinning { done_count, pins } => {
+                while let Some(next) = led.get(*done_count).filter(|next| !is_draining(replicas, **next)) {
+                    replicas.change(next.id, |p| pin(p, *cut, pins, link.as_mut()));
+                    *done_count += 1;
                 }
-                if *count == led.len() {
+                if *done_count == led.len() {
                     let mut pins = core::mem::take(pins);
                     pins.locked_by.sort_unstable();
                     pins.locked_by.dedup();
@@ -271,7 +321,7 @@ impl CutParticipant {
                 }
             }
             Stage::Pinned { .. } => {}
-            Stage::Confirming(_, proofs, confirmed) => {
+            Stage::Confirming { proofs, confirmed, .. } => {
                 while let Some(id) = proofs.pop(ctx, replicas) {
                     confirmed.insert(id);
                 }
@@ -288,23 +338,26 @@ impl CutParticipant {
         let Some(Participation { cut, coordinator, led, link, stage, .. }) = self.current.take() else {
             return;
         };
-        let Stage::Confirming(CutConfirmation { committed, readers, .. }, _, confirmed) = stage else {
-            return;
-        };
-        // The same applies to the snapshots' pins and to the link's: a confirmed pin learns which transactions have committed,
-        // and any other is dropped.
-        for pins in [cut].into_iter().chain(link.as_ref().map(|_| link_pin(cut).backup)) {
-            for (id, _) in &led {
+        let Stage::Confirming { confirmation, confirmed, .. } = stage else { return };
+        let CutConfirmation { committed, readers, .. } = confirmation;
+        // A confirmed pin learns which transactions have committed, and any other is dropped.
+        let mut resolve_pins = |pins_id: u64| {
+            for LedPartition { id, .. } in &led {
                 replicas.change(*id, |p| match confirmed.contains(*id) {
-                    true => p.records.resolve_cut(pins, &committed),
-                    false => p.records.unpin(pins),
+                    true => p.records.resolve_cut(pins_id, &committed),
+                    false => p.records.unpin(pins_id),
                 });
             }
+        };
+        resolve_pins(cut);
+        if link.is_some() {
+            resolve_pins(link_id(cut));
         }
         // Only a link's cut gets here without room for its snapshots, which are then lost.
-        let readers = readers.into_iter().take(if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 });
-        let readers =
-            readers.map(|(id, terms)| (id, (ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), terms.user)));
+        let readers_max = if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 };
+        let readers = readers.into_iter().take(readers_max).map(|(id, terms)| {
+            (id, Reader { ends_at: ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), user: terms.user })
+        });
         self.open.push(OpenCut::new(ctx.now, cut, readers.collect()));
         let pause = self.paused_until.since(ctx.now);
         let reply = if let Some(mut partitions) = link {
@@ -316,13 +369,15 @@ impl CutParticipant {
         send(ctx, coordinator, reply);
     }
 
+    /// Whether a client's snapshot can still be read here.
     pub(super) fn is_open(&self, ctx: &Context, snapshot: ClientSnapshotId) -> bool {
         let open = self.open.iter().find(|open| open.cut == snapshot.cut);
-        open.and_then(|open| open.readers.get(&snapshot.reader)).is_some_and(|(end, _)| *end > ctx.now)
+        open.and_then(|open| open.readers.get(&snapshot.reader))
+            .is_some_and(|reader| reader.ends_at > ctx.now)
     }
 
-    /// Whether a user may have another cut: the user has none, or fewer than are free. The first user thus gets half of
-    /// `CUTS_MAX`, and the next half of the rest.
+    /// Whether a user may have another cut: the user reads none, or fewer than the number of cuts that could still be opened.
+    /// The first user thus gets half of `CUTS_MAX`, and the next half of the rest.
     pub(super) fn has_share_left(&self, ctx: &Context, user: u64) -> bool {
         let held = self.open.iter().filter(|open| open.users.get(&user).is_some_and(|end| *end > ctx.now));
         held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
@@ -339,16 +394,17 @@ impl CutParticipant {
     /// Drops all that a failed cut has left, even if this node has confirmed its part.
     pub(super) fn abort(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
         self.drop_cut(ctx, replicas, cut);
-        if replicas.knows_backup(link_pin(cut).backup) {
-            replicas.release_backup(ctx, link_pin(cut).backup);
+        if replicas.knows_backup(link_id(cut)) {
+            replicas.release_backup(ctx, link_id(cut));
         }
     }
 
+    /// Forgets a current or an open cut, and frees its pins. Those of a link stay if the cut was open (invariant 4).
     fn drop_cut(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
         if self.current.as_ref().is_some_and(|current| current.cut == cut) {
             self.end_hold(ctx, replicas);
             if self.current.take().is_some_and(|current| current.link.is_some()) {
-                replicas.release_backup(ctx, link_pin(cut).backup);
+                replicas.release_backup(ctx, link_id(cut));
             }
             replicas.unpin(cut);
         } else if let Some(position) = self.open.iter().position(|open| open.cut == cut) {
@@ -357,16 +413,18 @@ impl CutParticipant {
         }
     }
 
-    /// The cut that ends next, and when.
+    /// When the next cut has to be dropped, and which one that is.
     fn next_end(&self, ctx: &Context, replicas: &Replicas) -> Option<(Time, u64)> {
         let current = self.current.as_ref().map(|current| (current.deadline, current.cut));
         let ends = self.open.iter().map(|open| (open.ends_at, open.cut)).chain(current);
-        let ((_, oldest), first) = (ends.clone().next()?, ends.min()?);
+        let (_, oldest) = ends.clone().next()?;
+        let (earliest_end, earliest) = ends.min()?;
         // Invariant 3: if the pins take too much memory, the oldest cut ends now, unless another is due anyway.
-        let gives_way = first.0 > ctx.now && replicas.cut_bytes() > replicas.cut_bytes_max(ctx);
-        Some(if gives_way { (ctx.now, oldest) } else { first })
+        let must_free_memory = earliest_end > ctx.now && replicas.cut_bytes() > replicas.cut_bytes_max(ctx);
+        Some(if must_free_memory { (ctx.now, oldest) } else { (earliest_end, earliest) })
     }
 
+    /// Ends a hold that has run out, continues the current cut, and drops one cut if its end has come.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if self.current.as_ref().and_then(|current| current.hold_until).is_some_and(|at| at <= ctx.now) {
             self.end_hold(ctx, replicas);
@@ -377,16 +435,19 @@ impl CutParticipant {
         }
     }
 
+    /// When `handle_timeout` next has something to do.
     pub(super) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let (end, _) = self.next_end(ctx, replicas)?;
         let Some(current) = &self.current else { return Some(end) };
-        let progress = match &current.stage {
-            Stage::Pinning(count, _) => {
-                current.led.get(*count).is_none_or(|next| !is_draining(replicas, *next)).then_some(ctx.now)
+        let next_advance = match &current.stage {
+            Stage::Pinning { done_count, .. } => {
+                let can_advance =
+                    current.led.get(*done_count).is_none_or(|next| !is_draining(replicas, *next));
+                can_advance.then_some(ctx.now)
             }
             Stage::Pinned { .. } => None,
-            Stage::Confirming(_, proofs, _) => Some(proofs.next_timeout(ctx, replicas)),
+            Stage::Confirming { proofs, .. } => Some(proofs.next_timeout(ctx, replicas)),
         };
-        progress.into_iter().chain(current.hold_until).chain([end]).min()
+        next_advance.into_iter().chain(current.hold_until).chain([end]).min()
     }
 }

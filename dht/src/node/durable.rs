@@ -42,53 +42,37 @@ impl DhtNode {
         mut replay: Replay,
     ) -> Result<DhtNode, RestoreError> {
         assert!(me.id.is_durable(), "a node with a WAL has a durable id");
-        // A WAL that has batches must also have the node's own record.
-        if replay.node.is_none() && replay.last.batch > 0 {
-            return Err(RestoreError::Inconsistent);
-        }
-        // A predecessor is a node that used this directory until it left the ring. Its id is retired: it never returns.
-        let retired = replay.predecessor.into_iter().collect();
-        let stored = replay.node.take().unwrap_or(NodeRecord { id: me.id, retired, ..NodeRecord::default() });
+        let stored = take_node_record(&mut replay, me.id)?;
         check_may_run(&config, &stored, me)?;
         let mut node = DhtNode::new(config, me, client_addr, seed, now);
         node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);
-        let ctx = &mut node.ctx;
-        // Each start has a count and a random token. Peers remember them, and so recognise an older copy of the data directory.
-        let token = ctx.rng.next_u64();
-        ctx.begin_boot(Boots::after(stored.boots, replay.last.batch, token));
-        let mut journal = Journal::default();
-        journal.head = WalPosition { batch: replay.last.batch + 1, ..replay.last };
-        // No effect leaves the node before this start is recorded on disk.
-        journal.barrier();
-        ctx.peers.feature_level = stored.feature_level;
-        if stored.ring.is_some() {
-            ctx.set_feature_level(stored.feature_level);
-            ctx.reboots.restore(me.id, stored.machine_zone);
-        }
-        ctx.peers.retired.extend(&stored.retired);
-        for id in stored.dead.into_iter().chain(stored.retired) {
-            ctx.process.prove_dead(id);
-        }
-        node.joining.bootstrap.restore_history(stored.bootstrapped);
-        if stored.ring.is_some() {
-            replay.apply_deferred();
-            for (id, replica) in &replay.replicas {
-                journal.pin(*id, Some(replica.pin));
-                // The work of replaying a replica's log is counted, so that a checkpoint is written before restarts get slow.
-                if replica.work_bytes > 0 {
-                    journal.replay_work.insert(*id, replica.work_bytes);
-                }
-            }
-        } else {
-            // Any replicas are of a new ring that was still on probation, the wait before it first serves. They are dropped.
-            journal.write_clear();
-        }
-        ctx.journal = Some(Box::new(journal));
-        if let Some(ring) = stored.ring {
+        let stored_ring = node.restore_own_state(stored, replay.last.batch);
+        node.ctx.journal = Some(Box::new(resume_journal(&mut replay, stored_ring.is_some())));
+        if let Some(ring) = stored_ring {
             node.rejoin(ring, replay)?;
         }
         node.drain_queues();
         Ok(node)
+    }
+
+    /// Begins a new start after the batch `last_batch`, and restores all of the node's record except its ring, which it returns.
+    fn restore_own_state(&mut self, stored: NodeRecord, last_batch: u64) -> Option<RingRecord> {
+        let ctx = &mut self.ctx;
+        // Each start has a count and a random token. Peers remember them, and so recognise an older copy of the data directory.
+        let token = ctx.rng.next_u64();
+        ctx.begin_boot(Boots::after(stored.boots, last_batch, token));
+        ctx.peers.feature_level = stored.feature_level;
+        if stored.ring.is_some() {
+            ctx.set_feature_level(stored.feature_level);
+            ctx.reboots.restore(stored.id, stored.machine_zone);
+        }
+        // Retired nodes have left or were removed. Like those that were proved dead, they never vote again.
+        ctx.peers.retired.extend(&stored.retired);
+        for id in stored.dead.into_iter().chain(stored.retired) {
+            ctx.process.prove_dead(id);
+        }
+        self.joining.bootstrap.restore_history(stored.bootstrapped);
+        stored.ring
     }
 
     /// Makes this node a member of its stored ring again: restores the member table and the replicas, and greets the members.
@@ -101,13 +85,13 @@ impl DhtNode {
             .ok_or(RestoreError::Inconsistent)?;
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = ring.first_version;
-        // A layout is the settings from which replicas are placed. The record has the ring's first and its current one, unless
-        // it is from before feature level 5.
-        let older = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
-        let (founding, layout) = ring.layouts.unwrap_or((older, older));
+        // A layout is the settings from which replicas are placed. The record has the ring's first and its current one. Before
+        // feature level 5 it has neither, and both are the default below.
+        let fixed_layout = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);
+        let (founding, layout) = ring.layouts.unwrap_or((fixed_layout, fixed_layout));
         ctx.enter_layout(founding, layout);
-        let replicas = u32::try_from(replay.replicas.len()).unwrap_or(u32::MAX);
-        ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replicas));
+        let replica_count = u32::try_from(replay.replicas.len()).unwrap_or(u32::MAX);
+        ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replica_count));
         let addresses: Vec<SocketAddr> = members.iter().map(|m| m.node.addr).collect();
         ctx.members.merge(ctx.now, members.into_iter().map(outdate).collect());
         // A mark is the latest start and synced batch that a peer has reported.
@@ -115,10 +99,13 @@ impl DhtNode {
             ctx.peers.states.entry(id).or_default().mark = Some(mark);
         }
         self.joining.bootstrap.restore_ring(founders, founder_profiles, info.replaced);
-        self.joining.become_member(ctx, false);
+        // A restart founds no ring, even if this node was among the founders.
+        let is_founder = false;
+        self.joining.become_member(ctx, is_founder);
         self.replicas.restore_removals(ring.removed_at);
         for mut replica in replay.replicas.into_values() {
-            // An independent replica is no unconfirmed copy of another, so its agreement counts when replicas are compared.
+            // A copy of another replica may share that one's damage. An independent replica does not, so its agreement counts
+            // when replicas are compared.
             if ring.independent.contains(replica.partition.id) {
                 replica.partition.provenance = Provenance::Independent;
             }
@@ -137,8 +124,8 @@ impl DhtNode {
         if self.ctx.phase == Phase::Left {
             return self.wal.close(&mut self.ctx);
         }
-        let node = self.wal.needs_node_record(&self.ctx).then(|| self.node_record());
-        self.wal.poll(&mut self.ctx, &mut self.replicas, node, self.snapshots.oldest_incoming())
+        let node_record = self.wal.needs_node_record(&self.ctx).then(|| self.node_record());
+        self.wal.poll(&mut self.ctx, &mut self.replicas, node_record, self.snapshots.oldest_incoming())
     }
 
     /// Handles the completed sync of the last batch. `end_position` grows by the disk space that each batch takes.
@@ -152,7 +139,8 @@ impl DhtNode {
     /// reserve of space lasts.
     pub fn set_disk_full(&mut self, is_full: bool) {
         let ctx = &mut self.ctx;
-        if !ctx.disk.set_full(is_full) {
+        let has_changed = ctx.disk.set_full(is_full);
+        if !has_changed {
             return;
         }
         // Gossip the change at once, because other leaders keep using up this node's reserve of disk space until they learn of
@@ -195,6 +183,7 @@ impl DhtNode {
     /// every replica and the log that is written meanwhile. Replicas that were created together all pin the same
     /// batch, so nothing may be freed before the last of them is rewritten.
     pub fn wal_peak_bytes(&self) -> u64 {
+        // In the order above, the three parts are 1.5, 1 and 0.5 times the data.
         u64::try_from(3 * self.replicas.bytes() + self.ctx.config.wal_slack_bytes).unwrap_or(u64::MAX)
     }
 
@@ -202,7 +191,8 @@ impl DhtNode {
     fn node_record(&self) -> NodeRecord {
         let ctx = &self.ctx;
         // A node is proved dead if it can never vote again, and a partition's quorum may depend on knowing that of a memory-only
-        // member. The proofs for nodes that no partition and no member table entry names can be forgotten.
+        // member. A proof is stored while a partition or the member table names its node. A retired node needs none, because it
+        // counts as dead at the next start anyway.
         let memory_only_voters = self.replicas.memory_only_members();
         let is_proof_needed = |id: &NodeId| {
             (memory_only_voters.contains(id) || ctx.members.get(*id).is_some())
@@ -231,10 +221,10 @@ impl DhtNode {
         let info = self.joining.bootstrap.ring_info(ctx)?;
         // An absent member (durable, and declared dead) has a grace period before it is replaced. Storing it as alive makes that
         // period start again after a restart. The fields that change often are not stored.
-        let entry = |m: &Member| {
-            let is_kept = m.is_in_ring() || m.is_in_grace_period(ctx.now, ctx.config.replace_after);
+        let stored_entry = |m: &Member| {
+            let is_stored_alive = m.is_in_ring() || m.is_in_grace_period(ctx.now, ctx.config.replace_after);
             MemberInfo {
-                state: if is_kept { MemberState::Alive } else { m.info.state },
+                state: if is_stored_alive { MemberState::Alive } else { m.info.state },
                 load: Load::default(),
                 health: None,
                 leadership: None,
@@ -251,7 +241,7 @@ impl DhtNode {
             position: ctx.members.me().position,
             founders: self.joining.bootstrap.founders().to_vec(),
             founder_profiles: self.joining.bootstrap.founder_profiles().to_vec(),
-            members: ctx.members.iter().filter(is_stored).map(entry).collect(),
+            members: ctx.members.iter().filter(is_stored).map(stored_entry).collect(),
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
             independent: self.replicas.independent(),
@@ -263,16 +253,50 @@ impl DhtNode {
     }
 }
 
+/// Takes the node's own record out of a replayed WAL, or makes the first one if the WAL is empty.
+fn take_node_record(replay: &mut Replay, me: NodeId) -> Result<NodeRecord, RestoreError> {
+    // A WAL that has batches must also have the node's own record.
+    if replay.node.is_none() && replay.last.batch > 0 {
+        return Err(RestoreError::Inconsistent);
+    }
+    // A predecessor is a node that used this directory until it left the ring. Its id is retired: it never returns.
+    let retired = replay.predecessor.into_iter().collect();
+    Ok(replay.node.take().unwrap_or(NodeRecord { id: me, retired, ..NodeRecord::default() }))
+}
+
+/// The journal that continues a replayed WAL. If the node is a member of a ring, this also completes the replay of its replicas.
+fn resume_journal(replay: &mut Replay, is_member: bool) -> Journal {
+    let mut journal = Journal::default();
+    journal.head = WalPosition { batch: replay.last.batch + 1, ..replay.last };
+    // No effect leaves the node before this start is recorded on disk.
+    journal.barrier();
+    if is_member {
+        replay.apply_deferred();
+        for (id, replica) in &replay.replicas {
+            journal.pin(*id, Some(replica.pin));
+            // The work of replaying a replica's log is counted, so that a checkpoint is written before restarts get slow.
+            if replica.work_bytes > 0 {
+                journal.replay_work.insert(*id, replica.work_bytes);
+            }
+        }
+    } else {
+        // Any replicas are of a new ring that was still on probation, the wait before it first serves. They are dropped.
+        journal.write_clear();
+    }
+    journal
+}
+
 /// Lowers the incarnation, which is the version, of a member's stored entry. That entry lacks the member's health and the
 /// partitions that it leads. Gossip then replaces it with the full one, even in an idle ring.
 fn outdate(mut member: MemberInfo) -> MemberInfo {
-    // Incarnation 1 would mean that it has not confirmed its join.
+    // It is never lowered to 1, which would mean that the member has not confirmed its join.
     if member.state == MemberState::Alive && member.incarnation > 2 {
         member.incarnation -= 1;
     }
     member
 }
 
+/// Refuses the record of another node, of too high a feature level, of a former member, or in an old copy of the directory.
 fn check_may_run(config: &Config, stored: &NodeRecord, me: NodeRef) -> Result<(), RestoreError> {
     if stored.id != me.id {
         Err(RestoreError::WrongNode(stored.id))

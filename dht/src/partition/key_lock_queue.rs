@@ -49,11 +49,12 @@ struct LockRequest {
     caller: AttemptCaller,
     seq: SessionSeq,
     action: Action,
-    /// The keys that it writes in a collection, as ranges of the names under which reservations are kept.
+    /// The *items*, which are keys of a collection, that it writes. They have no locks, but can be reserved. The ranges are of
+    /// the names that items have in the table of reservations.
     written_items: Vec<KeyRange>,
     seniority: Seniority,
     /// When it first arrived.
-    since: Time,
+    arrived_at: Time,
     /// When its gateway last asked for it.
     renewed_at: Time,
 }
@@ -61,13 +62,14 @@ struct LockRequest {
 impl LockRequest {
     /// Whether the request has waited so long that reservations no longer delay it.
     fn is_overdue(&self, ctx: &Context) -> bool {
-        ctx.now.since(self.since) >= ctx.config.lock_age_max
+        ctx.now.since(self.arrived_at) >= ctx.config.lock_age_max
     }
 }
 
 /// The locks that an undecided entry asks for.
 type ProposedLocks = SmallVec<[(Key, LockMode); 1]>;
 
+/// The requests that wait at one leader, and the locks that its undecided entries claim.
 #[derive(Debug, Default)]
 pub(super) struct LockQueue {
     /// Sorted by seniority.
@@ -119,13 +121,13 @@ impl LockQueue {
         self.clock_us = self.clock_us.max(clock_us);
     }
 
-    /// Whether a request that is older than this waits to write the key.
+    /// Whether a request that has started before `started_us` waits to write the key.
     pub(super) fn has_older_write(&self, key: &Key, started_us: u64) -> bool {
         let older = self.waiting.iter().take_while(|request| request.seniority.started_us < started_us);
         older.flat_map(|request| request.action.locks()).any(|lock| lock == (key, LockMode::Exclusive))
     }
 
-    /// What the requests that are older than this wait to write in collections.
+    /// The items that the requests which have started before `started_us` wait to write.
     pub(super) fn older_item_writes(&self, started_us: u64) -> impl Iterator<Item = &KeyRange> {
         let older = self.waiting.iter().take_while(move |request| request.seniority.started_us < started_us);
         older.flat_map(|request| &request.written_items)
@@ -144,6 +146,13 @@ impl LockQueue {
     fn proposed_locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
         self.proposed.iter().flat_map(|(_, locks)| locks).map(|(key, mode)| (key, *mode))
     }
+
+    /// Whether an undecided entry, or a request before `position` in the queue, claims a lock that excludes this one.
+    fn is_claimed_before(&self, position: usize, key: &Key, mode: LockMode) -> bool {
+        let older = self.waiting[..position].iter().flat_map(|other| other.action.locks());
+        let mut claims = self.proposed_locks().chain(older);
+        claims.any(|(claimed_key, claimed_mode)| claimed_mode.excludes(mode) && claimed_key == key)
+    }
 }
 
 impl Partition {
@@ -155,21 +164,46 @@ impl Partition {
         seq: SessionSeq,
         action: Action,
     ) -> AttemptEffect {
+        // Items have no locks, so they matter only while something waits or is reserved.
+        let items_matter = !self.pending.locks.waiting.is_empty() || !self.pending.reservations.is_empty();
+        let written_items = if items_matter { self.written_names(ctx, &action) } else { Vec::new() };
+        if self.skips_lock_queue(&action, &written_items) {
+            return self.propose(ctx, caller, Command::Execute { seq, action });
+        }
+        let seniority = self.assign_seniority(ctx, &action);
+        let new_request = LockRequest {
+            caller,
+            seq,
+            action,
+            written_items,
+            seniority,
+            arrived_at: ctx.now,
+            renewed_at: ctx.now,
+        };
+        // A repeated attempt keeps the place of the request that is already waiting.
+        let request = self.pending.locks.take_repeated(ctx, caller).unwrap_or(new_request);
+        if self.answer_if_overwritten(ctx, &request) {
+            return AttemptEffect::Nothing;
+        }
+        self.grant_or_enqueue(ctx, caller, request)
+    }
+
+    /// Whether an action is proposed without a look at the queue. A step of a commit (an action with `accesses`) never is,
+    /// because `grant` has to put the leader's clock into its entry.
+    fn skips_lock_queue(&self, action: &Action, written_items: &[KeyRange]) -> bool {
         let queue = &self.pending.locks;
         let is_idle = queue.waiting.is_empty()
             && queue.proposed.is_empty()
             && self.records.has_no_locks()
             && self.pending.reservations.is_empty();
-        let may_wait = !queue.waiting.is_empty() || !self.pending.reservations.is_empty();
-        let written_items = if may_wait { self.written_names(ctx, &action) } else { Vec::new() };
-        let needs_no_turn =
+        let writes_one_key = matches!(action, Action::Change { .. });
+        let has_nothing_to_wait_for =
             action.locks().next().is_none() && action.accesses().is_none() && written_items.is_empty();
-        // Two kinds of actions skip the queue: a write of one key while nothing is locked or reserved, and an action that
-        // touches nothing that can be locked or reserved. A step of a commit (an action with `accesses`) never skips it,
-        // because `grant` has to put the leader's clock into its entry.
-        if (is_idle && matches!(action, Action::Change { .. })) || needs_no_turn {
-            return self.propose(ctx, caller, Command::Execute { seq, action });
-        }
+        (is_idle && writes_one_key) || has_nothing_to_wait_for
+    }
+
+    /// Brings the logical clocks up to date with an arriving action, and returns its rank in the queue.
+    fn assign_seniority(&mut self, ctx: &mut Context, action: &Action) -> Seniority {
         let queue = &mut self.pending.locks;
         let accesses = action.accesses();
         queue.raise_clock(self.records.clock_us());
@@ -177,31 +211,22 @@ impl Partition {
         ctx.tx_clock.observe(ctx.now, queue.clock_us);
         // A request outside a transaction has no start, and counts as the youngest (invariant 2).
         let started_us = accesses.map_or(queue.clock_us.saturating_add(1), |accesses| accesses.started_us);
-        let seniority = Seniority { started_us, tx: action.lock_holder() };
-        let new_request = LockRequest {
-            caller,
-            seq,
-            action,
-            written_items,
-            seniority,
-            since: ctx.now,
-            renewed_at: ctx.now,
-        };
-        // A repeated attempt keeps the place of the request that is already waiting.
-        let request = queue.take_repeated(ctx, caller).unwrap_or(new_request);
-        if self.answer_if_overwritten(ctx, &request) {
-            return AttemptEffect::Nothing;
-        }
+        Seniority { started_us, tx: action.lock_holder() }
+    }
+
+    /// Proposes an arriving request if nothing is in its way. Otherwise queues it, or rejects the attempt of `caller`.
+    fn grant_or_enqueue(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        request: LockRequest,
+    ) -> AttemptEffect {
         let queue = &self.pending.locks;
         let position = queue.waiting.partition_point(|other| other.seniority <= request.seniority);
-        let is_claimed = |key: &Key, mode: LockMode| {
-            let older = queue.waiting[..position].iter().flat_map(|other| other.action.locks());
-            let mut claims = queue.proposed_locks().chain(older);
-            claims.any(|(claimed_key, claimed_mode)| claimed_mode.excludes(mode) && claimed_key == key)
-        };
-        if !self.must_wait(ctx, &request, is_claimed) {
+        if !self.must_wait(ctx, &request, |key, mode| queue.is_claimed_before(position, key, mode)) {
             return self.grant(ctx, request);
-        } else if request.action.edit().is_some() && queue.edit_bytes() >= ctx.config.undecided_bytes_max {
+        }
+        if request.action.edit().is_some() && queue.edit_bytes() >= ctx.config.undecided_bytes_max {
             // The waiting writes to collections may all be proposed at once, so they share the limit on undecided bytes.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         } else if caller.waits_for_locks {
@@ -213,7 +238,8 @@ impl Partition {
         AttemptEffect::Nothing
     }
 
-    /// Whether the session would apply this operation, rather than answer it from its cache or refuse it.
+    /// Whether this write is new to its *session*, in which a gateway numbers its writes. Otherwise the session would answer it
+    /// from its cache of results, or refuse it.
     fn is_unapplied(&self, seq: SessionSeq) -> bool {
         self.records
             .sessions()
@@ -234,11 +260,11 @@ impl Partition {
     /// it has. A repetition of an applied request is exempt, because it must get its first result.
     fn answer_if_overwritten(&self, ctx: &mut Context, request: &LockRequest) -> bool {
         let keys = self.records.overwritten_keys(&request.action, self.log.chosen());
-        let is_certain = !keys.is_empty() && self.is_unapplied(request.seq);
-        if is_certain {
+        let is_conflict = !keys.is_empty() && self.is_unapplied(request.seq);
+        if is_conflict {
             request.caller.respond(ctx, AttemptResult::Applied(CommandResult::Conflict(keys)));
         }
-        is_certain
+        is_conflict
     }
 
     /// The holders that block a lock. One that is finishing does not count, because its release precedes any later entry.
@@ -263,28 +289,40 @@ impl Partition {
         request: &LockRequest,
         is_claimed: impl Fn(&Key, LockMode) -> bool,
     ) -> bool {
+        let is_blocked = self.awaits_plain_key(ctx, request, is_claimed) || self.awaits_item(ctx, request);
+        // A request that its session will answer from the cache or refuse takes no locks, so it need not wait.
+        is_blocked && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
+    }
+
+    /// Whether one of the plain keys that a request has to lock is held, claimed, or reserved by an older transaction.
+    fn awaits_plain_key(
+        &self,
+        ctx: &Context,
+        request: &LockRequest,
+        is_claimed: impl Fn(&Key, LockMode) -> bool,
+    ) -> bool {
         let is_reserved = |key, mode| {
             mode == LockMode::Exclusive
                 && self.pending.reservations.has_older(key, request.seniority.started_us)
                 && !request.is_overdue(ctx)
         };
         let mut needed = self.records.needed_locks(&request.action);
-        let awaits_key = needed.any(|(key, mode)| {
+        needed.any(|(key, mode)| {
             self.lasting_blockers(key, mode).next().is_some()
                 || is_claimed(key, mode)
                 || is_reserved(key, mode)
-        });
+        })
+    }
+
+    /// Whether a request has to wait because an older transaction has reserved an item that it writes.
+    fn awaits_item(&self, ctx: &Context, request: &LockRequest) -> bool {
         let is_item_reserved =
             |names| self.pending.reservations.has_older_in(names, request.seniority.started_us);
         // A commit whose reads are outdated will be refused and writes nothing, so it cannot harm the transaction that has
         // reserved the key. It need not wait, which lets its retry queue up sooner.
-        let awaits_item = || {
-            !request.is_overdue(ctx)
-                && request.written_items.iter().any(is_item_reserved)
-                && !self.has_outdated_reads(&request.action)
-        };
-        // A request that its session will answer from the cache or refuse takes no locks, so it need not wait.
-        (awaits_key || awaits_item()) && (self.is_unapplied(request.seq) || self.is_opening(request.seq))
+        !request.is_overdue(ctx)
+            && request.written_items.iter().any(is_item_reserved)
+            && !self.has_outdated_reads(&request.action)
     }
 
     /// Proposes a request that need not wait any longer, and records the locks that its entry will take as claims.
@@ -293,7 +331,8 @@ impl Partition {
         // The entry carries the present time of the logical clock to the replicas and the coordinator. Otherwise a request from
         // a node with a faster clock would stay the youngest.
         action.raise_clock(self.pending.locks.clock_us.max(ctx.tx_clock.next_us(ctx.now)));
-        // Other actions release their locks in their own entry, so no later request has to wait for them.
+        // Only the first phase of a commit keeps its locks. Any other action releases them within its own entry, so no later
+        // request has to wait for them.
         let locks: ProposedLocks = if action.keeps_locks() {
             action.locks().map(|(key, mode)| (key.clone(), mode)).collect()
         } else {
@@ -333,7 +372,8 @@ impl Partition {
     /// Goes through the queue from the oldest request, and proposes or answers each one that need not wait any longer.
     fn propose_unblocked(&mut self, ctx: &mut Context) {
         let (queue, proposals) = (&mut self.pending.locks, &self.pending.proposals);
-        queue.proposed.retain(|(name, _)| proposals.contains(name));
+        // A claim ends when its entry is applied, because the records then show the locks.
+        queue.proposed.retain(|(proposal, _)| proposals.contains(proposal));
         if queue.waiting.is_empty() {
             return;
         }
@@ -351,7 +391,7 @@ impl Partition {
             if must_wait {
                 self.pending.locks.waiting.push(request);
             } else if let Some(rejection) = self.check_quota(&request.seq, &request.action) {
-                // The check at its arrival did not count the edits that were waiting too.
+                // The quota is checked again, because the check at its arrival did not count the other waiting edits.
                 request.caller.respond(ctx, AttemptResult::Rejected(rejection));
             } else {
                 self.grant(ctx, request);
@@ -368,15 +408,20 @@ impl Partition {
         for request in &self.pending.locks.waiting {
             let needed = self.records.needed_locks(&request.action).filter(|lock| visited.insert(*lock));
             for tx in needed.flat_map(|(key, mode)| self.records.blockers(key, mode)) {
-                let is_younger = |started_us| request.seniority < Seniority { started_us, tx: Some(tx) };
-                blockers.entry(tx).or_insert_with(|| self.records.started_us(&tx).is_some_and(is_younger));
+                let is_request_older = |holder_started_us| {
+                    request.seniority < Seniority { started_us: holder_started_us, tx: Some(tx) }
+                };
+                blockers
+                    .entry(tx)
+                    .or_insert_with(|| self.records.started_us(&tx).is_some_and(is_request_older));
             }
         }
         blockers
     }
 
     /// Rejects the requests that have waited for `wait_max`. Also turns away requests for locks that their gateway has not
-    /// repeated for `silence_max`: each lock of a dead coordinator would block the key for that time again.
+    /// repeated for `silence_max`. Their gateway may be dead, and a lock that was granted to it would block its key until
+    /// recovery aborts the transaction.
     pub(crate) fn reject_late_writes(
         &mut self,
         ctx: &mut Context,
@@ -386,7 +431,7 @@ impl Partition {
         let now = ctx.now;
         let count_before = self.pending.locks.len();
         self.pending.locks.waiting.retain(|request| {
-            let rejection = if now.since(request.since) > wait_max {
+            let rejection = if now.since(request.arrived_at) > wait_max {
                 Rejection::Locked
             } else if request.action.keeps_locks() && now.since(request.renewed_at) >= silence_max {
                 Rejection::Busy

@@ -35,7 +35,7 @@ use messages::api::{Event, OverrideReason};
 use messages::balance::BalanceMessage;
 use ring::layout::Copies;
 use ring::members::LeaderRank;
-use ring::{Load, NodeRef, PartitionId, Time, to_u64};
+use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::Command;
 
@@ -80,20 +80,22 @@ pub(crate) struct LoadBalancer {
     next_leadership_move: Time,
 }
 
-/// Whether a partition could return to its computed placement without making the nodes' data less even. If not, it would only
-/// be moved again. This holds if its collections are small, or if no node that gains it ends up fuller than any that loses it
-/// is now.
+/// Whether a partition could return to its computed placement without making the nodes' data less even, which would only have
+/// it moved again. The return is even if its collections are small, or if no node that gains it ends up fuller than any that
+/// loses it is now.
 fn returns_evenly(ctx: &Context, p: &Partition) -> bool {
     let computed = ctx.placement.computed().members(p.id);
     let present = p.log.members();
-    let share = |n: &NodeRef, more_bytes| share_with(reported_load(ctx, n.id), more_bytes);
+    let memory_share = |n: &NodeRef, more_bytes| share_with(reported_load(ctx, n.id), more_bytes);
     let senders = present.nodes.iter().filter(|n| !computed.contains(n));
     let receivers = computed.iter().filter(|n| !present.contains(n.id));
-    let emptiest_sender = senders.map(|n| share(n, 0)).min();
-    let fullest_receiver = receivers.map(|n| share(n, to_u64(p.counted.live_bytes()))).max();
+    let emptiest_sender = senders.map(|n| memory_share(n, 0)).min();
+    let fullest_receiver = receivers.map(|n| memory_share(n, to_u64(p.counted.live_bytes()))).max();
     // With the factor 2, collections count as large from half the size at which they are moved. So one whose size is near that
     // threshold does not move back and forth.
-    !is_placed_by_size(ctx, p, 2) || fullest_receiver <= emptiest_sender
+    let is_large = is_placed_by_size(ctx, p, 2);
+    // If no node gains it, `fullest_receiver` is `None`, which is the lowest value.
+    !is_large || fullest_receiver <= emptiest_sender
 }
 
 /// Whether a member of a partition's computed placement has its replica, or could take it without having to shed it again.
@@ -103,12 +105,30 @@ fn can_take_back(ctx: &Context, p: &Partition, node: NodeRef) -> bool {
     }
     let bytes = to_u64(p.counted.live_bytes());
     let load = reported_load(ctx, node.id);
-    // Both limits are well below those at which a node sheds.
+    // A node sheds when its memory is fuller than `shed_above_per_mille`, and only replicas that take at least one part in
+    // `SHED_FRACTION_MIN` of it. The limits here stay well below both thresholds (invariant 3).
     let stays_uncrowded = load.per_mille_with(bytes) <= ctx.config.shed_above_per_mille * 2 / 3;
     let is_too_small_to_shed = bytes < load.data_bytes_max / SHED_FRACTION_MIN / 2;
     stays_uncrowded
         || (is_too_small_to_shed && has_room(load, p.counted.live_bytes()))
         || p.log.members().contains(node.id)
+}
+
+/// Puts `receiver` in the place of `sender` among a partition's members.
+fn replace_member(members: &mut [NodeRef], sender: NodeId, receiver: NodeRef) {
+    for member in members.iter_mut().filter(|n| n.id == sender) {
+        *member = receiver;
+    }
+}
+
+/// Makes `receiver` the preferred leader. The order of the members determines that leader, so this only reorders them.
+fn prefer_as_leader(members: &mut [NodeRef], partition: PartitionId, receiver: NodeRef) {
+    let preferred = ring::pick_preferred_leader(partition, members);
+    if let Some(preferred_slot) = members.iter().position(|n| Some(*n) == preferred)
+        && let Some(receiver_slot) = members.iter().position(|n| *n == receiver)
+    {
+        members.swap(receiver_slot, preferred_slot);
+    }
 }
 
 /// Adds a round's rate to a moving average, in which it has a weight of a quarter.
@@ -154,6 +174,18 @@ impl LoadBalancer {
     ) {
         room.expire_promises(ctx, replicas);
         self.measure(ctx, replicas);
+        self.spread_overrides(ctx, replicas, rebalancer);
+        if may_move(ctx) {
+            let load = self.load(ctx, replicas);
+            self.shedding.offer(ctx, replicas, room, load, disputed);
+            self.offer_leadership(ctx, replicas, load);
+            self.remove_override(ctx, replicas, rebalancer, disputed);
+        }
+    }
+
+    /// Keeps the nodes' copies of the overrides current: takes over the changed ones from the logs of this node's partitions,
+    /// forgets those that are no longer announced, and announces its own when that is due.
+    fn spread_overrides(&mut self, ctx: &mut Context, replicas: &Replicas, rebalancer: &mut Rebalancer) {
         for p in replicas.iter().filter(|p| p.log.is_serving()) {
             let has_changed = overrides::refresh(ctx, p);
             if has_changed {
@@ -170,12 +202,6 @@ impl LoadBalancer {
         if self.next_announcement <= now {
             self.next_announcement = now + ROUND * rounds_per_announcement;
             overrides::announce(ctx, replicas);
-        }
-        if may_move(ctx) {
-            let load = self.load(ctx, replicas);
-            self.shedding.offer(ctx, replicas, room, load, disputed);
-            self.offer_leadership(ctx, replicas, load);
-            self.remove_override(ctx, replicas, rebalancer, disputed);
         }
     }
 
@@ -211,14 +237,15 @@ impl LoadBalancer {
         }
         let mut offers = Vec::new();
         for (p, rate) in self.busy(ctx, replicas) {
+            // A partition whose members are changing or do not all respond has no candidates.
             let members = overrides::settled_members(ctx, p).unwrap_or_default();
-            let others = members
+            let candidates = members
                 .iter()
                 .filter(|n| ctx.member(n.id).rank() == LeaderRank::Fit)
                 .filter_map(|n| ctx.members.get(n.id))
                 .filter(|m| evens_leaders(own.leader_load, m.info.load.leader_load, rate));
             let moved = leader_load(rate);
-            offers.extend(others.map(|m| {
+            offers.extend(candidates.map(|m| {
                 let receiver_load = m.info.load.leader_load.saturating_add(moved);
                 let busier_load = receiver_load.max(own.leader_load.saturating_sub(moved));
                 LeadershipMove { busier_load, receiver_load, rate, partition: p.id, to: m.info.node }
@@ -284,6 +311,7 @@ impl LoadBalancer {
     ) {
         match message {
             BalanceMessage::Overrides(mut all) => {
+                // Ignore those that are impossible in this ring.
                 all.retain(|o| {
                     ctx.partitions.contains(o.partition) && o.members.len() <= Copies::MAX.count()
                 });
@@ -291,11 +319,13 @@ impl LoadBalancer {
                     ctx.placement.overrides_mut().on_announced(ctx.now, announced);
                 }
             }
+            // `from` is short of memory.
             BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille } => {
                 let offer = Offer { from: from.id, partition, leader, bytes };
                 let own = self.load(ctx, replicas);
                 shedding::on_offer(ctx, replicas, room, offer, used_per_mille, own);
             }
+            // `from` has more data than this node, and offers a replica with large collections.
             BalanceMessage::OfferCollections { partition, leader, bytes, load } => {
                 let offer = Offer { from: from.id, partition, leader, bytes };
                 let own = self.load(ctx, replicas);
@@ -303,46 +333,43 @@ impl LoadBalancer {
             }
             // At the leader: `from` has accepted the offer of `sender`, and takes its place among the members.
             BalanceMessage::MoveReplica { partition, from: sender } => {
-                let replace = |members: &mut [NodeRef]| {
-                    for member in members.iter_mut().filter(|n| n.id == sender) {
-                        *member = from;
-                    }
-                };
+                let replace = |members: &mut [NodeRef]| replace_member(members, sender, from);
                 let is_proposed = overrides::propose(ctx, replicas, partition, replace);
                 if is_proposed {
-                    self.on_proposed(
-                        ctx,
-                        rebalancer,
-                        partition,
-                        OverrideReason::Memory { from: sender, to: from.id },
-                    );
+                    let why = OverrideReason::Memory { from: sender, to: from.id };
+                    self.on_proposed(ctx, rebalancer, partition, why);
                 }
             }
             BalanceMessage::OfferLeadership { partition, rate, leader_load } => {
-                let is_better = evens_leaders(leader_load, self.load(ctx, replicas).leader_load, rate);
-                if is_better && self.next_leadership_move <= ctx.now && replicas.get(partition).is_some() {
-                    self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
-                    // A follower has measured no rate. Without the sender's, it would look idle and accept more.
-                    self.activity.insert(partition, Activity { rate, quiet_since: ctx.now });
-                    send(ctx, from, BalanceMessage::MoveLeadership { partition });
-                }
+                self.on_leadership_offer(ctx, replicas, from, partition, rate, leader_load);
             }
             // At the leader: `from` has accepted its offer of the leadership.
             BalanceMessage::MoveLeadership { partition } => {
-                // The order of the members determines the preferred leader, so the override only reorders them.
-                let promote = |members: &mut [NodeRef]| {
-                    let preferred = ring::pick_preferred_leader(partition, members);
-                    if let Some(preferred_slot) = members.iter().position(|n| Some(*n) == preferred)
-                        && let Some(receiver_slot) = members.iter().position(|n| *n == from)
-                    {
-                        members.swap(receiver_slot, preferred_slot);
-                    }
-                };
+                let promote = |members: &mut [NodeRef]| prefer_as_leader(members, partition, from);
                 let is_proposed = overrides::propose(ctx, replicas, partition, promote);
                 if is_proposed {
                     self.on_proposed(ctx, rebalancer, partition, OverrideReason::Leadership { to: from.id });
                 }
             }
+        }
+    }
+
+    /// Accepts the leadership of a partition with this rate, if that evens out the leader loads of `sender` and this node.
+    fn on_leadership_offer(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        sender: NodeRef,
+        partition: PartitionId,
+        rate: u64,
+        sender_load: u32,
+    ) {
+        let is_better = evens_leaders(sender_load, self.load(ctx, replicas).leader_load, rate);
+        if is_better && self.next_leadership_move <= ctx.now && replicas.get(partition).is_some() {
+            self.next_leadership_move = ctx.now + LEADERSHIP_PAUSE;
+            // A follower has measured no rate. Without the sender's, it would look idle and accept more.
+            self.activity.insert(partition, Activity { rate, quiet_since: ctx.now });
+            send(ctx, sender, BalanceMessage::MoveLeadership { partition });
         }
     }
 }

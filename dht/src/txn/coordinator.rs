@@ -31,7 +31,8 @@
 //! `Reading`, and returns what it has read in the log.
 //!
 //! Invariants:
-//! 1. *Committed* is reported only once the decision is in the log, and *not committed* only if it never can be.
+//! 1. *Committed* is reported only once the decision partition has logged the decision, and *not committed* only if that can
+//!    never happen.
 //! 2. What was read under locks is reported only after confirming that the transaction was not aborted.
 //! 3. A committed transaction's id is released only when none of its locks is left.
 //!
@@ -92,10 +93,13 @@ pub(super) enum CoordinatorOutput {
 /// What the current round of a run is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
+    /// Reading keys without locks.
     Reading,
     /// Reading the same keys again, to validate the previous reads.
     Validating,
+    /// Waiting for the driver to carry out [`CoordinatorOutput::AllocateId`].
     AllocatingId,
+    /// The first phase of the commit.
     Locking,
     /// Reading the values that the lock requests have not returned.
     ReadingLocked,
@@ -103,6 +107,7 @@ enum Stage {
     WritingIntents,
     /// Checking that a transaction without writes still holds its locks.
     Confirming,
+    /// The second phase of the commit: logging the conclusion.
     Deciding,
     /// Forcing a decision, because the outcome of the commit is unknown.
     Aborting,
@@ -135,7 +140,7 @@ pub(super) struct TxCall {
     pub(super) round_trip: Duration,
     /// Whether the decision partition must be locked too, because the coordinator has to compute the writes, or there are none.
     pub(super) locks_decider: bool,
-    /// Keys of the log that this node knows to have changed.
+    /// Keys of the client's log that this node knows to have changed.
     pub(super) overwritten: Vec<Key>,
     /// Whether several of the keys that it reads are being written, so that two rounds of reads would hardly agree.
     pub(super) is_contended: bool,
@@ -236,20 +241,20 @@ impl Coordinator {
             self.decider = point.partition;
         }
         let request = &self.call.request;
-        // Whether the earlier calls have read from another ring.
-        let is_foreign = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
+        let has_read_other_ring = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
         // A commit without any key only gives up the client's places in the queues for keys, which happens when the reply is
         // sent.
         if request.only_releases() {
             self.end(TxOutcome::Committed(Vec::new()));
-        } else if is_foreign && self.is_repetition() {
+        } else if has_read_other_ring && self.is_repetition() {
             // Only the other ring knows whether it has applied the first sending.
             self.fail(Failure::CommitUnknown);
-        } else if is_foreign {
+        } else if has_read_other_ring {
             // The versions of another ring may equal this ring's by chance.
             self.end(TxOutcome::Conflict(self.log.entries.keys().cloned().collect()));
         } else if self.is_repetition() && request.has_new_keys() {
-            // A key outside the log has no version to compare, so nothing would stop a second application.
+            // A *new key* is one that the steps name and the client's log lacks. It has no version to compare, so nothing would
+            // stop a second application.
             self.resolve();
         } else if self.locks_before_reading() {
             self.lock();
@@ -261,17 +266,19 @@ impl Coordinator {
     /// Whether the run begins with locks, so that the keys which it reads under them cannot conflict.
     fn locks_before_reading(&self) -> bool {
         let request = &self.call.request;
-        // A commit with a point always logs a conclusion. "New keys" are those that the steps name and the log lacks, and
-        // `log.failed` is set if a condition has failed in an earlier call.
+        // A condition that has failed in an earlier call rules out the commit.
+        let have_conditions_held = request.log.failed.is_none();
         if self.kind.always_concludes() {
-            return request.log.failed.is_none() && request.has_new_keys();
+            // A commit with a point logs a conclusion in any case, so it locks even if it writes nothing.
+            have_conditions_held && request.has_new_keys()
         } else if self.needs_consistent_reads() {
-            // This call only reads, and usually gets consistent results by reading twice. Locks are log entries, which pay only
-            // where two rounds of reads would hardly agree. A single read is consistent by itself.
-            return (request.conflicts > 0 || self.call.is_contended) && request.steps.len() > 1;
+            // This call only reads, and usually gets consistent results by reading twice. Locks cost log entries, which is worth
+            // it only where two rounds of reads would hardly agree. A single read is consistent by itself.
+            let expects_changes = request.conflicts > 0 || self.call.is_contended;
+            expects_changes && request.steps.len() > 1
+        } else {
+            request.commit && have_conditions_held && request.may_write() && request.has_new_keys()
         }
-        let can_commit = request.commit && request.log.failed.is_none();
-        can_commit && request.may_write() && request.has_new_keys()
     }
 
     pub(super) fn poll_output(&mut self) -> Option<CoordinatorOutput> {
@@ -297,12 +304,13 @@ impl Coordinator {
         self.stage == Stage::Deciding
     }
 
-    /// The phase to report. `None` once the run has an outcome.
+    /// The phase under which a transaction's report lists the current stage. `None` once the run has an outcome.
     pub(super) fn phase(&self) -> Option<TxPhase> {
         Some(match self.stage {
             Stage::Reading => TxPhase::Read,
             Stage::Validating | Stage::ReadingLocked => TxPhase::Validate,
             Stage::AllocatingId | Stage::Locking | Stage::WritingIntents => TxPhase::Lock,
+            // Without an id, the commit has taken no locks, and is a single entry in one partition.
             Stage::Deciding if self.tx.is_none() => TxPhase::Install,
             Stage::Deciding | Stage::Confirming => TxPhase::Decide,
             Stage::Resolving | Stage::Rereading => TxPhase::LookUp,
@@ -356,6 +364,7 @@ impl Coordinator {
         }
     }
 
+    /// Like `on_round`, for a complete round of reads.
     fn on_fetched(&mut self, reads: Result<Fetched, Failure>) {
         let handled = match self.stage {
             Stage::Reading => reads.and_then(|reads| self.on_read(reads)),
@@ -391,10 +400,11 @@ impl Coordinator {
         // that was read as absent proves less, because it can be deleted again.
         let logged = &self.call.request.log.entries;
         let has_version = |key| logged.get(key).is_some_and(|e| matches!(e.seen, ObservedState::Version(_)));
-        let sendings = if !keys.iter().any(has_version) {
+        let is_a_version_lost = keys.iter().any(has_version);
+        let sendings = if !is_a_version_lost {
             OtherSendings::MayStillCommit
         } else if self.stage == Stage::Deciding {
-            // The decision partition looks for the id before it compares the keys.
+            // The decision partition looks for the commit's id before it compares the keys, so it has not found the id.
             OtherSendings::NotApplied
         } else {
             OtherSendings::MayHaveCommitted
@@ -424,6 +434,7 @@ impl Coordinator {
         }
     }
 
+    /// Asks the driver for another run, and releases the locks of this one.
     fn retry(&mut self, keys: Vec<Key>) {
         self.outputs.push_back(CoordinatorOutput::Retry(keys));
         self.unlock();
@@ -451,7 +462,9 @@ impl Coordinator {
         let mut log = core::mem::take(&mut self.log);
         // A log without reads is valid in any ring.
         log.trailer.ring = if log.entries.is_empty() { None } else { self.ring };
+        // The transaction keeps its age in later calls.
         log.trailer.started_us = log.trailer.started_us.or(self.call.turn.map(|turn| turn.started_us));
+        // Large values from earlier calls are left out, so that the log stays small.
         log.omit_earlier_values(&self.call.request.steps);
         log
     }
@@ -473,12 +486,7 @@ impl Coordinator {
             // The results may rest on values that never existed at the same instant.
             results = Vec::new();
         }
-        // A condition on a key of the log fails in every sending alike. A condition on any other key may have
-        // failed only because another sending has written that key, or may hold for a later sending.
-        let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
-        // A commit with a point is reported as not applied only after the decision partition has recorded that, which `deny`
-        // sees to.
-        let needs_proof = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
+        let is_denial = self.depends_on_other_sendings(&outcome);
         let reply = Reply::from(TxResponse {
             log,
             results,
@@ -488,7 +496,7 @@ impl Coordinator {
             point_lifetime: self.point_lifetime,
             level: is_open.then_some(self.level),
         });
-        if may_differ || needs_proof {
+        if is_denial {
             self.deny(reply, OtherSendings::MayStillCommit);
         } else {
             self.outputs.push_back(CoordinatorOutput::Reply(reply));
@@ -496,30 +504,44 @@ impl Coordinator {
         self.unlock();
     }
 
+    /// Whether this outcome may be reported only through `deny`, which makes sure that it holds for all sendings.
+    fn depends_on_other_sendings(&self, outcome: &TxOutcome) -> bool {
+        // A condition on a key of the client's log fails in every sending alike. A condition on any other key may have failed
+        // only because another sending has written that key, or may hold for a later sending.
+        let may_differ = matches!(outcome, TxOutcome::Failed(_)) && self.call.request.has_new_keys();
+        // A commit with a point is reported as not applied only after the decision partition has recorded that.
+        let needs_record = self.kind.always_concludes() && !matches!(outcome, TxOutcome::Committed(_));
+        may_differ || needs_record
+    }
+
     /// Ends a run that has proposed no decision, or whose decision was not applied.
     pub(super) fn fail(&mut self, failure: Failure) {
-        // Another sending may have caused these failures, for example by filling the ring. They would also
-        // meet every further sending, so the client could never find out that its commit was applied.
-        let is_lasting = matches!(
-            failure,
-            Failure::Full
-                | Failure::QuotaExceeded
-                | Failure::TooMuchEdited { .. }
-                | Failure::TooMuchRead { .. }
-                | Failure::ResponseTooLarge { .. }
-                | Failure::ValueTooLong { .. }
-        );
         if failure == Failure::Full && self.is_repetition() && self.stage != Stage::Resolving {
             // A full ring refuses the writes before it looks for the id, so the first sending may have committed. `resolve`
             // finds that out, unless it is the step that has just failed.
             return self.resolve();
-        } else if is_lasting {
+        }
+        if may_hide_commit(&failure) {
             self.deny(Reply::Failed(failure), OtherSendings::MayStillCommit);
         } else {
             self.outputs.push_back(CoordinatorOutput::Reply(Reply::Failed(failure)));
         }
         self.unlock();
     }
+}
+
+/// Whether another sending may have caused this failure by committing, for example by filling the ring. Every further sending
+/// would then fail in the same way, so the client could never find out that its commit was applied.
+fn may_hide_commit(failure: &Failure) -> bool {
+    matches!(
+        failure,
+        Failure::Full
+            | Failure::QuotaExceeded
+            | Failure::TooMuchEdited { .. }
+            | Failure::TooMuchRead { .. }
+            | Failure::ResponseTooLarge { .. }
+            | Failure::ValueTooLong { .. }
+    )
 }
 
 fn conflict(keys: Vec<Key>) -> Reply {
