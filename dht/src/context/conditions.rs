@@ -6,10 +6,12 @@
 //! A *durable* member has a data directory and keeps its id through a restart, while a *memory-only* one gets a new id. A
 //! member that has restarted does not lead for `restart_delay`, which doubles with each further restart.
 //!
-//! The *condition* is this node's rating of a member's health (`docs/design/health.md`). Each member gossips a *report* with
-//! its *standing*: whether it is slow, outside the zone that should lead, or far from the others. A member is *outranked* if a
-//! live *holder*, a node that the placement gives replicas, has a better standing. It is *degraded* if it gets too little CPU
-//! time or only small packets reach it, and *impaired* if its disk is stalled, full or gone.
+//! The *condition* is this node's rating of a member's health (`docs/design/health.md`). Each member gossips a *report*
+//! (`fitness`) with its *standing*: whether it is slow, outside the zone that should lead, or far from the others. A member is:
+//!
+//! - *outranked* if a live *holder*, a node that the placement gives replicas, has a better standing.
+//! - *degraded* if it gets too little CPU time, or only small packets reach it.
+//! - *impaired* if its disk is stalled, full or gone.
 //!
 //! Invariants:
 //! 1. Who is outranked depends only on the reports, so nodes agree on it as soon as their member tables do.
@@ -70,43 +72,45 @@ impl Context {
         let is_me = id == self.me.id;
         let other = self.members.get(id);
         let info = if is_me { Some(self.members.me()) } else { other.map(|m| &m.info) };
-        // `fitness` is the member's gossiped report.
         let fitness = info.and_then(MemberInfo::fitness);
-        // If a usual sync takes half of the stall threshold, a stall means that the disk is slow, and not that it has failed.
-        let is_usually_slow =
-            || u128::from(fitness.map_or(0, |f| f.sync_ms)) * 2 >= self.config.disk_stall_after.as_millis();
         let contact = other.map_or(Contact::Answering, |m| self.members.contact(self.now, m));
         // A memory-only member that had this node's address has lost its replicas, even if it is not yet suspected.
         let is_predecessor = !id.is_durable() && other.is_some_and(|m| m.info.node.addr == self.me.addr);
         MemberCondition {
-            life: match info {
-                None => Life::Unknown,
-                Some(m) if !is_me && m.state == MemberState::Left => Life::Left,
-                // A node raises its incarnation above 1 when it first changes its own entry, which confirms its join.
-                Some(m) if !is_me && m.incarnation <= 1 => Life::Admitted,
-                Some(m) if matches!(m.state, MemberState::Leaving | MemberState::Left) => Life::Leaving,
-                Some(_) => Life::Member,
-            },
+            life: life_of(info, is_me),
             contact: if is_predecessor { contact.max(Contact::Overdue) } else { contact },
-            disk: match info.and_then(|m| self.impairment(m)) {
-                None => Disk::Ok,
-                Some(Impairment::DiskFull) => Disk::Full,
-                Some(Impairment::DiskStalled) if is_me && self.is_disk_hanging() => Disk::Failed,
-                Some(Impairment::DiskStalled) if is_usually_slow() => Disk::Slow,
-                Some(Impairment::DiskStalled | Impairment::DiskGone) => Disk::Failed,
-            },
+            disk: info.map_or(Disk::Ok, |m| self.disk_condition(m, is_me)),
             is_proved_dead: self.process.is_dead(id),
-            avoids_leading: if is_me {
-                self.peers.is_stopping || self.peers.has_slow_disk
-            } else {
-                id.is_durable()
-                    && self.peers.report(id).is_some_and(|r| r.willingness != Willingness::Willing)
-            },
+            avoids_leading: self.avoids_leading(id),
             is_catching_up: self.ranking.is_in_force && fitness.is_some_and(|f| !f.is_caught_up),
             has_restarted: self.ranking.restarts.values().any(|r| r.node == id && r.delay.holds),
             is_degraded: self.ranking.degraded.iter().any(|(node, _)| node.id == id),
             outranked: self.ranking.outranked.get(&id).copied(),
         }
+    }
+
+    /// Rates a member's disk, and tells a slow disk from a failed one.
+    fn disk_condition(&self, member: &MemberInfo, is_me: bool) -> Disk {
+        // If a usual sync takes half of the stall threshold, a stall means that the disk is slow, and not that it has failed.
+        let is_usually_slow = || {
+            let sync_ms = member.fitness().map_or(0, |f| f.sync_ms);
+            u128::from(sync_ms) * 2 >= self.config.disk_stall_after.as_millis()
+        };
+        match self.impairment(member) {
+            None => Disk::Ok,
+            Some(Impairment::DiskFull) => Disk::Full,
+            Some(Impairment::DiskStalled) if is_me && self.is_disk_hanging() => Disk::Failed,
+            Some(Impairment::DiskStalled) if is_usually_slow() => Disk::Slow,
+            Some(Impairment::DiskStalled | Impairment::DiskGone) => Disk::Failed,
+        }
+    }
+
+    /// Whether a member asks not to lead, because it is stopping or its disk is slow. Other members say so in their greetings.
+    fn avoids_leading(&self, id: NodeId) -> bool {
+        if id == self.me.id {
+            return self.peers.is_stopping || self.peers.has_slow_disk;
+        }
+        id.is_durable() && self.peers.report(id).is_some_and(|r| r.willingness != Willingness::Willing)
     }
 
     /// Whether a durable member's process is about to exit.
@@ -145,9 +149,9 @@ impl Context {
         }
     }
 
-    /// Whether a stall of its disk keeps this node from accepting, proposing and campaigning in a partition. A disk that
-    /// *hangs*, for much longer than its syncs usually take, always does. One that is merely slow does so only if the quorum
-    /// can do without it.
+    /// Whether a stall of its disk keeps this node from accepting, proposing and campaigning in a partition. That is always so
+    /// if the disk *hangs*, for much longer than its syncs usually take. If it is merely slow, that is so only if the reliable
+    /// members have a quorum without this node.
     pub(crate) fn is_sidelined(&self, log: &Replica<Command>) -> bool {
         self.is_disk_stalled() && (self.is_disk_hanging() || self.has_quorum(log, Vote::Reliably))
     }
@@ -193,7 +197,7 @@ impl Context {
         let host = if node.id.is_durable() { Host::Durable(node.id) } else { Host::Memory(node.addr) };
         let restart = self.ranking.restarts.entry(host).or_default();
         restart.node = node.id;
-        // Ending a delay that is still running counts a recurrence, which makes the new one longer.
+        // `release` ends a delay that is still running, and counts it, so that the next one is twice as long.
         restart.delay.release();
         restart.delay.impose(self.now);
     }
@@ -219,9 +223,10 @@ impl Context {
     pub(super) fn refresh_ranking(&mut self) -> bool {
         // The ranking needs every member's report (invariant 2). An entry that was read from disk has none until its member has
         // been greeted, and is not waited for.
-        let is_in_force =
-            self.members.in_ring().all(|m| m.leadership.is_some() || self.is_ungreeted(m.node.id));
+        let has_report = |m: &MemberInfo| m.leadership.is_some();
+        let is_in_force = self.members.in_ring().all(|m| has_report(m) || self.is_ungreeted(m.node.id));
         let standings = self.members.in_ring().filter_map(|m| Some((m.node.id, m.fitness()?.standing)));
+        // A lower standing is better.
         let best = self.live_holders().filter_map(MemberInfo::fitness).map(|f| f.standing).min();
         let outranked: BTreeMap<_, _> = standings
             .filter(|(_, standing)| is_in_force && best.is_some_and(|best| *standing > best))
@@ -229,14 +234,22 @@ impl Context {
         let has_changed = self.ranking.is_in_force != is_in_force || self.ranking.outranked != outranked;
         self.ranking.is_in_force = is_in_force;
         let before = core::mem::replace(&mut self.ranking.outranked, outranked);
-        let is_new =
-            |node: &NodeRef| has_changed && before.get(&node.id) != self.ranking.outranked.get(&node.id);
-        for node in self.members.in_ring().map(|m| m.node).filter(is_new).collect::<Vec<_>>() {
-            let Some(best) = best else { break };
+        if has_changed {
+            self.emit_outranked(&before, best);
+        }
+        has_changed
+    }
+
+    /// Emits an event for each member whose entry in `outranked` is not as it was `before`. Its *handicap* is the respect in
+    /// which its standing is worse than the `best` one, or `None` if it is no longer outranked.
+    fn emit_outranked(&mut self, before: &BTreeMap<NodeId, Standing>, best: Option<Standing>) {
+        let has_changed = |node: &NodeRef| before.get(&node.id) != self.ranking.outranked.get(&node.id);
+        let changed: Vec<NodeRef> = self.members.in_ring().map(|m| m.node).filter(has_changed).collect();
+        let Some(best) = best else { return };
+        for node in changed {
             let handicap = self.member(node.id).outranked.map(|own| own.handicap(best));
             self.emit(Event::MemberOutranked(node, handicap));
         }
-        has_changed
     }
 
     /// The members that the placement gives replicas, without the dead ones.
@@ -256,9 +269,10 @@ impl Context {
         let count = members.len().max(1);
         let round = partition.index() / count;
         let preferred = partition.index() % count;
-        // The partitions of a member that does not lead go to the slots on both sides of it.
-        // Every second round of partitions therefore goes through the members backwards.
+        // A *round* is `count` consecutive partitions, each with another preferred leader. Every second round goes through the
+        // members backwards, so that the partitions of a member that does not lead go to both of its neighbours.
         let is_reversed = round % 2 == 1 && self.ranking.is_in_force;
+        // Modulo `count`, a step of `count - 1` is one step back.
         let step = if is_reversed { count - 1 } else { 1 };
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])
     }
@@ -266,5 +280,18 @@ impl Context {
     /// The one of a partition's members that would lead best.
     pub(crate) fn best_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeRef> {
         self.leader_order(partition, members).min_by_key(|n| self.member(n.id).leader_key())
+    }
+}
+
+/// Where a node is in its membership of the ring, according to its entry in the member table.
+fn life_of(info: Option<&MemberInfo>, is_me: bool) -> Life {
+    match info {
+        None => Life::Unknown,
+        Some(m) if !is_me && m.state == MemberState::Left => Life::Left,
+        // A node raises its incarnation above 1 when it first changes its own entry, which confirms its join.
+        Some(m) if !is_me && m.incarnation <= 1 => Life::Admitted,
+        // Only this node itself gets here with the state `Left`.
+        Some(m) if matches!(m.state, MemberState::Leaving | MemberState::Left) => Life::Leaving,
+        Some(_) => Life::Member,
     }
 }

@@ -95,7 +95,7 @@ impl Bootstrap {
         self.gather_deadline = Some(self.gather_deadline.map_or(at, |t| t.min(at)));
     }
 
-    /// Whether the time that `schedule_rebootstrap` has set has come. Clears the deadline if it is.
+    /// Whether the time that `schedule_rebootstrap` has set has come. If so, clears it.
     pub(crate) fn take_rebootstrap_due(&mut self, now: Time) -> bool {
         let is_due = self.gather_deadline.is_some_and(|at| at <= now);
         if is_due {
@@ -108,22 +108,23 @@ impl Bootstrap {
         self.gather_deadline
     }
 
-    /// Takes the joining nodes, split into those that can become this node's co-founders, and all others.
+    /// Takes the joining nodes. Returns those that can become this node's co-founders, and then all others.
     pub(crate) fn take_pending_joins(&mut self, ctx: &Context) -> (Vec<MemberInfo>, Vec<NodeRef>) {
-        let mut waiting = Vec::new();
+        let mut co_founders = Vec::new();
         let mut others = Vec::new();
         for join in core::mem::take(&mut self.pending_joins) {
-            // A waiting node repeats its request in every interval, so one that has stopped waits no longer.
+            // A waiting node repeats its request in every interval, so an old request is from a node that has given up.
             let is_fresh = ctx.now.since(join.requested_at) <= ctx.config.rejoin_probe_interval * 2;
-            // A node that has just created a ring is on probation, and not yet a `Member`. If two such nodes ask to join each
-            // other, only the one with the lower id may take the other as a co-founder.
-            if is_fresh && (!join.has_ring || join.info.node.id > ctx.me.id || ctx.phase == Phase::Member) {
-                waiting.push(join.info);
+            // A node that has just created a ring does not serve at once, and is not yet a `Member`. If two such nodes ask to
+            // join each other, only the one with the lower id may take the other as a co-founder.
+            let may_take = !join.has_ring || join.info.node.id > ctx.me.id || ctx.phase == Phase::Member;
+            if is_fresh && may_take {
+                co_founders.push(join.info);
             } else {
                 others.push(join.info.node);
             }
         }
-        (waiting, others)
+        (co_founders, others)
     }
 
     /// Bootstraps a ring with `others` as co-founders, replacing this node's current ring.
@@ -134,18 +135,18 @@ impl Bootstrap {
         others: Vec<MemberInfo>,
     ) {
         replicas.clear(ctx);
-        let before = ctx.ring;
-        // A ring can be closed to clients until a backup is restored into it, which its id shows. The new ring inherits that.
+        let old_ring = ctx.ring;
+        // A mark in a ring's id closes it to clients until a backup is restored into it. The new ring inherits that mark.
         let awaits_restore =
-            ctx.config.awaits_restore || before.is_some_and(restore_wait::is_marked_for_restore);
+            ctx.config.awaits_restore || old_ring.is_some_and(restore_wait::is_marked_for_restore);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
         ctx.enter_ring(ring, false);
-        // Versions start from the wall clock, so that they are above those of any earlier ring.
+        // The keys' versions start from the wall clock, so that they are above those of any earlier ring.
         ctx.first_version = ctx.version_clock_ms().map_or(0, clock_version);
         // The current layout (number of copies and placement rule) becomes the new ring's founding layout, because an operator
         // may have changed it in the empty ring.
         ctx.enter_layout(ctx.layout(), ctx.layout());
-        self.add_replaced(before.as_slice());
+        self.add_replaced(old_ring.as_slice());
         let founders = replace_members(ctx, others);
         ctx.refresh_placement();
         let profile = |m: &MemberInfo| Some((m.node.id, m.profile.as_deref()?.clone()));
@@ -188,7 +189,8 @@ impl Bootstrap {
         self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
     }
 
-    /// Whether this ring is empty and was replaced. Its members will abandon it, so no node should join it.
+    /// Whether the ring that `info` describes is empty and was replaced. Its members will abandon it, so no node should
+    /// join it.
     pub(crate) fn is_obsolete(&self, info: &RingInfo) -> bool {
         !info.has_data && self.replaced.contains(&info.ring)
     }
@@ -242,7 +244,7 @@ impl Bootstrap {
         let founders = self.founders.clone();
         let grant = JoinGrant { info, position, members, founders };
         let profiles = self.founder_profiles.clone();
-        // The feature level says which messages all nodes of the ring understand. Only the newer one has the first version.
+        // The feature level says which messages all nodes of the ring understand. The older message lacks `first_version`.
         let message = match ctx.peers.feature_level {
             level if level.has(Capability::ClockVersions) => Message::JoinAcceptedWithVersion(
                 Box::new(grant),
@@ -269,13 +271,16 @@ impl Bootstrap {
 
     /// Whether this node's ring is empty and the ring `by` has replaced it.
     pub(crate) fn is_replaced(ctx: &Context, replicas: &Replicas, by: &RingInfo) -> bool {
+        // A durable node also trusts what it knows of the whole ring, even if its own replicas are empty.
+        let remembers_data = ctx.me.id.is_durable() && ctx.members.has_data();
         ctx.phase == Phase::Member
             && ctx.ring.is_some_and(|r| by.replaced.contains(&r))
             && !replicas.may_have_data()
-            && !(ctx.me.id.is_durable() && ctx.members.has_data())
+            && !remembers_data
     }
 
-    /// Whether this node should bootstrap again: no live node has data, and no node with data can return.
+    /// Whether this node should bootstrap again: no live node has data, and no node with data can return. It is called
+    /// periodically, and notes in `lost_since` for how long the ring has seemed lost.
     pub(crate) fn should_rebootstrap(&mut self, ctx: &Context, replicas: &Replicas) -> bool {
         if !seems_lost(ctx, replicas) {
             self.lost_since = None;
@@ -294,11 +299,7 @@ impl Bootstrap {
             // A silent node with replicas may only be cut off, and be acknowledging writes.
             return false;
         };
-        // Nodes without replicas take turns in the order of their ids, so that only one of them bootstraps. A
-        // node with replicas need not wait, because its replicas keep the others from bootstrapping.
-        let lower_ids = ctx.members.in_ring().filter(|m| m.node.id < ctx.me.id).count();
-        let turns_before = if replicas.is_empty() { u32::try_from(lower_ids).unwrap_or(u32::MAX) } else { 0 };
-        ctx.now.since(lost_since) >= wait + turn * turns_before
+        ctx.now.since(lost_since) >= wait + turn * turns_before_mine(ctx, replicas)
     }
 
     /// Whether this node bootstrapped the ring and is part of every quorum. In a ring of two, both nodes are in every quorum,
@@ -351,15 +352,23 @@ fn initial_placement(
     founders: &[(Position, NodeRef)],
     profiles: &[(NodeId, Profile)],
 ) -> Placement {
-    let durable = founders.iter().filter(|(_, node)| node.id.is_durable()).count();
-    let holds = |id: NodeId| match id.kind() {
+    let durable_count = founders.iter().filter(|(_, node)| node.id.is_durable()).count();
+    let gets_replicas = |id: NodeId| match id.kind() {
         NodeKind::Durable => true,
-        NodeKind::Memory => durable < ctx.founding_layout.copies.count(),
+        NodeKind::Memory => durable_count < ctx.founding_layout.copies.count(),
         NodeKind::Gateway => false,
     };
-    let holders = founders.iter().copied().filter(|(_, node)| holds(node.id)).collect();
-    let profiles = profiles.iter().filter(|(id, _)| holds(*id)).map(|(id, p)| (*id, Arc::new(p.clone())));
+    let holders = founders.iter().copied().filter(|(_, node)| gets_replicas(node.id)).collect();
+    let profiles =
+        profiles.iter().filter(|(id, _)| gets_replicas(*id)).map(|(id, p)| (*id, Arc::new(p.clone())));
     Placement::new(ctx.partitions, ctx.founding_layout, holders, profiles.collect())
+}
+
+/// How many nodes may replace a lost ring before this one does. Nodes without replicas take turns in the order of their ids, so
+/// that only one of them bootstraps. A node with replicas need not wait, because its replicas keep the others from bootstrapping.
+fn turns_before_mine(ctx: &Context, replicas: &Replicas) -> u32 {
+    let lower_ids = ctx.members.in_ring().filter(|m| m.node.id < ctx.me.id).count();
+    if replicas.is_empty() { u32::try_from(lower_ids).unwrap_or(u32::MAX) } else { 0 }
 }
 
 /// Whether the ring cannot go on, and no live node has any of its data (invariant 2).
@@ -369,7 +378,7 @@ fn seems_lost(ctx: &Context, replicas: &Replicas) -> bool {
         return false;
     }
     let is_stuck = replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p));
-    // A node that was just admitted may have replicas that it has not gossiped yet.
+    // A node with incarnation 1 was just admitted, and may have replicas that it has not gossiped yet.
     let may_have_replicas = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
     let mut others = ctx.members.in_ring().filter(|m| m.node.id != ctx.me.id);
     is_stuck && !others.any(may_have_replicas) && knows_no_data(ctx, replicas)

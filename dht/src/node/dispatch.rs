@@ -57,6 +57,7 @@ impl DhtNode {
             return;
         }
         match message {
+            // --- Joining a ring ---
             Message::Join { info, replication_factor, has_ring } => {
                 // A node may ask only for its own admission, and a request that has reached its own sender is ignored.
                 if info.node == from && from.id != ctx.me.id {
@@ -96,25 +97,8 @@ impl DhtNode {
                 };
                 self.on_join_accepted(from, *grant, terms)
             }
-            Message::Balance(message) => {
-                let (rebalancer, room) = (&mut self.rebalancer, &mut self.snapshots.room);
-                self.balancer.on_message(ctx, &mut self.replicas, rebalancer, room, from, *message);
-            }
-            // This node is the relay between two nodes whose direct link is broken.
-            Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
-                relay::forward(ctx, from, origin, to, messages)
-            }
-            // This node is the destination, and handles the messages as if `origin` had sent them directly.
-            Message::Relay { origin, messages, .. } => {
-                if origin.id != ctx.me.id {
-                    ctx.members.record_detour(ctx.now, origin.id, from.id);
-                    messages.into_iter().filter(relay::is_relayable).for_each(|m| self.receive(origin, m));
-                }
-            }
-            Message::NoRoom { partitions } => self.snapshots.on_no_room(ctx, &partitions),
-            Message::LastCopy { partition } => self.snapshots.on_last_copy(ctx, partition),
-            Message::Greeting(greeting) => self.on_greeting(from, *greeting),
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
+            // The sender invites this node into its ring, because this is a join address or that of a lost member.
             Message::RejoinProbe { info, members } => {
                 self.joining.on_rejoin_probe(ctx, &mut self.replicas, from, &info, members);
             }
@@ -126,33 +110,43 @@ impl DhtNode {
                     self.end_ring();
                 }
             }
+
+            // --- Membership, failure detection and routing ---
             Message::Gossip(gossip) => {
                 if ctx.ring.is_some() {
                     ctx.members.handle_gossip(ctx.now, from, gossip);
                 }
             }
-            Message::Chord(message) => self.routing.on_message(ctx, from, message),
+            Message::Greeting(greeting) => self.on_greeting(from, *greeting),
             // The sender wants to know which node listens at this address, for a proof of death.
             Message::IdentityProbe { nonce } => ctx.send(from, Message::IdentityReply { nonce }),
             Message::IdentityReply { nonce } => {
                 let verdict = self.death_proofs.on_identity_reply(ctx, from, nonce);
                 self.on_death_verdict(verdict);
             }
+            // Lookups on the hash circle, and the upkeep of their routing tables.
+            Message::Chord(message) => self.routing.on_message(ctx, from, message),
+            // This node is the relay between two nodes whose direct link is broken.
+            Message::Relay { origin, to, messages } if to.id != ctx.me.id => {
+                relay::forward(ctx, from, origin, to, messages)
+            }
+            // This node is the destination, and handles the messages as if `origin` had sent them directly.
+            Message::Relay { origin, messages, .. } => {
+                if origin.id != ctx.me.id {
+                    ctx.members.record_detour(ctx.now, origin.id, from.id);
+                    messages.into_iter().filter(relay::is_relayable).for_each(|m| self.receive(origin, m));
+                }
+            }
+
+            // --- Replication, clients' operations and transactions ---
             Message::Log { partition, message } => {
                 if ctx.phase != Phase::Left {
                     self.finds.on_other_operation(ctx.now);
                     self.replicas.on_log(ctx, from, partition, message);
                 }
             }
-            Message::TxProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
-            // A transaction no longer needs the keys that it had reserved after a conflict.
-            Message::EndTurn { started_us, partitions } => {
-                for (id, end) in partitions {
-                    self.replicas.change(id, |p| p.end_turn(ctx, started_us, end));
-                }
-            }
-            // A leader checks that it still leads, as in Raft's ReadIndex. The count rises whenever this node promises a
-            // ballot that supersedes one of that leader's.
+            // A leader checks that it still leads, as in Raft's ReadIndex. The count rises whenever this node promises a ballot
+            // that supersedes one of that leader's, so an unchanged count shows that this node still follows it.
             Message::LeadershipCheck { check_id } => {
                 let promise_count = ctx.process.promise_count(from.id);
                 ctx.send(from, Message::LeadershipCheckReply { check_id, promise_count });
@@ -161,6 +155,7 @@ impl DhtNode {
                 self.replicas.on_leadership_check_reply(ctx, from.id, check_id, promise_count)
             }
             Message::Attempt { partition, operation, attempt, waits_for_locks, promise_count, op } => {
+                // A *find*, a search with a filter, runs in shorter steps while the node has other operations to serve.
                 if !matches!(op, PartitionOp::Find(_)) {
                     self.finds.on_other_operation(ctx.now);
                 }
@@ -178,6 +173,16 @@ impl DhtNode {
             Message::AttemptReply { operation, attempt, result } => {
                 self.gateway.on_attempt_reply(ctx, from, operation, attempt, result);
             }
+            Message::TxProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
+            // A transaction no longer needs the keys that it had reserved after a conflict.
+            Message::EndTurn { started_us, partitions } => {
+                for (id, end) in partitions {
+                    self.replicas.change(id, |p| p.end_turn(ctx, started_us, end));
+                }
+            }
+
+            // --- Watches, and reads of many keys ---
+            // Long polls for a client's watch. While keys are watched, leaders do not defer the last entry of a transaction.
             Message::ChangePoll(poll) => {
                 if ctx.ring.is_some() {
                     self.replicas.on_keys_watched(ctx);
@@ -194,8 +199,8 @@ impl DhtNode {
             }
             Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, (*reply).into()),
             Message::HistoryPollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
-            // A *sweep* reads a page of keys from many partitions at once. This one reads a client's snapshot whose *cut*, the
-            // frozen state of the partitions, is not open here. So the reply covers no partition.
+            // A *sweep* reads a page of keys from many partitions, either now or at a *cut*: their frozen state at one instant,
+            // which a client reads as a snapshot. If that cut is not open here, the reply covers no partition.
             Message::Sweep(request)
                 if request.query.snapshot.is_some_and(|id| !self.cuts.is_open(ctx, id)) =>
             {
@@ -211,7 +216,8 @@ impl DhtNode {
                     self.backups.on_link_opened(ctx, &mut self.gateway, link);
                 }
             }
-            Message::Verify(message) => self.verifier.on_message(ctx, &mut self.replicas, from, *message),
+
+            // --- Reads without a quorum ---
             // A *freshness check* asks how far this node's replicas have voted, so that the sender can tell whether its own
             // are current. That bounds the age of *stale reads*, which ask no quorum.
             Message::FreshnessCheck { check_id } => {
@@ -236,8 +242,20 @@ impl DhtNode {
                 let node = Components { ctx, replicas: &mut self.replicas, gateway: &mut self.gateway };
                 self.stale_reads.on_reply(node, from.id, read, answer);
             }
+
+            // --- Moving replicas. `snapshots` receives their data, and `snapshot_sender` sends it ---
+            Message::Balance(message) => {
+                let (rebalancer, room) = (&mut self.rebalancer, &mut self.snapshots.room);
+                self.balancer.on_message(ctx, &mut self.replicas, rebalancer, room, from, *message);
+            }
+            // This node is to get replicas of these partitions. Until then, it can redirect gateways to their leader.
+            Message::LeaderHint { partitions } => self.replicas.on_leader_hint(ctx, from, partitions),
+            // The sender will send no snapshots of these partitions, because they would not fit into this node's memory.
+            Message::NoRoom { partitions } => self.snapshots.on_no_room(ctx, &partitions),
+            // The snapshot that follows must not be refused, because no other copy of the partition stays in the ring.
+            Message::LastCopy { partition } => self.snapshots.on_last_copy(ctx, partition),
             Message::SnapshotRequest { partition } => {
-                // If the request comes from the leader, the leader has discarded its replica, and so no longer leads.
+                // A leader asks for a snapshot only if it has discarded its replica, so an election has to begin.
                 self.replicas.on_replica_stopped(ctx, partition, from.id);
                 self.snapshot_sender.request(ctx, partition, from, Purpose::CatchUp);
             }
@@ -251,13 +269,17 @@ impl DhtNode {
             }
             Message::SnapshotAck { partition, transfer, chunks, installed_at } => {
                 let id = (partition, transfer);
-                // The transfer is complete, so the partition may be able to take the next step of its move.
-                if self.snapshot_sender.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at) {
+                let is_complete =
+                    self.snapshot_sender.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at);
+                // The partition may now be able to take the next step of its move.
+                if is_complete {
                     self.replicas.close_dead_sessions(ctx, partition);
                     self.rebalancer.enqueue(ctx, partition);
                 }
             }
-            Message::LeaderHint { partitions } => self.replicas.on_leader_hint(ctx, from, partitions),
+
+            // --- Comparisons of replicas, and operators' commands ---
+            Message::Verify(message) => self.verifier.on_message(ctx, &mut self.replicas, from, *message),
             Message::Inspect { inspection, key } => {
                 let state = inspection::local_key_state(ctx, &self.replicas, &key);
                 ctx.send(from, Message::InspectReply { inspection, state });
@@ -354,8 +376,7 @@ impl DhtNode {
 
     /// Handles the most urgent queued item. Returns false if there is none.
     ///
-    /// It is not inlined, because the loop would then set up all handlers before it starts, although most inputs queue
-    /// nothing.
+    /// Most inputs queue nothing. If this were inlined, each of them would still pay for setting up all handlers.
     #[inline(never)]
     fn handle_queued_item(&mut self) -> bool {
         if let Some((message, trace)) = self.ctx.loopback.pop_front() {
@@ -391,10 +412,12 @@ impl DhtNode {
                 ctx.reply(id, client_reply(result));
             }
             Waiter::ReadOnlyEdit(id) => ctx.reply(id, edit_reply(result)),
+            // A *point* is a position in a partition's log, which a client obtains before it sends a transaction's commit.
             Waiter::Point(id, partition, started_us) => {
                 let reply = crate::txn::points::reply(ctx, &self.gateway, partition, started_us, &result);
                 ctx.reply(id, reply);
             }
+            // The *layout* is the number of copies of each partition, and the rule that places them.
             Waiter::Layout(id) => self.on_layout_record(id, edit_reply(result)),
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
@@ -403,6 +426,7 @@ impl DhtNode {
             Waiter::TxRecovery(partition, tx, checked_at) => {
                 self.tx_recovery.on_tx_status(ctx, &mut self.replicas, (partition, tx, checked_at), &result);
             }
+            // An *orphan* is a committed transaction that has no coordinator left to finish it.
             Waiter::Orphan(tx, participant) => {
                 self.tx_recovery.on_orphan_finished(
                     ctx,
@@ -451,6 +475,7 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match verdict {
             DeathVerdict::Pending => {}
+            // Another process has taken over this node's own address.
             DeathVerdict::Replaced(by) => {
                 ctx.halt(Event::Replaced { by });
                 self.replicas.clear(ctx);
@@ -487,6 +512,8 @@ impl DhtNode {
         }
     }
 
+    /// Tells the components of a change in the member table. `store_node` has a durable node write its own state to disk.
+    /// `start_probing` asks who listens at a silent member's address, which may prove that member dead.
     fn on_member_event(&mut self, event: MemberEvent) {
         match event {
             MemberEvent::Updated(_) => {}
@@ -553,7 +580,7 @@ impl DhtNode {
         }
     }
 
-    /// Looks for earlier members at the address of a node that has come up.
+    /// Handles the *predecessors* of a node that has come up: the earlier members that had its address.
     fn check_predecessors(&mut self, node: NodeRef) {
         let ctx = &mut self.ctx;
         let is_predecessor = |other: &NodeRef| other.addr == node.addr && other.id != node.id;
@@ -561,7 +588,7 @@ impl DhtNode {
         if !node.id.is_durable() && ctx.members.iter().any(|m| is_predecessor(&m.info.node)) {
             ctx.record_restart(node);
         }
-        // They may be dead, and a probe can now prove it.
+        // The predecessors may be dead, and a probe can now prove it.
         let predecessors = ctx.members.iter().map(|m| m.info.node).filter(is_predecessor);
         let unproved: Vec<NodeRef> = predecessors.filter(|n| !ctx.process.is_dead(n.id)).collect();
         for predecessor in unproved {
@@ -592,9 +619,8 @@ impl DhtNode {
         self.replicas.close_all_dead_sessions(ctx);
     }
 
-    /// Gossips which partitions this node leads (its *claims*), on a timer of their own. Once a second, it also gives each
-    /// component its periodic turn, balances and gossips the load, and founds a new ring if the replicas of an empty one were
-    /// lost.
+    /// Does the periodic work. This node's *claims*, its gossip about the partitions that it leads, have a timer of their own.
+    /// Everything else runs once a second, while this node is in a ring.
     pub(super) fn periodic_maintenance(&mut self) {
         self.maintain_claims();
         if self.ctx.now < self.next_load_report || !matches!(self.ctx.phase, Phase::Member | Phase::Leaving) {
@@ -615,6 +641,7 @@ impl DhtNode {
         self.replicas.request_repairs(ctx);
         self.balance_and_report_load();
         self.ctx.refresh_placement();
+        // A ring that has lost its replicas before it had any data is replaced by a new one.
         if self.joining.rebootstrap_if_lost(&mut self.ctx, &mut self.replicas) {
             self.forget_ring();
         }
@@ -630,8 +657,8 @@ impl DhtNode {
         let gone_before = core::mem::replace(&mut self.members_gone, gone_now);
         let has_member_returned = gone_now < gone_before;
         self.gateway.doubt_sessions_after_outage(ctx, has_member_returned);
-        // Closing them once, when a member goes, is not enough. An entry that was still undecided may open a session later,
-        // and leadership may pass from a node that does not know of the death yet to one that has closed its sessions already.
+        // Closing a member's sessions only at the moment when it is gone would miss some. An undecided entry may open a session
+        // later. Or a leader that does not know of the death yet may hand over to one that has closed its sessions already.
         let is_recheck_due = ctx.now.since(self.sessions_swept_at) >= GONE_AFTER;
         if is_recheck_due {
             self.sessions_swept_at = ctx.now;
@@ -646,16 +673,43 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         let keys = ring::to_u64(self.replicas.keys());
         let bytes = ring::to_u64(self.replicas.memory_bytes());
-        let replicas = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
+        let replica_count = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
+        // Some memory is kept free, so that registered services can change their health even on a full node.
         self.replicas.reserve_health_room(ctx);
         self.replicas.sample_sizes(ctx);
-        // Report a full node only after two checks in a row, since in-flight data can fill it briefly.
-        let is_full_now = self.replicas.is_full(ctx);
-        let is_full = self.was_full && is_full_now;
-        self.was_full = is_full_now;
+        let is_full = self.check_fullness();
+        let ctx = &mut self.ctx;
         let scheduling_delay_ms = self.monitor.scheduling_delay_ms(ctx.now);
         let packet_bytes_max = self.monitor.packet_bytes_max(ctx);
+        let figures = self.run_balancer(keys, bytes);
+        let ctx = &mut self.ctx;
+        ctx.members.set_relay_candidates(self.routing.neighbours());
+        ctx.end_restart_delays();
+        let health = self.check_health();
+        let ctx = &mut self.ctx;
+        ctx.members.update_me(ctx.now, |me| {
+            me.health = health;
+            me.keys = figures.keys;
+            me.bytes = figures.bytes;
+            me.load = figures.load;
+            me.replicas = replica_count;
+            me.is_full = is_full;
+            me.scheduling_delay_ms = scheduling_delay_ms;
+            me.packet_bytes_max = packet_bytes_max;
+        });
+    }
 
+    /// Whether this node's memory is full now, and was full at the last call too. Data in flight can fill it briefly.
+    fn check_fullness(&mut self) -> bool {
+        let is_full_now = self.replicas.is_full(&self.ctx);
+        let is_full = self.was_full && is_full_now;
+        self.was_full = is_full_now;
+        is_full
+    }
+
+    /// Runs a round of the load balancer. Returns the figures to gossip for a node with these `keys` and `bytes`.
+    fn run_balancer(&mut self, keys: u64, bytes: u64) -> Figures {
+        let ctx = &mut self.ctx;
         // The replicas of these partitions differ, and an operator has yet to choose one, so the balancer leaves them.
         let disputed = self.verifier.alarms.disputed();
         self.balancer.maintain(
@@ -667,21 +721,7 @@ impl DhtNode {
         );
         let load = self.balancer.load(ctx, &self.replicas);
         let load = self.snapshots.room.reported(load, self.replicas.overhead_bytes());
-        let figures = self.monitor.figures(ctx, Figures { keys, bytes, load });
-        ctx.members.set_relay_candidates(self.routing.neighbours());
-        ctx.end_restart_delays();
-        let health = self.check_health();
-        let ctx = &mut self.ctx;
-        ctx.members.update_me(ctx.now, |me| {
-            me.health = health;
-            me.keys = figures.keys;
-            me.bytes = figures.bytes;
-            me.load = figures.load;
-            me.replicas = replicas;
-            me.is_full = is_full;
-            me.scheduling_delay_ms = scheduling_delay_ms;
-            me.packet_bytes_max = packet_bytes_max;
-        });
+        self.monitor.figures(ctx, Figures { keys, bytes, load })
     }
 }
 

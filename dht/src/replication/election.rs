@@ -32,16 +32,16 @@ use store::Command;
 
 /// The most doublings of the election delay while no candidate wins.
 const BACKOFF_DOUBLINGS_MAX: u32 = 3;
-/// An election waits `suspect_after`, the failure detector's timeout, for each batch of entries in a promise, for up to this
-/// many.
+/// A large message postpones the next ballot by `suspect_after`, the failure detector's timeout, for each batch of entries that
+/// it has. At most this many batches count.
 const BATCHES_AWAITED_MAX: u32 = 6;
-/// The election delay includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in
-/// flight and their own, and the shortest delay is a third of the bound.
+/// `election_wait` includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in flight and their
+/// own, and the shortest delay is a third of `election_wait`.
 const SYNCS_PER_ELECTION_WAIT: u32 = 6;
-/// The election delay is at least this many round trips, so that the shortest delay exceeds one.
+/// `election_wait` is at least this many round trips, so that the shortest delay, a third of it, exceeds one round trip.
 const ROUND_TRIPS_PER_ELECTION_WAIT: u32 = 4;
 
-/// What another member's vote waits for.
+/// The time that another member's vote takes: the round trip to it, and a sync of its disk.
 #[derive(Clone, Copy, Debug, Default)]
 struct VoteDelay {
     round_trip: Duration,
@@ -63,25 +63,27 @@ impl VoteDelay {
 }
 
 impl Replicas {
-    /// Schedules an election. Depending on `wait`, it starts at once, or does so only on the member that is best placed to lead.
-    /// Otherwise it starts after a random delay.
+    /// Sets a partition's election timer. With `ElectionDelay::None`, the election starts at once. With `RandomUnlessFirst`, it
+    /// does so only on the member that is best placed to lead. Otherwise it starts after a random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
         let Some(replica) = self.all.get(id).filter(|replica| !replica.is_stopped) else {
             return self.end_election(id);
         };
-        // A node that may crash again lets the others go first, unless all of them may have restarted with it.
+        // A node that has just restarted may crash again, so it lets the others go first. A recovering replica does not, because
+        // all members may have restarted together.
         let goes_last = ctx.has_just_restarted() && !self.recovering.contains(&id);
-        let goes_first = || is_first(ctx, replica) && !goes_last && !is_new_member(ctx, replica);
+        let goes_first = || is_best_candidate(ctx, replica) && !goes_last && !is_new_member(ctx, replica);
         let at = if !replica.log.is_member(&ctx.process) {
             // A non-member waits to be added, or to learn that it has been removed.
             ctx.now + ctx.config.snapshot_timeout
         } else if wait == ElectionDelay::None || (wait == ElectionDelay::RandomUnlessFirst && goes_first()) {
             ctx.now
         } else {
-            let max = self.election_wait(ctx, id);
-            // The usual delay ends before 4/3 of `max`, so a member that waits at least 3/2 of it lets the better ones go first.
-            let least = if goes_last || is_unlikely_leader(ctx, replica) { max * 3 / 2 } else { max / 3 };
-            ctx.now + least + ctx.random_wait(max)
+            let spread = self.election_wait(ctx, id);
+            // With a spread of 300 ms, a member usually waits 100 to 400 ms, and 450 to 750 ms if it lets others go first.
+            let least =
+                if goes_last || has_better_candidate(ctx, replica) { spread * 3 / 2 } else { spread / 3 };
+            ctx.now + least + ctx.random_wait(spread)
         };
         self.set_election(id, at);
     }
@@ -104,13 +106,14 @@ impl Replicas {
 
     /// Postpones this node's next ballots while a large message, which may be a promise, arrives from a member.
     pub(crate) fn on_peer_activity(&mut self, ctx: &Context, node: NodeId) {
-        let awaits = |id: &&PartitionId| {
+        let awaits_its_promise = |id: &&PartitionId| {
             self.all
                 .get(**id)
                 .is_some_and(|replica| replica.log.is_candidate() && replica.log.members().contains(node))
         };
-        // A large message of another partition must not delay a first retry.
-        let retried = self.election_attempts.iter().filter(|(id, attempts)| **attempts > 1 && awaits(id));
+        // The message may belong to another partition, so it delays only the elections that have been retried already.
+        let retried =
+            self.election_attempts.iter().filter(|(id, attempts)| **attempts > 1 && awaits_its_promise(id));
         for id in retried.map(|(id, _)| *id).collect::<Vec<_>>() {
             if let Some(at) = self.elections.get_mut(&id) {
                 *at = (*at).max(ctx.now + ctx.config.ping_interval);
@@ -125,11 +128,11 @@ impl Replicas {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return false;
         };
-        // The first round after the quorum has returned is put off too, so that a leader among those members can answer.
         if !ctx.has_quorum(&replica.log, Vote::Possibly) {
             self.awaiting_quorum.insert(id);
             *self.election_attempts.entry(id).or_default() += 1;
         } else if self.awaiting_quorum.remove(&id) {
+            // The quorum has just returned. The backoff starts over, and a leader among those members gets time to answer.
             self.election_attempts.remove(&id);
         } else {
             return false;
@@ -142,8 +145,8 @@ impl Replicas {
         true
     }
 
-    /// Resumes the elections that waited for a member, late enough for the others to be back too if this node was
-    /// the one that was cut off.
+    /// Resumes the elections that have waited for a quorum, now that a member is back. While other members are still missing, it
+    /// waits longer: this node may have been the one that was cut off, and then they are about to return too.
     pub(crate) fn on_node_back(&mut self, ctx: &Context) {
         for id in self.awaiting_quorum.clone() {
             let Some(replica) =
@@ -152,7 +155,9 @@ impl Replicas {
                 continue;
             };
             let are_all_back = ctx.members_of(&replica.log).all(|member| member.votes(Vote::Possibly));
-            if self.election_attempts.remove(&id).is_some() {
+            // This resets the backoff. It also keeps the next member that returns from setting the timer again.
+            let had_attempts = self.election_attempts.remove(&id).is_some();
+            if had_attempts {
                 let wait = if are_all_back { ctx.config.ping_interval / 2 } else { ctx.config.suspect_after };
                 let round_trip = slowest_needed_vote(ctx, replica).round_trip;
                 self.set_election(id, ctx.now + wait + round_trip);
@@ -167,7 +172,7 @@ impl Replicas {
         }
     }
 
-    /// The upper bound of the random election delay. It grows with the slowest vote that the election needs and with failed
+    /// The spread of the random election delay. It grows with the slowest vote that the election needs and with failed
     /// attempts, so that one candidate can win before the next starts, however slow nodes, disks and network are.
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
         let vote = self.all.get(id).map(|replica| slowest_needed_vote(ctx, replica)).unwrap_or_default();
@@ -178,9 +183,8 @@ impl Replicas {
             + (ctx.sync_latency() + vote.sync) * SYNCS_PER_ELECTION_WAIT
     }
 
-    /// Whether this node can win an election: a quorum responds and, if it is durable, its disk works and it has greeted
-    /// a quorum. After a restart it also waits for a leader among those members to contact it, because an election
-    /// would reset the timers of the partition's leases. A non-member gets `true`, since `campaign` only asks for catch-up there.
+    /// Whether this node can win an election. A quorum has to respond. A durable node, one with a journal, also needs a working
+    /// disk and greetings with a quorum. A non-member gets `true`, since `campaign` only asks for catch-up there.
     pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return true;
@@ -191,19 +195,12 @@ impl Replicas {
         } else if ctx.journal.is_none() {
             return true;
         }
+        // After a restart, a leader gets time to contact this node. An election would reset the timers of the partition's leases.
         let wait =
             if self.recovering.contains(&id) { wait_after_restart(ctx, replica) } else { Duration::ZERO };
-        // Nodes exchange a greeting when one of them starts. A member that is proved dead cannot be waited for, so it counts too.
-        let is_greeted = |n: &&NodeRef| {
-            let verified_at = ctx.peers.verified_at(n.id);
-            n.id == ctx.me.id
-                || ctx.process.is_dead(n.id)
-                || verified_at.is_some_and(|at| ctx.now.since(at) >= wait)
-        };
-        let members = replica.log.members();
         !ctx.is_sidelined(&replica.log)
             && !is_starved(ctx, id, &replica.log)
-            && members.nodes.iter().filter(is_greeted).count() >= members.quorum()
+            && has_greeted_quorum(ctx, replica, wait)
     }
 
     /// Asks the best other member to campaign if this node's disk prevents it, and returns whether it did. The others
@@ -219,6 +216,7 @@ impl Replicas {
         true
     }
 
+    /// Starts a new ballot if this node is a member. A non-member, or a candidate that has not won yet, asks for catch-up.
     pub(super) fn campaign(&mut self, ctx: &mut Context, id: PartitionId) {
         // In `Phase::Held`, the ring's feature level is too old for this release. The node takes no part until that level is
         // raised.
@@ -257,12 +255,12 @@ impl Replicas {
     /// Triggers elections in the partitions whose leader is now suspected or gone, and resigns from those that have
     /// lost their quorum with that node.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
-        let led: Vec<PartitionId> = self
+        let led_by_node: Vec<PartitionId> = self
             .iter()
             .filter(|replica| replica.log.leader().is_some_and(|leader| leader.id == node))
             .map(|replica| replica.id)
             .collect();
-        for id in led {
+        for id in led_by_node {
             self.drive(ctx, id, |replica, _, out| replica.log.suspect_leader(out));
         }
         let is_cut_off =
@@ -280,6 +278,7 @@ impl Replicas {
         for id in ids {
             let Some(replica) = self.all.get_mut(id) else { continue };
             if replica.log.is_leader() {
+                // The leader looks at this partition again in a tick, which is due at once.
                 self.ticking.insert(id);
                 self.next_tick = Some(ctx.now);
             } else if replica.log.leader().is_none() {
@@ -289,36 +288,54 @@ impl Replicas {
     }
 }
 
-/// The slowest member of the fastest quorum, or the candidate to which this replica has promised if that is slower.
+/// Whether a quorum of the members, counting this node, has been greeted at least `wait` ago. Nodes exchange a *greeting* when
+/// one of them starts, which shows that this node's data directory is no old copy. A member that is proved dead cannot be waited
+/// for, so it counts too.
+fn has_greeted_quorum(ctx: &Context, replica: &Partition, wait: Duration) -> bool {
+    let is_greeted = |n: &&NodeRef| {
+        let verified_at = ctx.peers.verified_at(n.id);
+        n.id == ctx.me.id
+            || ctx.process.is_dead(n.id)
+            || verified_at.is_some_and(|at| ctx.now.since(at) >= wait)
+    };
+    let members = replica.log.members();
+    members.nodes.iter().filter(is_greeted).count() >= members.quorum()
+}
+
+/// The delay of the slowest member of the fastest quorum, or of the candidate to which this replica has promised if that is
+/// slower. For example, with five members, of which the four others take 1, 2, 80 and 90 ms, it is 2 ms.
 fn slowest_needed_vote(ctx: &Context, replica: &Partition) -> VoteDelay {
     let may_vote = |id: &NodeId| *id != ctx.me.id && ctx.member(*id).votes(Vote::Possibly);
     let mut voters: Vec<NodeId> = replica.log.members().nodes.iter().map(|n| n.id).filter(may_vote).collect();
+    // Members that can vote now come first, and the fastest first among those.
     voters.sort_by_key(|id| (!ctx.member(*id).votes(Vote::Now), VoteDelay::of(ctx, *id).total()));
+    // This node's own vote completes the quorum.
     voters.truncate(replica.log.members().quorum() - 1);
     voters.extend(Some(replica.log.promised().node).filter(may_vote));
     voters.into_iter().map(|id| VoteDelay::of(ctx, id)).max_by_key(VoteDelay::total).unwrap_or_default()
 }
 
-/// How long a restarted replica waits for a leader to contact it. A member that has kept running knows a leader or elects
-/// one, and that leader may be slow or behind a broken link.
+/// How long a restarted replica waits for a leader to contact it, before it campaigns.
 fn wait_after_restart(ctx: &Context, replica: &Partition) -> Duration {
     let has_kept_running = |n: &NodeRef| {
         ctx.member(n.id).votes(Vote::Now) && ctx.peers.report(n.id).is_some_and(|r| r.has_kept_running)
     };
     let vote = slowest_needed_vote(ctx, replica);
-    let election = (ctx.config.election_wait_max + ctx.sync_latency() + vote.total()) * 3;
+    let election_time = (ctx.config.election_wait_max + ctx.sync_latency() + vote.total()) * 3;
     if replica.log.members().nodes.iter().any(has_kept_running) {
-        election + ctx.config.restart_delay
-    } else if is_first(ctx, replica) {
+        // That member knows a leader or elects one, and that leader may be slow or behind a broken link.
+        election_time + ctx.config.restart_delay
+    } else if is_best_candidate(ctx, replica) {
+        // All seem to have restarted. The best member goes first, and the others leave it time to win.
         ctx.config.election_wait_max + vote.round_trip
     } else {
-        election
+        election_time
     }
 }
 
 /// Whether this node is the member that should lead: it is among the best suited, and the first of those in the partition's
 /// order.
-fn is_first(ctx: &Context, replica: &Partition) -> bool {
+fn is_best_candidate(ctx: &Context, replica: &Partition) -> bool {
     ctx.best_leader(replica.id, &replica.log.members().nodes).is_some_and(|n| n.id == ctx.me.id)
 }
 
@@ -331,7 +348,7 @@ fn is_new_member(ctx: &Context, replica: &Partition) -> bool {
 }
 
 /// Whether another member would lead better than this node. A lower `leader_key` is better.
-fn is_unlikely_leader(ctx: &Context, replica: &Partition) -> bool {
+fn has_better_candidate(ctx: &Context, replica: &Partition) -> bool {
     ctx.members_of(&replica.log).any(|member| member.leader_key() < ctx.member(ctx.me.id).leader_key())
 }
 

@@ -3,7 +3,7 @@
 //! Plain keys (those outside collections) are hashed over all partitions. To list, count or search them, the node that serves
 //! the client (the *gateway*) runs a *sweep*: it sends one request to each node, and merges the replies (see `sweep`). A *scan*
 //! is this node's work on one such request. The request's `target` says what to read. `Scans::begin` queues the scan, and
-//! `find` calls `Scans::run` with one *slice* of work at a time, so that the event loop is not blocked.
+//! the module `find` calls `Scans::run` with one *slice* of work at a time, so that the event loop is not blocked.
 //!
 //! Work is counted in bytes, and a step to the next key or partition counts as `STEP_WORK_BYTES`. A search with a filter, a
 //! *find*, reads one partition after the other. A listing reads them in groups ([`merge`]).
@@ -53,6 +53,21 @@ enum Unread {
 }
 
 impl Unread {
+    /// The requested partitions that this node can read. For the current state, this sends the requests for their proofs.
+    fn begin(ctx: &mut Context, replicas: &mut Replicas, gateway: NodeRef, request: &SweepRequest) -> Unread {
+        let cut = request.query.snapshot.map(|id| id.cut);
+        let is_wanted = |p: &Partition| request.partitions.contains(p.id);
+        if cut.is_some() {
+            Unread::Pinned(
+                replicas.iter().filter(|p| is_wanted(p) && p.can_search(cut)).map(|p| p.id).collect(),
+            )
+        } else {
+            // The count shows whether the gateway still follows this node. If so, the request is itself one confirmation.
+            let caller = (gateway.id, request.promise_count);
+            Unread::Led(LeadershipProofs::begin(ctx, replicas, caller, is_wanted))
+        }
+    }
+
     fn count(&self) -> usize {
         match self {
             Unread::Led(proofs) => proofs.count(),
@@ -60,6 +75,7 @@ impl Unread {
         }
     }
 
+    /// Takes a partition that is ready to be read.
     fn pop(&mut self, ctx: &Context, replicas: &Replicas) -> Option<PartitionId> {
         match self {
             Unread::Led(proofs) => proofs.pop(ctx, replicas),
@@ -70,7 +86,7 @@ impl Unread {
 
 /// The partition that a find is reading, which may take several slices.
 #[derive(Debug)]
-struct Current {
+struct PartitionScan {
     id: PartitionId,
     find: RunningFind,
     /// The work that it has taken so far.
@@ -86,33 +102,79 @@ struct Scan {
     span: KeyRange,
 
     // Only for a find.
-    /// It is compiled in the first slice.
+    /// The request's filter, which is compiled in the first slice.
     filter: Option<Arc<Filter>>,
     /// What to look up in each secondary index, which is computed once for all partitions.
     terms: FilterTerms,
-    /// The index that the last partition with a page has used. The reply's `plan`, its statistics on how the keys were read,
-    /// already names it.
+    /// The index that the last finished partition has used. The reply's `plan`, its statistics for the client, already names it.
     named_index: Option<Arc<IndexDefinition>>,
 
     // How far it has come.
     /// How many partitions it had to read at first, but at least one.
-    partitions: usize,
+    partition_count: usize,
     unread: Unread,
-    current: Option<Current>,
+    current: Option<PartitionScan>,
     /// The partitions that the page covers (invariant 1).
-    read: PartitionSet,
-    /// The page so far.
+    covered: PartitionSet,
+    /// The page so far. Its `merge` collects the keys, and knows the page's budget and its end.
     draft: PageDraft,
     /// When it replies with the partitions that it has read by then.
     deadline: Time,
 }
 
 impl Scan {
+    fn new(ctx: &Context, gateway: NodeRef, request: SweepRequest, unread: Unread) -> Scan {
+        // This node gets a share of the page's budget, according to its share of the ring's partitions.
+        let share =
+            share_of(ctx, request.query.budget, unread.count(), to_usize(ctx.partitions.count().into()));
+        let draft = PageDraft::new(&request.query.target, share, request.end.clone());
+        let mut span = span_of(&request.query.target);
+        narrow(&mut span, &request.query.target, request.end.as_ref());
+        Scan {
+            gateway,
+            span,
+            request,
+            filter: None,
+            terms: FilterTerms::default(),
+            named_index: None,
+            partition_count: unread.count().max(1),
+            unread,
+            current: None,
+            covered: PartitionSet::default(),
+            draft,
+            deadline: ctx.now + TIME_MAX + for_retries(ctx.round_trip_max()),
+        }
+    }
+
+    /// Whether `request` is a duplicate of the one that this scan will answer.
+    fn answers(&self, gateway: NodeRef, request: &SweepRequest) -> bool {
+        self.gateway.id == gateway.id
+            && self.request.sweep == request.sweep
+            && self.request.part == request.part
+    }
+
+    /// Compiles the request's filter, if it has one that is not compiled yet. Returns false if that fails.
+    fn compile_filter(
+        &mut self,
+        compile: &mut impl FnMut(&Arc<FilterSource>) -> Option<(Arc<Filter>, usize)>,
+        work_left: &mut usize,
+    ) -> bool {
+        if self.filter.is_none()
+            && let SweepTarget::Range { filter: Some(source), .. } = &self.request.query.target
+        {
+            let Some((filter, work_bytes)) = compile(source) else { return false };
+            self.filter = Some(filter);
+            *work_left = work_left.saturating_sub(work_bytes);
+        }
+        true
+    }
+
+    /// The cut of the snapshot that it reads, or `None` for the current state.
     fn cut(&self) -> Option<u64> {
         self.request.query.snapshot.map(|id| id.cut)
     }
 
-    /// When it can go on, which is later only while it waits for a proof.
+    /// When it can go on. That is now, unless it waits for a proof.
     fn ready_at(&self, ctx: &Context, replicas: &Replicas) -> Time {
         match (&self.unread, &self.current) {
             (Unread::Led(proofs), None) => proofs.next_timeout(ctx, replicas),
@@ -157,25 +219,28 @@ impl Scan {
     }
 
     /// Reads `first` together with as many further partitions as are expected to fit into the slice.
+    ///
+    /// For example, if this node's page may have 1,000 keys from 50 partitions, each is expected to add 20 keys. A group of five
+    /// partitions then gets a budget of 100 keys plus `KEYS_MARGIN`.
     fn merge_group(&mut self, ctx: &Context, replicas: &Replicas, first: &Partition, work_left: &mut usize) {
         let share = self.draft.merge.budget();
         let keys_max = to_usize(share.keys_max);
         // All nodes scan at once, which delays every other operation, so the work for a key is weighted.
         let key_work_bytes = PLAIN_SCAN_WEIGHT * STEP_WORK_BYTES;
         // Keys are hashed, so each partition is expected to have an equal part of the page.
-        let partition_work_bytes = STEP_WORK_BYTES + key_work_bytes * keys_max / self.partitions;
+        let partition_work_bytes = STEP_WORK_BYTES + key_work_bytes * keys_max / self.partition_count;
         let further_max = *work_left / partition_work_bytes;
         let mut group = vec![first];
         group.extend(core::iter::from_fn(|| self.next_replica(ctx, replicas)).take(further_max));
 
-        let expected_keys = to_u64(keys_max * group.len() / self.partitions);
+        let expected_keys = to_u64(keys_max * group.len() / self.partition_count);
         // The margin keeps a group with slightly more keys than expected from ending the page early.
         let budget = PageBudget { keys_max: (expected_keys + KEYS_MARGIN).min(share.keys_max), ..share };
         let page = merge::first_keys(ctx, &group, &self.request.query, &self.span, budget);
         // The caller has counted the step to the first partition.
         let work_bytes = STEP_WORK_BYTES * (group.len() - 1) + key_work_bytes * to_usize(page.plan.keys_read);
         *work_left = work_left.saturating_sub(work_bytes);
-        group.iter().for_each(|p| self.read.insert(p.id));
+        group.iter().for_each(|p| self.covered.insert(p.id));
         self.draft.plan.add(page.plan);
         self.add(page.found, page.next);
     }
@@ -185,7 +250,7 @@ impl Scan {
         // The uncertain keys are those that a transaction is creating or deleting. The gateway reads them separately.
         let (count, uncertain) = p.count_keys(&self.span);
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * (1 + p.records.locks().count()));
-        self.read.insert(p.id);
+        self.covered.insert(p.id);
         self.draft.plan.keys_read += to_u64(count);
         let unresolved = |key| Found {
             item: Found::plain_item(key, 0, None),
@@ -207,19 +272,19 @@ impl Scan {
                 SweepTarget::Range { include_values: true, .. }
             ),
             budget: PageBudget {
-                keys_max: self.draft.merge.keys_per_partition(self.partitions),
+                keys_max: self.draft.merge.keys_per_partition(self.partition_count),
                 ..self.draft.merge.budget()
             },
         };
         let mut find = RunningFind::new(ctx, query, self.filter.clone(), self.cut());
         p.choose_index(ctx, &mut find, &mut self.terms, work_left);
-        // Most partitions have no match for a selective filter. Finishing such a find would add only the name of its index to
-        // the plan, so it is skipped if that name is there already.
+        // A shortcut for selective filters, which match nothing in most partitions. Finishing such a find would only add the name
+        // of its index to the plan, so that is skipped if the plan has the name already.
         if find.has_no_candidates() && find.index() == self.named_index.as_ref() {
             self.draft.plan.indexed_reads += 1;
-            self.read.insert(p.id);
+            self.covered.insert(p.id);
         } else {
-            self.current = Some(Current { id: p.id, find, work_bytes: 0 });
+            self.current = Some(PartitionScan { id: p.id, find, work_bytes: 0 });
         }
     }
 
@@ -229,7 +294,7 @@ impl Scan {
         &mut self,
         ctx: &Context,
         replicas: &Replicas,
-        mut current: Current,
+        mut current: PartitionScan,
         work_left: &mut usize,
     ) {
         let Some(p) = replicas.get(current.id).filter(|p| p.can_search(self.cut())) else { return };
@@ -246,7 +311,7 @@ impl Scan {
                 self.named_index = current.find.index().cloned();
                 let page = p.finish_find(ctx, current.find, next);
                 self.draft.plan.add(SweepPlan::of(&page));
-                self.read.insert(p.id);
+                self.covered.insert(p.id);
                 self.add(page.found, page.next);
             }
         }
@@ -259,14 +324,15 @@ impl Scan {
             return;
         };
         let mut found = Vec::new();
-        for (name, revision) in
-            all.by_ref().take(to_usize(self.draft.merge.keys_per_partition(self.partitions)))
-        {
+        let names_max = to_usize(self.draft.merge.keys_per_partition(self.partition_count));
+        for (name, revision) in all.by_ref().take(names_max) {
             *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
-            let item = revision.map(|revision| Found::plain_item(name.clone(), revision, None));
-            found.extend(item.map(|item| Found { item, value_bytes: 0, ttl: None, is_unresolved: false }));
+            // A collection without a revision was empty at the cut.
+            let Some(revision) = revision else { continue };
+            let item = Found::plain_item(name.clone(), revision, None);
+            found.push(Found { item, value_bytes: 0, ttl: None, is_unresolved: false });
         }
-        self.read.insert(p.id);
+        self.covered.insert(p.id);
         self.add(found, all.next().map(|(name, _)| name.clone()));
     }
 
@@ -278,7 +344,7 @@ impl Scan {
     /// Sends the page. `is_unfinished` makes the gateway ask this node again for the partitions that it has not read.
     fn reply(self, ctx: &mut Context, is_unfinished: bool) {
         let reply = SweepReply {
-            partitions: self.read,
+            partitions: self.covered,
             page: self.draft.finish(),
             is_unfinished,
             ..SweepReply::default()
@@ -318,56 +384,24 @@ impl Scans {
         gateway: NodeRef,
         request: SweepRequest,
     ) {
-        let cut = request.query.snapshot.map(|id| id.cut);
         if let SweepTarget::Keys(keys) = &request.query.target {
             // Named keys are few, so they are read at once. Only a snapshot has such a target.
+            let cut = request.query.snapshot.map(|id| id.cut);
             let reply = cut.map(|cut| lookup::read(ctx, replicas, &request, cut, keys));
             return send(ctx, gateway, &request, reply.unwrap_or_default());
         }
-        // A request with the name of a running scan is a duplicate, which that scan will answer.
-        let name = (gateway.id, request.sweep, request.part);
-        if self.0.iter().any(|scan| (scan.gateway.id, scan.request.sweep, scan.request.part) == name) {
+        if self.0.iter().any(|scan| scan.answers(gateway, &request)) {
             return;
         }
         if self.0.len() >= SWEEPS_MAX {
             // The gateway asks again after a pause.
             return send(ctx, gateway, &request, SweepReply { is_unfinished: true, ..SweepReply::default() });
         }
-        let is_wanted = |p: &Partition| request.partitions.contains(p.id);
-        let unread = if cut.is_some() {
-            Unread::Pinned(
-                replicas.iter().filter(|p| is_wanted(p) && p.can_search(cut)).map(|p| p.id).collect(),
-            )
-        } else {
-            Unread::Led(LeadershipProofs::begin(
-                ctx,
-                replicas,
-                (gateway.id, request.promise_count),
-                is_wanted,
-            ))
-        };
-        let share =
-            share_of(ctx, request.query.budget, unread.count(), to_usize(ctx.partitions.count().into()));
-        let draft = PageDraft::new(&request.query.target, share, request.end.clone());
-        let mut span = span_of(&request.query.target);
-        narrow(&mut span, &request.query.target, request.end.as_ref());
-        self.0.push_back(Scan {
-            gateway,
-            span,
-            request,
-            filter: None,
-            terms: FilterTerms::default(),
-            named_index: None,
-            partitions: unread.count().max(1),
-            unread,
-            current: None,
-            read: PartitionSet::default(),
-            draft,
-            deadline: ctx.now + TIME_MAX + for_retries(ctx.round_trip_max()),
-        });
+        let unread = Unread::begin(ctx, replicas, gateway, &request);
+        self.0.push_back(Scan::new(ctx, gateway, request, unread));
     }
 
-    /// When the first scan needs a time slice.
+    /// The earliest time at which some scan needs a slice.
     pub(crate) fn ready_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         self.0.iter().map(|scan| scan.ready_at(ctx, replicas).min(scan.deadline)).min()
     }
@@ -385,14 +419,9 @@ impl Scans {
                 return;
             }
             let Some(mut scan) = self.0.pop_front() else { return };
-            if let (SweepTarget::Range { filter: Some(source), .. }, None) =
-                (&scan.request.query.target, &scan.filter)
-            {
-                let Some((filter, work_bytes)) = compile(source) else {
-                    scan.reply(ctx, false);
-                    continue;
-                };
-                (scan.filter, *work_left) = (Some(filter), work_left.saturating_sub(work_bytes));
+            if !scan.compile_filter(&mut compile, work_left) {
+                scan.reply(ctx, false);
+                continue;
             }
             scan.run(ctx, replicas, work_left);
             if let Unread::Led(proofs) = &mut scan.unread {
@@ -404,8 +433,9 @@ impl Scans {
             // Each scan gets an equal part of the memory. The `+ 1` is this scan, which is not in the queue now.
             let is_too_large = scan.held_bytes() * (self.0.len() + 1) > HELD_BYTES_MAX;
             if has_read_all || lacks_proof_for_too_long {
+                // This node can add nothing more. Partitions without a proof are left out of the reply (invariant 2).
                 scan.reply(ctx, false);
-            } else if (is_late && !scan.read.is_empty()) || is_too_large {
+            } else if (is_late && !scan.covered.is_empty()) || is_too_large {
                 // The scan could go on. So it replies as unfinished, and the gateway asks for the other partitions again.
                 scan.reply(ctx, true);
             } else {

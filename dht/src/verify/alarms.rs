@@ -29,7 +29,7 @@ const DISPUTE_INTERVAL: Duration = Duration::from_secs(10);
 /// A dispute that no leader has repeated for this long is forgotten.
 const DISPUTE_TTL: Duration = Duration::from_secs(45);
 
-/// The latest report that a partition is disputed.
+/// The latest announcement that a partition is disputed.
 #[derive(Clone, Copy, Debug)]
 struct Dispute {
     /// The leader that has made it.
@@ -38,7 +38,7 @@ struct Dispute {
 }
 
 impl Dispute {
-    fn reported_by(leader: NodeId, now: Time) -> Dispute {
+    fn announced_by(leader: NodeId, now: Time) -> Dispute {
         Dispute { leader, expires_at: now + DISPUTE_TTL }
     }
 }
@@ -60,12 +60,13 @@ fn leads(replicas: &Replicas, id: PartitionId) -> bool {
     replicas.get(id).is_some_and(|p| p.log.is_leader())
 }
 
-fn comparing_nodes(ctx: &Context) -> Vec<NodeRef> {
+/// The live nodes, including this one.
+fn live_nodes(ctx: &Context) -> Vec<NodeRef> {
     ctx.members.in_ring().map(|m| m.node).filter(|n| can_compare(ctx, n.id)).collect()
 }
 
 /// Identifies a repair. A repair changes values without changing their versions, so an incremental backup needs this id to
-/// notice it. Every node derives the same hash from a verdict, and each round of a leader gives another.
+/// notice it. Every node derives the same id from the same verdict, and a verdict of another round gets another id.
 fn repair_id(leader: NodeId, divergence: &Divergence) -> u64 {
     let mix = |hash: u64, number: u64| (hash.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let comparison = [leader.0, u64::from(divergence.partition.0), divergence.round];
@@ -77,7 +78,7 @@ impl Alarms {
     /// Sends a message to all live nodes, including this one, and returns them.
     pub(super) fn announce(ctx: &mut Context, message: &VerifyMessage) -> Vec<NodeRef> {
         let message = Message::from(message.clone());
-        let nodes = comparing_nodes(ctx);
+        let nodes = live_nodes(ctx);
         nodes.iter().for_each(|node| ctx.send(*node, message.clone()));
         nodes
     }
@@ -91,9 +92,8 @@ impl Alarms {
         verdict: Verdict,
     ) {
         let id = verdict.divergence.partition;
-        if !ctx.partitions.contains(id)
-            || self.divergences.get(&id).is_some_and(|(_, known)| *known == verdict.divergence)
-        {
+        let is_duplicate = self.divergences.get(&id).is_some_and(|(_, known)| *known == verdict.divergence);
+        if !ctx.partitions.contains(id) || is_duplicate {
             return;
         }
         ctx.last_repair = Some(repair_id(leader, &verdict.divergence));
@@ -103,8 +103,8 @@ impl Alarms {
             self.blamed.insert((id, *node), ctx.now);
         }
         for node in &verdict.divergence.minority {
-            // Another node is about to discard its replica. If that node is the leader, an election has to begin.
             if node.id != ctx.me.id {
+                // That node is about to discard its replica. If it is the leader, an election has to begin.
                 replicas.on_replica_stopped(ctx, id, node.id);
             } else if let Some(source) = repair_source(ctx, replicas, leader, &verdict) {
                 ctx.totals.replicas_diverged += 1;
@@ -125,17 +125,19 @@ impl Alarms {
         let kept = |(at, report): &(Time, DifferenceReport)| KeptReport {
             report: report.clone(),
             age: now.since(*at),
+            // A report that has led to a repair does not describe the partition's present dispute.
             is_disputed: !report.has_discarded() && self.is_disputed(report.partition),
         };
         self.reports.iter().map(kept).collect()
     }
 
-    /// The node to ask for a snapshot, which is normally `proposed`. A node outside the majority of a recent verdict has
-    /// perhaps diverged and does not know that yet, so a member of that majority takes its place. `None` if this node is its
-    /// only live one.
+    /// The node to ask for a snapshot, which is normally `proposed`.
     ///
-    /// Dropping the request instead would not do. A repaired replica often becomes the leader again at once, and a lagging
-    /// follower asks for a snapshot only when that leader prompts it, so it would be left without one.
+    /// If `proposed` is outside the majority of a recent verdict, it may have diverged without knowing that yet. Another live
+    /// member of that majority then takes its place. Returns `None` if this node is the only live member of the majority.
+    ///
+    /// The request is redirected and not dropped, because it might never be repeated. A lagging follower asks for a snapshot
+    /// only when its leader prompts it, and a repaired replica, which is outside the majority, often leads again at once.
     pub(crate) fn snapshot_source(
         &self,
         ctx: &mut Context,
@@ -145,11 +147,12 @@ impl Alarms {
         let Some((at, Divergence { majority, .. })) = self.divergences.get(&id) else {
             return Some(proposed);
         };
-        let live = || majority.iter().filter(|node| ctx.member(**node).is_live());
-        if majority.contains(&proposed.id) || ctx.now.since(*at) >= MAJORITY_ONLY_FOR || live().count() == 0 {
+        let live_majority = || majority.iter().filter(|node| ctx.member(**node).is_live());
+        let is_verdict_old = ctx.now.since(*at) >= MAJORITY_ONLY_FOR;
+        if majority.contains(&proposed.id) || is_verdict_old || live_majority().count() == 0 {
             return Some(proposed);
         }
-        let others: Vec<NodeRef> = live()
+        let others: Vec<NodeRef> = live_majority()
             .filter(|node| **node != ctx.me.id)
             .filter_map(|node| Some(ctx.member_info(*node)?.node))
             .collect();
@@ -158,7 +161,7 @@ impl Alarms {
         others.get(nth).copied()
     }
 
-    /// The replicas that have diverged within this time.
+    /// The replicas that a verdict has blamed within the last `age_max`.
     pub(super) fn diverged_within(&self, now: Time, age_max: Duration) -> Vec<(PartitionId, NodeRef)> {
         self.blamed.iter().filter(|(_, at)| now.since(**at) <= age_max).map(|(replica, _)| *replica).collect()
     }
@@ -185,12 +188,12 @@ impl Alarms {
     }
 
     fn add_dispute(&mut self, ctx: &mut Context, id: PartitionId, leader: NodeId) {
-        if self.disputes.insert(id, Dispute::reported_by(leader, ctx.now)).is_none() {
+        if self.disputes.insert(id, Dispute::announced_by(leader, ctx.now)).is_none() {
             ctx.emit(Event::PartitionDisputed(id));
         }
     }
 
-    /// Replaces the disputes that another leader has reported.
+    /// Handles another leader's announcement of its disputes, which replaces its previous one.
     pub(super) fn on_disputes(
         &mut self,
         ctx: &Context,
@@ -201,9 +204,9 @@ impl Alarms {
         if from != ctx.me.id {
             // For the partitions that this node leads, only its own comparisons count.
             self.disputes.retain(|id, dispute| dispute.leader != from || leads(replicas, *id));
-            let reported =
+            let announced =
                 ctx.partitions.all().filter(|id| partitions.contains(*id) && !leads(replicas, *id));
-            self.disputes.extend(reported.map(|id| (id, Dispute::reported_by(from, ctx.now))));
+            self.disputes.extend(announced.map(|id| (id, Dispute::announced_by(from, ctx.now))));
         }
     }
 
@@ -212,22 +215,23 @@ impl Alarms {
     /// A former leader keeps announcing a dispute until its successor does. Otherwise the other nodes would forget it in
     /// between, and one that came to lead would move replicas as usual, which could drop the only good one.
     pub(super) fn maintain(&mut self, ctx: &mut Context, replicas: &Replicas) {
-        let mut own = PartitionSet::default();
+        let mut own_disputes = PartitionSet::default();
         self.disputes.retain(|id, dispute| {
             if leads(replicas, *id) {
-                *dispute = Dispute::reported_by(ctx.me.id, ctx.now);
+                *dispute = Dispute::announced_by(ctx.me.id, ctx.now);
             }
             let is_open = ctx.now < dispute.expires_at;
             if is_open && dispute.leader == ctx.me.id {
-                own.insert(*id);
+                own_disputes.insert(*id);
             }
             is_open
         });
         // A change is announced at once. Open disputes are also repeated, so that they do not expire at the other nodes.
-        let is_repetition_due = !own.is_empty() && ctx.now.since(self.announced_at) >= DISPUTE_INTERVAL;
-        if own != self.announced || is_repetition_due {
-            Alarms::announce(ctx, &VerifyMessage::Disputed(own.clone()));
-            self.announced = own;
+        let is_repetition_due =
+            !own_disputes.is_empty() && ctx.now.since(self.announced_at) >= DISPUTE_INTERVAL;
+        if own_disputes != self.announced || is_repetition_due {
+            Alarms::announce(ctx, &VerifyMessage::Disputed(own_disputes.clone()));
+            self.announced = own_disputes;
             self.announced_at = ctx.now;
         }
     }
@@ -245,10 +249,14 @@ fn repair_source(
     Verdict { divergence, is_chosen, .. }: &Verdict,
 ) -> Option<NodeRef> {
     let p = replicas.get(divergence.partition).filter(|p| !p.is_stopped)?;
-    // The digest is missing if the verdict's round is no longer this replica's latest.
-    p.hashing.digest(leader, divergence.round)?;
+    // A replica keeps only the digest of its latest round.
+    let is_outdated = p.hashing.digest(leader, divergence.round).is_none();
+    if is_outdated {
+        return None;
+    }
     let is_intact = |n: &&NodeRef| divergence.majority.contains(&n.id) && ctx.member(n.id).is_live();
     let intact = p.log.members().nodes.iter().filter(is_intact);
+    // `true` is the greater key, so this picks the leader if that is intact.
     let source = intact.clone().max_by_key(|n| n.id == leader)?;
     // The majority must still be alive. An operator's choice needs no majority.
     (*is_chosen || intact.count() >= p.log.members().quorum()).then_some(*source)

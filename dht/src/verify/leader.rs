@@ -30,9 +30,9 @@ use store::digest::Listing;
 
 /// The pause between rounds while an operator waits, or a replica that differs may still be serving.
 const URGENT_PAUSE: Duration = Duration::from_millis(2);
-/// How long that pace outlasts its cause.
+/// How long `URGENT_PAUSE` stays in use after its cause was last seen.
 const URGENT_FOR: Duration = Duration::from_secs(5);
-/// Between cycles, newly led partitions are looked for after this many pauses.
+/// Between cycles, this node looks for newly led partitions at intervals of this many times `comparison_pause`.
 const IDLE_PAUSES: u32 = 10;
 /// The size limit of a request with several slices. It is small, because the request shares a queue with urgent control
 /// messages.
@@ -40,7 +40,7 @@ const REQUEST_BYTES_MAX: usize = 2 << 10;
 
 /// The open round. It collects either hashes or listings.
 #[derive(Debug, Default)]
-struct HashRound {
+struct ComparisonRound {
     id: u64,
     partitions: Vec<PartitionId>,
     /// The members that have not answered, each with the partitions of its request.
@@ -48,6 +48,53 @@ struct HashRound {
     /// Each replica's hash, and whether that replica is a copy of another one.
     hashes: BTreeMap<(PartitionId, NodeId), (u32, Provenance)>,
     listings: BTreeMap<NodeId, Listing>,
+}
+
+/// The requests of a round of hashes, while they are being put together.
+#[derive(Debug, Default)]
+struct HashRequests {
+    /// The slices that each member is to hash.
+    by_member: BTreeMap<NodeId, (NodeRef, Vec<StateSlice>)>,
+    partitions: Vec<PartitionId>,
+    /// The size of those partitions' records.
+    state_bytes: usize,
+    /// The size of a request that names all of the slices.
+    request_bytes: usize,
+}
+
+impl HashRequests {
+    /// Adds the next slice of a comparison. Returns false instead if the requests would become too large.
+    fn try_add(&mut self, ctx: &Context, p: &Partition, comparison: &Comparison) -> bool {
+        let slice = StateSlice { partition: p.id, index: p.log.last(), from: comparison.cursor.clone() };
+        let request_bytes = self.request_bytes + slice.size_bytes();
+        if request_bytes > REQUEST_BYTES_MAX && !self.partitions.is_empty() {
+            return false;
+        }
+        for node in comparison.participants().filter(|node| can_compare(ctx, node.id)) {
+            let (_, slices) = self.by_member.entry(node.id).or_insert((node, Vec::new()));
+            slices.push(slice.clone());
+        }
+        self.partitions.push(p.id);
+        self.state_bytes += p.records.bytes();
+        self.request_bytes = request_bytes;
+        true
+    }
+
+    /// Whether the round has about one slice's worth of data, or as many slices as a request may have.
+    fn is_full(&self, ctx: &Context) -> bool {
+        self.state_bytes >= ctx.config.comparison_slice_bytes || self.partitions.len() >= SLICES_MAX
+    }
+
+    /// Sends the requests, and returns the round that awaits their answers.
+    fn send(self, ctx: &mut Context) -> ComparisonRound {
+        let (id, bytes_max) = (ctx.next_id(), ctx.config.comparison_slice_bytes);
+        let mut awaited = BTreeMap::new();
+        for (node, slices) in self.by_member.into_values() {
+            awaited.insert(node.id, slices.iter().map(|slice| slice.partition).collect());
+            ctx.send(node, VerifyMessage::Hash { round: id, bytes_max, slices }.into());
+        }
+        ComparisonRound { id, partitions: self.partitions, awaited, ..ComparisonRound::default() }
+    }
 }
 
 #[derive(Debug)]
@@ -70,7 +117,7 @@ pub(super) struct Comparisons {
     cycle_began: Time,
     /// The next round continues after this partition, so that a large one does not delay the others.
     last_asked: Option<PartitionId>,
-    round: Option<HashRound>,
+    round: Option<ComparisonRound>,
     /// Until then, rounds follow each other with only `URGENT_PAUSE` between them.
     urgent_until: Time,
     /// The end of the open round, or else the start of the next.
@@ -95,8 +142,8 @@ impl Comparisons {
         replicas: &Replicas,
         since: Time,
     ) -> Vec<(PartitionId, ComparisonState)> {
-        // Start at once, unless a round is open or a cycle already serves this demand. Its repetitions must not cut the
-        // pauses.
+        // Start at once, unless a round is open or a cycle already serves this demand. Otherwise each repeated call would cut
+        // short the pause between two rounds.
         if self.round.is_none() && (since > self.cycle_began || self.running.is_empty()) {
             self.due = Some(ctx.now);
         }
@@ -134,6 +181,7 @@ impl Comparisons {
         }
     }
 
+    /// Handles a member's answer in a round of listings.
     pub(super) fn on_listed(&mut self, ctx: &Context, from: NodeId, round_id: u64, listing: Option<Listing>) {
         if let Some((round, _)) = self.on_answer(ctx, from, round_id) {
             round.listings.extend(listing.map(|listing| (from, listing)));
@@ -147,7 +195,7 @@ impl Comparisons {
         ctx: &Context,
         from: NodeId,
         round_id: u64,
-    ) -> Option<(&mut HashRound, Vec<PartitionId>)> {
+    ) -> Option<(&mut ComparisonRound, Vec<PartitionId>)> {
         let round = self.round.as_mut().filter(|round| round.id == round_id)?;
         let asked = round.awaited.remove(&from)?;
         // All have answered, so the round need not wait for its timeout.
@@ -157,28 +205,25 @@ impl Comparisons {
         Some((round, asked))
     }
 
+    /// Takes the next step when it is due: ends the open round, or else begins another round, or else another cycle.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) {
         let pause = ctx.config.comparison_pause;
         if ctx.now < *self.due.get_or_insert(ctx.now + pause * IDLE_PAUSES) {
             return;
         }
-        let led = |id: &PartitionId| replicas.get(*id).filter(|p| p.log.is_serving());
+        let led = |id: &PartitionId| led_replica(replicas, *id);
         // A comparison holds only for the members with which it began.
         self.running.retain(|id, c| led(id).is_some_and(|p| p.log.members().index == c.membership));
-        // In this order: end the open round, begin another round, begin another cycle, or stay idle.
         let wait = if let Some(round) = self.round.take() {
-            let mut has_retries = false;
-            for p in round.partitions.iter().filter_map(led) {
-                has_retries |= !self.advance(ctx, alarms, p, &round);
-            }
-            // A member that has missed a slice needs time to catch up.
-            if ctx.now < self.urgent_until && !has_retries { URGENT_PAUSE } else { pause }
+            self.end_round(ctx, replicas, alarms, &round)
         } else if self.begin_round(ctx, replicas, alarms) {
+            // The last answer ends the round earlier.
             ctx.timeout(Timing::Reply) * 2
         } else if ctx.now.since(self.cycle_began) >= ctx.config.comparison_interval {
             self.cycle_began = ctx.now;
             pause
         } else {
+            // The cycle is complete, and the next is not due yet.
             self.results.retain(|id, _| led(id).is_some());
             pause * IDLE_PAUSES
         };
@@ -194,15 +239,12 @@ impl Comparisons {
     /// Asks for the next slices of the partitions that are due, until the round has about one slice's worth of data. Returns
     /// false if the cycle is complete.
     fn begin_round(&mut self, ctx: &mut Context, replicas: &Replicas, alarms: &mut Alarms) -> bool {
-        let bytes_max = ctx.config.comparison_slice_bytes;
         let last_asked = self.last_asked;
         let led = || replicas.iter().filter(|p| p.log.is_serving());
+        // The partitions after `last_asked` come first, and then the others.
         let in_turn =
             led().filter(|p| Some(p.id) > last_asked).chain(led().filter(|p| Some(p.id) <= last_asked));
-        let mut requests: BTreeMap<NodeId, (NodeRef, Vec<StateSlice>)> = BTreeMap::new();
-        let mut partitions = Vec::new();
-        let mut state_bytes = 0;
-        let mut request_bytes = 0;
+        let mut requests = HashRequests::default();
         for p in in_turn {
             if self.state_since(p, self.cycle_began) != ComparisonState::Pending {
                 continue;
@@ -215,7 +257,7 @@ impl Comparisons {
             }
             // The hashes have differed. A listing is large, so it has a round to itself.
             if let Some(from) = comparison.examination.next_cursor() {
-                if !partitions.is_empty() {
+                if !requests.partitions.is_empty() {
                     break;
                 }
                 let slice = StateSlice { partition: p.id, index: p.log.last(), from: from.clone() };
@@ -223,55 +265,52 @@ impl Comparisons {
                 self.last_asked = Some(p.id);
                 return true;
             }
-            let slice = StateSlice { partition: p.id, index: p.log.last(), from: comparison.cursor.clone() };
-            request_bytes += slice.size_bytes();
-            if request_bytes > REQUEST_BYTES_MAX && !partitions.is_empty() {
-                break;
-            }
-            for node in comparison.participants().filter(|node| can_compare(ctx, node.id)) {
-                let (_, slices) = requests.entry(node.id).or_insert((node, Vec::new()));
-                slices.push(slice.clone());
-            }
-            partitions.push(p.id);
-            state_bytes += p.records.bytes();
-            if state_bytes >= bytes_max || partitions.len() >= SLICES_MAX {
+            let is_added = requests.try_add(ctx, p, comparison);
+            if !is_added || requests.is_full(ctx) {
                 break;
             }
         }
-        self.last_asked = partitions.last().copied();
-        if partitions.is_empty() {
+        self.last_asked = requests.partitions.last().copied();
+        if requests.partitions.is_empty() {
             return false;
         }
-        let id = ctx.next_id();
-        let mut awaited = BTreeMap::new();
-        for (node, slices) in requests.into_values() {
-            awaited.insert(node.id, slices.iter().map(|slice| slice.partition).collect());
-            ctx.send(node, VerifyMessage::Hash { round: id, bytes_max, slices }.into());
-        }
-        self.round = Some(HashRound { id, partitions, awaited, ..HashRound::default() });
+        self.round = Some(requests.send(ctx));
         true
     }
 
+    /// Passes the answers of a round to its comparisons. Returns the pause before the next round.
+    fn end_round(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        alarms: &mut Alarms,
+        round: &ComparisonRound,
+    ) -> Duration {
+        let mut has_retries = false;
+        for p in round.partitions.iter().filter_map(|id| led_replica(replicas, *id)) {
+            has_retries |= !self.advance(ctx, alarms, p, round);
+        }
+        // A member that has missed a slice needs time to catch up.
+        if ctx.now < self.urgent_until && !has_retries { URGENT_PAUSE } else { ctx.config.comparison_pause }
+    }
+
     /// Moves a comparison past the slice of this round. Returns false if the slice has to be repeated.
-    fn advance(&mut self, ctx: &mut Context, alarms: &mut Alarms, p: &Partition, round: &HashRound) -> bool {
+    fn advance(
+        &mut self,
+        ctx: &mut Context,
+        alarms: &mut Alarms,
+        p: &Partition,
+        round: &ComparisonRound,
+    ) -> bool {
         let Some(comparison) = self.running.get_mut(&p.id) else { return true };
-        if comparison.examination.next_cursor().is_some() {
-            // This round has asked for listings.
-            let has_all_listings = comparison.examination.add(&round.listings);
-            let is_examination_over = comparison.examination.next_cursor().is_none();
-            if !has_all_listings && !is_examination_over {
-                return false;
-            }
+        let has_asked_for_listings = comparison.examination.next_cursor().is_some();
+        let is_slice_done = if has_asked_for_listings {
+            add_listings(comparison, round)
         } else {
-            // Only the leader's own digest says where the next slice begins, so no hash counts without it.
-            let own = p.hashing.digest(ctx.me.id, round.id);
-            let next = own.and_then(|digest| digest.next.clone());
-            let answer_of =
-                |node: NodeId| if own.is_some() { round.hashes.get(&(p.id, node)).copied() } else { None };
-            let is_added = comparison.add(round.id, next, answer_of);
-            if !is_added {
-                return false;
-            }
+            add_hashes(ctx, p, comparison, round)
+        };
+        if !is_slice_done {
+            return false;
         }
         // A replica that differs should be repaired soon. In a known dispute, hurrying would repair nothing.
         if comparison.is_suspect && !alarms.is_disputed(p.id) {
@@ -306,12 +345,34 @@ impl Comparisons {
     }
 }
 
+/// This node's replica of a partition, if it serves as the leader.
+fn led_replica(replicas: &Replicas, id: PartitionId) -> Option<&Partition> {
+    replicas.get(id).filter(|p| p.log.is_serving())
+}
+
+/// Adds a round's hashes to the comparison of `p`. Returns false if the slice has to be repeated.
+fn add_hashes(ctx: &Context, p: &Partition, comparison: &mut Comparison, round: &ComparisonRound) -> bool {
+    // Only the leader's own digest says where the next slice begins, so no hash counts without it.
+    let own = p.hashing.digest(ctx.me.id, round.id);
+    let next = own.and_then(|digest| digest.next.clone());
+    let answer_of =
+        |node: NodeId| if own.is_some() { round.hashes.get(&(p.id, node)).copied() } else { None };
+    comparison.add(round.id, next, answer_of)
+}
+
+/// Adds a round's listings to the examination. Returns false if one is missing, unless the examination has given up on it.
+fn add_listings(comparison: &mut Comparison, round: &ComparisonRound) -> bool {
+    let has_all_listings = comparison.examination.add(&round.listings);
+    let is_examination_over = comparison.examination.next_cursor().is_none();
+    has_all_listings || is_examination_over
+}
+
 /// Begins a round that asks these members for the items of a slice.
-fn request_listings(ctx: &mut Context, listers: &[NodeRef], slice: &StateSlice) -> HashRound {
+fn request_listings(ctx: &mut Context, listers: &[NodeRef], slice: &StateSlice) -> ComparisonRound {
     let (id, bytes_max) = (ctx.next_id(), ctx.config.comparison_slice_bytes.min(LISTING_BYTES_MAX));
     for node in listers {
         ctx.send(*node, VerifyMessage::List { round: id, bytes_max, slice: slice.clone() }.into());
     }
     let awaited = listers.iter().map(|node| (node.id, Vec::new())).collect();
-    HashRound { id, partitions: vec![slice.partition], awaited, ..HashRound::default() }
+    ComparisonRound { id, partitions: vec![slice.partition], awaited, ..ComparisonRound::default() }
 }

@@ -25,7 +25,7 @@ use messages::link::size::size_estimate;
 use messages::link::{Class, Lane};
 use messages::message::Message;
 use paxos::LogSnapshot;
-use ring::{NodeRef, PartitionId, Time};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::VecDeque;
 use store::SnapshotChunk;
 
@@ -53,11 +53,12 @@ pub(super) enum TransferFault {
     Outrun,
 }
 
-/// The stream of snapshot messages to one node. A *position* is the number of bytes up to the end of a message.
+/// The stream of snapshot messages to one node. A message's *position* is the number of bytes in the stream up to its end.
 #[derive(Debug)]
 pub(super) struct SnapshotLane {
     /// The receiver.
     pub(super) to: NodeRef,
+    /// The position of the latest message.
     position: usize,
     /// The position of the chunk that was acknowledged last.
     acked_position: usize,
@@ -65,7 +66,7 @@ pub(super) struct SnapshotLane {
     acked_at: Time,
     pub(super) acked_bytes: usize,
     pub(super) unacked_bytes: usize,
-    /// The part of the window that the unacknowledged chunks take. It can be less than their size (see `open_chunk`).
+    /// The part of the window that the unacknowledged chunks take. It can be less than their size (see `add_unacked_chunk`).
     pub(super) window_used_bytes: usize,
     /// The size of the chunks that were built ahead, and are not sent yet.
     pub(super) ahead_bytes: usize,
@@ -119,8 +120,8 @@ struct UnackedChunk {
 struct Probe {
     /// When it was last sent.
     sent_at: Time,
-    /// How many chunks were sent before it was first sent.
-    chunks_ahead: u32,
+    /// The number of chunks that preceded its first transmission. Without a loss, its answer acknowledges all of them.
+    chunks_before: u32,
 }
 
 /// The last measurement of a transfer's remainder.
@@ -134,6 +135,7 @@ struct RemainderSample {
     times_above_least: u32,
     /// The size of the partition's records at that time.
     partition_bytes: usize,
+    /// The bytes that were built and logged since then.
     chase: Chase,
 }
 
@@ -155,21 +157,22 @@ pub(super) struct OutgoingTransfer {
     builds_ahead: bool,
     /// The chunks that were built ahead and are not sent yet, with their sizes.
     ahead: VecDeque<(SnapshotChunk, usize)>,
+    /// The bytes that it has built, and that the partition has logged, since it began.
     chase: Chase,
     /// An upper bound of the snapshot's size when it began.
     initial_bytes: usize,
     /// The state of the log when the last chunk was built. `None` means that there are further chunks to build.
-    snapshot: Option<LogSnapshot>,
+    log_snapshot: Option<LogSnapshot>,
 
     // Acknowledgements and losses.
     /// How many chunks are acknowledged.
     acked: u32,
     /// The number of the next chunk to send. A loss moves it back to `acked`.
-    sent: u32,
+    next_to_send: u32,
     /// After a loss, one chunk has to arrive before others follow, since the receiver may still be dropping them.
     is_recovering: bool,
     /// The position of this transfer's last message in the lane.
-    position: usize,
+    last_position: usize,
     /// Since when the receiver could have answered, and has not.
     silent_since: Time,
     probe: Option<Probe>,
@@ -177,10 +180,11 @@ pub(super) struct OutgoingTransfer {
     // The remainder.
     /// The size of the chunks that are not built yet, approximately.
     pub(super) unbuilt_bytes: usize,
-    measured: RemainderSample,
+    last_sample: RemainderSample,
 }
 
 impl OutgoingTransfer {
+    /// Begins a snapshot of the partition's records. No chunk is built or sent yet.
     pub(super) fn begin(ctx: &mut Context, p: &mut Partition, purpose: Purpose) -> OutgoingTransfer {
         let id = ctx.next_id();
         p.records.begin_bounded_snapshot(id, ctx.config.metadata_bytes_max());
@@ -189,22 +193,23 @@ impl OutgoingTransfer {
             partition: p.id,
             began: ctx.now,
             purpose,
+            // A *first copy* goes to a learner while no other copy stays or is on its way. Only that gets the notice.
             is_last_copy: purpose == Purpose::FIRST_COPY && is_last_copy(ctx, p),
             unacked: VecDeque::new(),
             builds_ahead: false,
             ahead: VecDeque::new(),
             chase: Chase::starting_now(p),
-            // The metadata is not in the size of the records.
+            // The size of the records leaves out the metadata, so one window is added for that.
             initial_bytes: p.records.bytes() + ctx.config.snapshot_in_flight_bytes_max,
-            snapshot: None,
+            log_snapshot: None,
             acked: 0,
-            sent: 0,
+            next_to_send: 0,
             is_recovering: false,
-            position: 0,
+            last_position: 0,
             silent_since: ctx.now,
             probe: None,
             unbuilt_bytes: p.records.bytes(),
-            measured: RemainderSample {
+            last_sample: RemainderSample {
                 at: ctx.now,
                 bytes: usize::MAX,
                 least_bytes: usize::MAX,
@@ -234,12 +239,12 @@ impl OutgoingTransfer {
 
     /// Whether some chunk was never sent.
     fn has_new_chunk(&self) -> bool {
-        self.snapshot.is_none() || !self.ahead.is_empty()
+        self.log_snapshot.is_none() || !self.ahead.is_empty()
     }
 
-    /// Whether some chunk has to be sent again, because a loss has moved `sent` back to it.
+    /// Whether some chunk has to be sent again, because a loss has moved `next_to_send` back to it.
     fn has_lost_chunk(&self) -> bool {
-        self.unacked.back().is_some_and(|last| last.chunk.number >= self.sent)
+        self.unacked.back().is_some_and(|last| last.chunk.number >= self.next_to_send)
     }
 
     pub(super) fn has_unsent(&self) -> bool {
@@ -248,10 +253,13 @@ impl OutgoingTransfer {
 
     /// Whether it has a chunk to send now. `may_build` says whether the window has room for a new one.
     pub(super) fn can_send(&self, may_build: bool) -> bool {
-        // If the probe finds a loss, the receiver has dropped all later chunks too.
-        let may_build = may_build && (self.probe.is_none() || self.unacked.is_empty());
-        (!self.is_recovering || self.sent == self.acked)
-            && (self.has_lost_chunk() || (may_build && self.has_new_chunk()))
+        // New chunks wait for a probe's answer. If that shows a loss, the receiver would have dropped them too.
+        let may_have_loss = self.probe.is_some() && !self.unacked.is_empty();
+        let awaits_repeated_chunk = self.is_recovering && self.next_to_send != self.acked;
+        if awaits_repeated_chunk {
+            return false;
+        }
+        self.has_lost_chunk() || (may_build && !may_have_loss && self.has_new_chunk())
     }
 
     /// Sends the first chunk that was lost, or else a new one.
@@ -262,60 +270,61 @@ impl OutgoingTransfer {
         lane: &mut SnapshotLane,
     ) -> Result<(), TransferFault> {
         if !self.has_lost_chunk() {
-            self.open_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
+            self.add_unacked_chunk(ctx, replicas, lane).ok_or(TransferFault::Interrupted)?;
         }
         let partition = self.partition;
         // The notice precedes the first chunk whenever that is sent, because the two may have been lost together.
-        if self.is_last_copy && self.sent == 0 {
+        if self.is_last_copy && self.next_to_send == 0 {
             lane.send(ctx, Message::LastCopy { partition });
         }
         let next = self
             .unacked
             .iter_mut()
-            .rfind(|c| c.chunk.number == self.sent)
+            .rfind(|c| c.chunk.number == self.next_to_send)
             .ok_or(TransferFault::Interrupted)?;
         let chunk = next.chunk.clone();
-        let snapshot = if chunk.is_last() { self.snapshot.clone() } else { None };
+        let snapshot = if chunk.is_last() { self.log_snapshot.clone() } else { None };
         next.position =
             lane.send(ctx, Message::SnapshotChunk { partition, transfer: self.id, chunk, snapshot });
         // No earlier chunk awaits an ack, so the receiver's silence counts from now.
-        if self.sent == self.acked {
+        if self.next_to_send == self.acked {
             self.silent_since = ctx.now;
         }
-        self.position = next.position;
-        self.sent += 1;
+        self.last_position = next.position;
+        self.next_to_send += 1;
         Ok(())
     }
 
-    /// The next chunk of the snapshot, and its size.
+    /// Builds the next chunk of the snapshot, and returns it with its size.
     fn build_chunk(
         &mut self,
         ctx: &Context,
         p: &mut Partition,
         to: NodeRef,
     ) -> Option<(SnapshotChunk, usize)> {
-        // The receiver waits only briefly for the first chunk after a `LastCopy` or its own request. That of a large snapshot is
-        // therefore empty, so that it arrives in time.
-        let is_opening =
-            self.sent == 0 && !self.builds_ahead && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
+        // After a `LastCopy` or its own request, the receiver waits only briefly for the first chunk. A large snapshot therefore
+        // opens with an empty chunk, which arrives in time.
+        let is_opening = self.next_to_send == 0
+            && !self.builds_ahead
+            && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
         let bytes_max = if is_opening { 0 } else { ctx.config.snapshot_chunk_bytes_max };
         let chunk = p.records.next_chunk(self.id, bytes_max)?;
         let size_bytes = chunk.size_bytes();
         self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
         self.chase.on_built(size_bytes);
-        self.measured.chase.on_built(size_bytes);
-        // The chunks have outgrown the initial data plus the logged writes: small writes keep making it send large values again.
+        self.last_sample.chase.on_built(size_bytes);
+        // If the chunks outgrow the initial data plus the logged writes, small writes keep making it send large values again.
         self.builds_ahead |= self.chase.is_amplified(p, self.initial_bytes);
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
             p.log.add_learner(to);
-            self.snapshot = Some(p.log.snapshot());
+            self.log_snapshot = Some(p.log.snapshot());
             self.unbuilt_bytes = 0;
         }
         Some((chunk, size_bytes))
     }
 
-    /// Builds some of the remaining chunks if this transfer builds ahead, until they take `room_bytes`. Returns what is left of those.
+    /// If this transfer builds ahead, builds further chunks until they fill `room_bytes` of memory. Returns the unused room.
     pub(super) fn build_ahead(
         &mut self,
         ctx: &Context,
@@ -337,15 +346,20 @@ impl OutgoingTransfer {
     }
 
     pub(super) fn wants_to_build_ahead(&self) -> bool {
-        self.builds_ahead && self.snapshot.is_none()
+        self.builds_ahead && self.log_snapshot.is_none()
     }
 
     pub(super) fn has_chunks_ahead(&self) -> bool {
         !self.ahead.is_empty()
     }
 
-    /// Adds the next new chunk to the unacknowledged ones.
-    fn open_chunk(&mut self, ctx: &Context, replicas: &mut Replicas, lane: &mut SnapshotLane) -> Option<()> {
+    /// Adds the next new chunk to `unacked`, and charges it to the lane's window. `None` if the replica or its snapshot is gone.
+    fn add_unacked_chunk(
+        &mut self,
+        ctx: &Context,
+        replicas: &mut Replicas,
+        lane: &mut SnapshotLane,
+    ) -> Option<()> {
         let p = replicas.get_mut(self.partition)?;
         let (chunk, size_bytes) = match self.ahead.pop_front() {
             Some((chunk, size_bytes)) => {
@@ -381,12 +395,14 @@ impl OutgoingTransfer {
         self.silent_since = now;
         let probe = self.probe.take();
         // The probe travelled behind the chunks. If its answer acknowledges nothing new, the first of them is lost.
-        if probe.is_some_and(|probe| chunks == self.acked && chunks < probe.chunks_ahead) {
-            if chunks == 0 && self.is_recovering && now.since(self.began) >= silence_max(ctx, lane.to.id) {
+        let has_found_loss = probe.is_some_and(|probe| chunks == self.acked && chunks < probe.chunks_before);
+        if has_found_loss {
+            let is_first_lost_again = chunks == 0 && self.is_recovering;
+            if is_first_lost_again && now.since(self.began) >= silence_max(ctx, lane.to.id) {
                 // The receiver answers probes, but takes no chunk, and its refusals are lost. Only a newer snapshot can help.
                 return Err(TransferFault::Interrupted);
             }
-            self.sent = chunks;
+            self.next_to_send = chunks;
             self.is_recovering = true;
         }
         while let Some(first) = self.unacked.pop_front_if(|c| c.chunk.number < chunks) {
@@ -397,7 +413,7 @@ impl OutgoingTransfer {
             self.acked += 1;
             self.is_recovering = false;
         }
-        self.sent = self.sent.max(self.acked);
+        self.next_to_send = self.next_to_send.max(self.acked);
         Ok(())
     }
 
@@ -410,14 +426,10 @@ impl OutgoingTransfer {
     ) -> Result<(), TransferFault> {
         let to = lane.to.id;
         let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
-        // A learner no longer needs this snapshot if another node leads, or if the learner is no longer meant to hold the
-        // partition.
-        let is_obsolete = || {
-            p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
-                || (ctx.member(to).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != to))
-        };
         let is_for_learner = self.purpose != Purpose::CatchUp;
-        if ctx.member(to).is_gone() || (is_for_learner && self.has_new_chunk() && is_obsolete()) {
+        if ctx.member(to).is_gone()
+            || (is_for_learner && self.has_new_chunk() && is_learner_obsolete(ctx, p, to))
+        {
             return Err(TransferFault::Interrupted);
         }
         self.check_remainder(ctx, p)?;
@@ -428,13 +440,7 @@ impl OutgoingTransfer {
     /// keep the receiver from dropping this one.
     fn check_silence(&mut self, ctx: &mut Context, lane: &mut SnapshotLane) -> Result<(), TransferFault> {
         let (now, to) = (ctx.now, lane.to.id);
-        let oldest = self.unacked.front().map_or(self.position, |first| first.position);
-        // The receiver cannot answer a chunk that has not left this node, or that waits behind those of other transfers.
-        if self.sent == 0 || lane.is_queued(ctx, oldest) {
-            self.silent_since = now;
-        } else if lane.acked_position < oldest {
-            self.silent_since = self.silent_since.max(lane.acked_at);
-        }
+        self.excuse_silence(ctx, lane);
         if now.since(self.silent_since) >= silence_max(ctx, to) {
             let unacked_bytes: usize = self.unacked.iter().map(|chunk| chunk.size_bytes).sum();
             let is_expensive = unacked_bytes >= EXPENSIVE_BYTES;
@@ -443,16 +449,28 @@ impl OutgoingTransfer {
         let waiting_since =
             self.probe.map_or(self.silent_since, |probe| probe.sent_at.max(self.silent_since));
         let is_probe_due = now.since(waiting_since) >= CHECK_INTERVAL.max(ctx.round_trip(to) * 2);
-        // No further probe is sent while the last message is queued.
-        if is_probe_due && (self.probe.is_none() || !lane.is_queued(ctx, self.position)) {
+        // A probe is not repeated while this transfer's last message has not even left this node.
+        if is_probe_due && (self.probe.is_none() || !lane.is_queued(ctx, self.last_position)) {
             self.send_probe(ctx, lane);
         }
         Ok(())
     }
 
+    /// Moves `silent_since` past the time in which the receiver could not have answered.
+    fn excuse_silence(&mut self, ctx: &Context, lane: &SnapshotLane) {
+        let oldest_position = self.unacked.front().map_or(self.last_position, |first| first.position);
+        if self.next_to_send == 0 || lane.is_queued(ctx, oldest_position) {
+            // The message that it should answer has not left this node.
+            self.silent_since = ctx.now;
+        } else if lane.acked_position < oldest_position {
+            // That message may wait behind the chunks of other transfers, so their acks count too.
+            self.silent_since = self.silent_since.max(lane.acked_at);
+        }
+    }
+
     fn send_probe(&mut self, ctx: &mut Context, lane: &mut SnapshotLane) {
-        let chunks_ahead = self.probe.map_or(self.sent, |earlier| earlier.chunks_ahead);
-        self.probe = Some(Probe { sent_at: ctx.now, chunks_ahead });
+        let chunks_before = self.probe.map_or(self.next_to_send, |earlier| earlier.chunks_before);
+        self.probe = Some(Probe { sent_at: ctx.now, chunks_before });
         let chunk = SnapshotChunk {
             number: PROBE_NUMBER,
             records: Vec::new(),
@@ -461,19 +479,41 @@ impl OutgoingTransfer {
         };
         let probe =
             Message::SnapshotChunk { partition: self.partition, transfer: self.id, chunk, snapshot: None };
-        self.position = lane.send(ctx, probe);
+        self.last_position = lane.send(ctx, probe);
     }
 
-    /// Measures the remainder. If it has not shrunk, the transfer builds ahead, throttles the writes, or fails as outrun.
+    /// Measures the remainder when that is due. If it has not shrunk, the transfer builds ahead, throttles the writes, or fails
+    /// as outrun.
     fn check_remainder(&mut self, ctx: &Context, p: &mut Partition) -> Result<(), TransferFault> {
-        let last = self.measured;
-        let partition_bytes = p.records.bytes();
+        let last = self.last_sample;
         let is_due = ctx.now.since(last.at) >= ctx.config.snapshot_timeout * MEASURE_TIMEOUTS;
-        // While one large chunk is on its way, the remainder says nothing.
+        // If no chunk was built since the last sample, one large chunk may be on its way, and a new sample would say nothing.
         let has_built_nothing = self.unbuilt_bytes == last.bytes && last.bytes > 0;
         if !is_due || has_built_nothing {
             return Ok(());
         }
+        let sample = self.measure_remainder(ctx, p);
+        self.last_sample = sample;
+        self.unbuilt_bytes = sample.bytes;
+        if sample.times_above_least == 0 {
+            return Ok(());
+        }
+        if !self.builds_ahead && last.chase.is_link_faster_than_log(p) {
+            self.builds_ahead = true;
+        } else if is_last_copy(ctx, p) {
+            // A last copy has to arrive. From now on, writes need the credit that each new chunk grants.
+            p.write_credit_bytes.get_or_insert(0);
+        } else if sample.times_above_least >= MEASUREMENTS_WITHOUT_PROGRESS_MAX && sample.bytes >= last.bytes
+        {
+            return Err(TransferFault::Outrun);
+        }
+        Ok(())
+    }
+
+    /// Takes the sample that follows `last_sample`.
+    fn measure_remainder(&self, ctx: &Context, p: &Partition) -> RemainderSample {
+        let last = self.last_sample;
+        let partition_bytes = p.records.bytes();
         // The estimate is used only if the remainder has too many keys to measure.
         let estimate = self.unbuilt_bytes + partition_bytes.saturating_sub(last.partition_bytes);
         let bytes = p.records.snapshot_remainder_bytes(self.id, MEASURED_KEYS_MAX).unwrap_or(estimate);
@@ -481,17 +521,12 @@ impl OutgoingTransfer {
             if bytes < last.least_bytes || bytes == 0 { 0 } else { last.times_above_least + 1 };
         let least_bytes = last.least_bytes.min(bytes);
         let chase = Chase::starting_now(p);
-        self.measured =
-            RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes, chase };
-        self.unbuilt_bytes = bytes;
-        if times_above_least > 0 && !self.builds_ahead && last.chase.is_link_faster_than_log(p) {
-            self.builds_ahead = true;
-        } else if times_above_least > 0 && is_last_copy(ctx, p) {
-            // A last copy has to arrive, so the partition's writes are throttled. Any other transfer is ended instead, below.
-            p.write_credit_bytes.get_or_insert(0);
-        } else if times_above_least >= MEASUREMENTS_WITHOUT_PROGRESS_MAX && bytes >= last.bytes {
-            return Err(TransferFault::Outrun);
-        }
-        Ok(())
+        RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes, chase }
     }
+}
+
+/// Whether a learner no longer needs its snapshot: another node leads, or the learner is no longer meant to hold the partition.
+fn is_learner_obsolete(ctx: &Context, p: &Partition, learner: NodeId) -> bool {
+    p.log.leader().is_some_and(|leader| leader.id != ctx.me.id)
+        || (ctx.member(learner).is_live() && ctx.target_members(p.id).iter().all(|n| n.id != learner))
 }
