@@ -4,9 +4,12 @@
 //! order until a budget is spent. The caller joins the pages with [`RangePage::append`], and gets the result from
 //! [`RangeQuery::sort_and_limit`]. A transaction reads a whole range at once, with `Collection::range`.
 //!
-//! As in etcd, the result counts all keys of the range, also those beyond the limit. A scan visits the *stored* keys, which
-//! include deleted ones whose history is still kept. Where it only has to count, it can pass a *run*, a whole subtree of keys,
-//! in one step (`collection::scan`). The second argument of `scan.step` is the most present keys that such a run may have.
+//! As in etcd, the result counts all keys of the range, also those beyond the limit. A key is *present* if it has a value at the
+//! revision being read. A scan visits the *stored* keys, which also include deleted ones whose history is still kept.
+//!
+//! The keys are in a tree, and a *run* is the keys of one subtree. One step of a scan passes a single key, or a whole run with at
+//! most `run_keys_max` present keys, of which it returns only their number (`collection::scan`). So with a `run_keys_max` of 0,
+//! the scan stops at every present key, and with `usize::MAX` it counts fastest.
 
 use super::item::{CollectionItem, KeyRange};
 use super::scan::{Scan, Scanned};
@@ -60,6 +63,7 @@ pub struct RangeOrder {
 }
 
 impl RangeOrder {
+    /// Whether this is ascending by key, the order in which a scan finds the keys.
     fn is_key_order(self) -> bool {
         self == RangeOrder::default()
     }
@@ -92,9 +96,9 @@ pub struct RangeQuery {
     pub order: RangeOrder,
     /// What to return for each key.
     pub projection: Projection,
-    /// Inclusive bounds on the create revision. An upper bound of 0 means none.
+    /// Inclusive bounds `(min, max)` on the create revision. An upper bound of 0 means none.
     pub create_revision: (Index, Index),
-    /// Inclusive bounds on the mod revision. An upper bound of 0 means none.
+    /// Inclusive bounds `(min, max)` on the mod revision. An upper bound of 0 means none.
     pub mod_revision: (Index, Index),
 }
 
@@ -123,13 +127,25 @@ impl RangeQuery {
         if self.limit == 0 { None } else { usize::try_from(self.limit).ok() }
     }
 
+    /// After how many matches a scan only has to count. In any order but that of the keys, the first items are known only after
+    /// sorting, so the scan cannot apply the limit.
+    fn scan_limit(&self) -> u64 {
+        if self.order.is_key_order() && self.limit > 0 { self.limit } else { u64::MAX }
+    }
+
+    /// Whether the values are returned, or needed for sorting.
+    fn needs_values(&self) -> bool {
+        self.projection == Projection::All || self.order.by == OrderBy::Value
+    }
+
+    /// Whether the query has *filters*, which are its bounds on the create and mod revisions.
     fn has_filters(&self) -> bool {
         self.create_revision != (0, 0) || self.mod_revision != (0, 0)
     }
 
-    /// For a descending read with a limit, the number of stored keys at the start of the range that cannot be in the result.
-    /// For example, with the keys `a` to `e` and a limit of 2, that is 3. Returns 0 for any other read, or if `visits_max`
-    /// steps from the end do not find enough keys.
+    /// For a read in descending key order with a limit, the number of stored keys at the start of the range that cannot be in
+    /// the result. For example, with the keys `a` to `e` and a limit of 2, that is 3. Returns 0 for any other read, or if
+    /// `visits_max` steps from the end do not find enough keys.
     fn keys_beyond_limit(&self, scan: &Scan<'_>, visits_max: u64) -> usize {
         if self.limit == 0 || self.order != (RangeOrder { by: OrderBy::Key, is_descending: true }) {
             return 0;
@@ -147,6 +163,7 @@ impl RangeQuery {
                 None => break,
             }
             if missing == 0 {
+                // These are the stored keys that the scan from the end has not reached.
                 return scan.cursor.len();
             }
         }
@@ -207,7 +224,7 @@ pub struct RangeResult {
 pub struct RangePage {
     /// The keys that match the filters.
     pub items: Vec<CollectionItem>,
-    /// The number of live keys scanned.
+    /// The number of present keys scanned.
     pub count: u64,
     /// How many of them match the filters.
     pub matches: u64,
@@ -239,9 +256,11 @@ pub struct PageBudget {
 impl Collection {
     /// Checks that `revision` is readable; 0 means the latest.
     pub fn check_revision(&self, revision: Index) -> Result<(), StoreError> {
+        // The latest revision is always readable, even if `compacted` is beyond it.
+        let oldest_readable = self.compacted.min(self.revision());
         if revision > self.revision() {
             Err(StoreError::FutureRevision(self.revision()))
-        } else if revision > 0 && revision < self.compacted.min(self.revision()) {
+        } else if revision > 0 && revision < oldest_readable {
             Err(StoreError::Compacted(self.compacted))
         } else {
             Ok(())
@@ -249,36 +268,36 @@ impl Collection {
     }
 
     /// Reads from the start of the range until it ends or the budget is spent.
-    pub fn page(&self, range: &RangeQuery, budget: PageBudget) -> Result<RangePage, StoreError> {
+    pub fn page(&self, query: &RangeQuery, budget: PageBudget) -> Result<RangePage, StoreError> {
         let mut items = Vec::new();
-        let page = self.visit_page(range, budget, &mut |(key, version)| items.push(version.item(key)))?;
+        let page = self.visit_page(query, budget, &mut |(key, version)| items.push(version.item(key)))?;
         Ok(RangePage { items, ..page })
     }
 
     /// Reads a whole range. Of a sorted one, it copies only the items within the limit.
-    pub(super) fn range(&self, range: &RangeQuery) -> Result<RangeResult, StoreError> {
+    pub(super) fn range(&self, query: &RangeQuery) -> Result<RangeResult, StoreError> {
         let unlimited = PageBudget { keys_max: u64::MAX, bytes_max: u64::MAX };
-        let page = match range.item_limit() {
-            Some(limit) if !range.order.is_key_order() => self.first_in_order(range, unlimited, limit)?,
+        let page = match query.item_limit() {
+            Some(limit) if !query.order.is_key_order() => self.first_in_order(query, unlimited, limit)?,
             // In key order the scan applies the limit itself, and without a limit every item is needed.
-            Some(_) | None => self.page(range, unlimited)?,
+            Some(_) | None => self.page(query, unlimited)?,
         };
-        Ok(range.sort_and_limit(page))
+        Ok(query.sort_and_limit(page))
     }
 
     /// Like [`Collection::page`], but has only the first `limit` items in the order of the query.
     fn first_in_order(
         &self,
-        range: &RangeQuery,
+        query: &RangeQuery,
         budget: PageBudget,
         limit: usize,
     ) -> Result<RangePage, StoreError> {
         let keep_first = |found: &mut Vec<Found<'_>>| {
-            found.sort_by(|a, b| range.order.compare(a, b));
+            found.sort_by(|a, b| query.order.compare(a, b));
             found.truncate(limit);
         };
         let mut candidates = Vec::new();
-        let page = self.visit_page(range, budget, &mut |found| {
+        let page = self.visit_page(query, budget, &mut |found| {
             candidates.push(found);
             // Sorting whenever the list has doubled bounds its memory at twice the limit.
             if candidates.len() / 2 >= limit {
@@ -293,40 +312,42 @@ impl Collection {
     /// Like [`Collection::page`], but passes the items to `visit` instead of returning them.
     pub(super) fn visit_page<'a>(
         &'a self,
-        range: &RangeQuery,
+        query: &RangeQuery,
         budget: PageBudget,
         visit: &mut dyn FnMut(Found<'a>),
     ) -> Result<RangePage, StoreError> {
-        self.check_revision(range.revision)?;
+        self.check_revision(query.revision)?;
         let mut page = RangePage { revision: self.revision(), ..RangePage::default() };
-        // In any other order, the first items are known only after sorting.
-        let limit = if range.order.is_key_order() && range.limit > 0 { range.limit } else { u64::MAX };
-        let needs_value = range.projection == Projection::All || range.order.by == OrderBy::Value;
+        let limit = query.scan_limit();
+        let needs_value = query.needs_values();
         let mut bytes = 0;
         let mut visits = 0;
-        let mut rest = self.scan(&range.span, range.read_revision());
-        // A descending read with a limit returns the last keys, so those before them are only counted.
-        let only_counted = rest.split_to(range.keys_beyond_limit(&rest, budget.keys_max));
+        let mut rest = self.scan(&query.span, query.read_revision());
+        // A descending read with a limit returns the last keys, so those before them are split off and only counted. For any other
+        // read, `only_counted` is empty.
+        let only_counted = rest.split_to(query.keys_beyond_limit(&rest, budget.keys_max));
         // A filter has to see each key, so no run of present keys can be counted in one step.
-        let run_keys_max = if range.has_filters() { 0 } else { usize::MAX };
-        for (mut scan, projection) in [(only_counted, Projection::Count), (rest, range.projection)] {
+        let counted_run_keys_max = if query.has_filters() { 0 } else { usize::MAX };
+        for (mut scan, projection) in [(only_counted, Projection::Count), (rest, query.projection)] {
             while scan.cursor.len() > 0 {
                 if visits >= budget.keys_max || bytes >= budget.bytes_max {
                     page.next = scan.cursor.next().map(|stored| stored.key.clone());
                     return Ok(page);
                 }
                 visits += 1;
-                let is_returned = projection != Projection::Count && page.matches < limit;
-                match scan.step(Direction::Ascending, if is_returned { 0 } else { run_keys_max }) {
+                let wants_items = projection != Projection::Count && page.matches < limit;
+                let run_keys_max = if wants_items { 0 } else { counted_run_keys_max };
+                match scan.step(Direction::Ascending, run_keys_max) {
+                    // A run has present keys only if there is no filter, so all of them match.
                     Some(Scanned::Run(keys)) => {
                         page.count += to_u64(keys);
                         page.matches += to_u64(keys);
                     }
                     Some(Scanned::Key(key, Some(mut version))) => {
-                        let is_match = range.matches_filters(version);
+                        let is_match = query.matches_filters(version);
                         page.count += 1;
                         page.matches += u64::from(is_match);
-                        if is_match && is_returned {
+                        if is_match && wants_items {
                             if !needs_value {
                                 version.value = None;
                             }

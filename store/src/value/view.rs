@@ -2,6 +2,10 @@
 //!
 //! A tree takes up to 200 times the bytes of the encoding (an object with one member is a whole B-tree node), so code that
 //! handles clients' values walks the encoding instead.
+//!
+//! An encoding is a type tag of one byte, followed by the content. Each element of a list is preceded by its length, as are the
+//! name and the value of each member of an object. So `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`. `take_slice` removes one
+//! such part from the front of a slice. Since a [`Value`] is always valid, it fails here only at the end of the slice.
 
 use super::{
     BYTES, DEPTH_MAX, DOUBLE, FALSE, INT, LIST, OBJECT, STRING, TRUE, Value, ValueError, put_len, take_slice,
@@ -53,11 +57,11 @@ pub enum RawView<'a> {
     Object(ObjectMembers<'a>),
 }
 
-/// The elements of a list.
+/// An iterator over the elements of a list. It holds the encoding of those that remain.
 #[derive(Clone, Debug)]
 pub struct Elements<'a>(&'a [u8]);
 
-/// The members of an object, sorted by name.
+/// An iterator over the members of an object, sorted by name. It holds the encoding of those that remain.
 #[derive(Clone, Debug)]
 pub struct ObjectMembers<'a>(&'a [u8]);
 
@@ -83,6 +87,7 @@ impl<'a> RawView<'a> {
             FALSE | TRUE => RawView::Bool(kind == TRUE),
             INT if rest.len() > size_of::<i64>() => RawView::LargeInt(rest),
             INT => {
+                // The bytes are big-endian two's complement. A negative number starts from all ones, which extends its sign.
                 let sign: i64 = if matches!(rest, [0x80..=0xff, ..]) { -1 } else { 0 };
                 RawView::Int(rest.iter().fold(sign, |high, &byte| (high << 8) | i64::from(byte)))
             }
@@ -194,7 +199,7 @@ impl Value {
         View::of(self.as_bytes())
     }
 
-    /// The same as a [`RawView`].
+    /// The top level of the value, as a [`RawView`].
     pub fn raw_view(&self) -> RawView<'_> {
         RawView::of(self.as_bytes())
     }
@@ -243,8 +248,10 @@ impl Value {
 
 /// Appends a nested value with its length, unless one more level would make it too deep.
 fn put_child(out: &mut Vec<u8>, child: &Value) -> Result<(), ValueError> {
-    // Each level takes at least two bytes, so a short child cannot be too deep.
-    if child.as_bytes().len() > DEPTH_MAX && child.shape().depth >= DEPTH_MAX {
+    // Each level takes at least two bytes, so the depth of a short child need not be measured.
+    let may_be_too_deep = child.as_bytes().len() > DEPTH_MAX && child.shape().depth >= DEPTH_MAX;
+    if may_be_too_deep {
+        // This applies the exact limit to the child, as a value inside one container.
         super::check(child.as_bytes(), 1)?;
     }
     put_len(out, child.as_bytes().len());
