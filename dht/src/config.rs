@@ -20,7 +20,7 @@ const FIND_SLICE_DIVISOR: usize = 16;
 const SETTLE_STEP_WORK_BYTES: usize = 4 << 10;
 /// A slice has at least this many such steps, however small it is.
 const SETTLE_STEPS_MIN: usize = 16;
-/// A write is large if this many of its size reach a partition's limit on undecided entries.
+/// A write is *large* if it takes at least `undecided_bytes_max` divided by this, which is 256 KiB by default.
 const LARGE_WRITES_UNDECIDED_MAX: usize = 64;
 /// Room in a peer message for its headers, and for those of an entry or a result.
 const HEADER_BYTES: usize = 1 << 10;
@@ -30,8 +30,8 @@ pub(crate) const CHANGE_LOG_BYTES_MAX: usize = 32 << 20;
 /// This much of the change logs stays even when data needs the memory, so that a full node still serves the watchers that keep
 /// up.
 pub(crate) const CHANGE_LOG_BYTES_MIN: usize = 1 << 20;
-/// A replica retains applied log entries for lagging members. This limits the total size of those logs that are so long that a
-/// snapshot would be no more expensive to send.
+/// A replica retains applied log entries for lagging members. Such a log is *surplus* if it is so long that a snapshot would be
+/// no more expensive to send. This limits the total size of the surplus logs.
 pub(crate) const SURPLUS_LOG_BYTES_MAX: usize = 64 << 20;
 
 /// The most messages for which the replicas are prefetched at once. That many replicas fit into the CPU's cache together.
@@ -65,7 +65,8 @@ pub struct Config {
     pub zone: Option<Zone>,
     /// The failure domain of this node's machine, which applies if the operator has named none.
     pub machine_zone: Option<Zone>,
-    /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. Without it, versions start at 1.
+    /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. The versions of keys are derived from it, and
+    /// start at 1 without it.
     pub clock_origin_ms: Option<u64>,
     /// The zone whose members should lead, while they are fit to.
     pub leader_zone: Option<Zone>,
@@ -74,9 +75,9 @@ pub struct Config {
     /// A node gives replicas to emptier nodes above this share of its memory for data. It is well below the limit, because the
     /// data keeps growing during a move.
     pub shed_above_per_mille: u64,
-    /// Collections of this size in one partition spread over the nodes by size, however much memory is free.
+    /// A partition whose collections have this much data is moved to even out the nodes' data, however much memory is free.
     pub spread_bytes_min: usize,
-    /// The collections of a partition are busy at this rate. Leaders of busy collections spread over the nodes.
+    /// A partition is *busy* if its collections get this many operations. The leaders of those are spread over the nodes.
     pub busy_operations_per_second: u64,
     /// How long a partition keeps a placement override that it no longer needs. An override names other members than the
     /// computed ones.
@@ -209,12 +210,12 @@ impl Config {
         self.peer_protocol_max.level_max()
     }
 
-    /// Whether a write of this size has to leave room for small ones.
+    /// Whether a write of this size is large. Under load, large writes are held back first, so that small ones still pass.
     pub(crate) fn is_large(&self, bytes: usize) -> bool {
         bytes >= self.large_bytes_min()
     }
 
-    /// The size of the smallest such write.
+    /// The size of the smallest large write.
     pub(crate) fn large_bytes_min(&self) -> usize {
         self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
     }
@@ -230,13 +231,16 @@ impl Config {
         (self.slice_work_bytes / SETTLE_STEP_WORK_BYTES).max(SETTLE_STEPS_MIN)
     }
 
-    /// The size limit of an action or a result. An entry of this size fits into a message after a batch of others.
+    /// The size limit of a write or a result. An entry of this size fits into a message after a batch of others.
     pub fn payload_bytes_max(&self) -> usize {
         self.message_bytes_max.saturating_sub(self.batch_bytes_max).saturating_sub(HEADER_BYTES)
     }
 
-    /// The size limit of a collection's history. With a quota, it is at most that quota plus its unused part. A deletion moves
-    /// data into the history and frees as much of the quota, so a deletion from a full collection fits.
+    /// The size limit of a collection's history. With a quota on the collection's data, it is at most that quota plus its
+    /// unused part. A deletion moves data into the history and raises this limit by as much, so it fits even in a full
+    /// collection.
+    ///
+    /// For example, with a quota of 10 MB and 10 MB of data, the limit is 10 MB. After 4 MB are deleted, it is 14 MB.
     pub fn collection_history_bytes_max(&self, quota_bytes: Option<u64>, data_bytes: u64) -> usize {
         let Some(quota_bytes) = quota_bytes else { return self.history_bytes_max };
         let unused_bytes = quota_bytes.saturating_sub(data_bytes);

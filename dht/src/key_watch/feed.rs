@@ -68,7 +68,7 @@ enum Purpose {
     /// For the changes after the shared position.
     Shared {
         /// Whether a request has added a prefix since the poll was sent, so that the reply may lack its events.
-        is_narrow: bool,
+        lacks_prefixes: bool,
     },
     /// For the ends of the logs, on behalf of all requests without a position that have arrived before the poll was sent.
     Start,
@@ -85,7 +85,7 @@ struct SentPoll {
     led: Vec<PartitionId>,
     /// Whether it is a long poll, which the node keeps until it has something to report.
     waits: bool,
-    /// Whether it would name other partitions or prefixes now.
+    /// Whether the leaders, the prefixes or a shared position have changed since, so that a long poll has to be replaced.
     is_outdated: bool,
     sent_at: Time,
     overdue_at: Time,
@@ -95,11 +95,19 @@ struct SentPoll {
 #[derive(Debug, Default)]
 struct Link {
     sent: Option<SentPoll>,
-    /// Whether its last poll was a shared one, and was answered. Otherwise the next must be shared (invariant 3), and is not a
-    /// long poll.
+    /// Whether the node's last poll was a shared one, and was answered. It stays true while a further shared poll is in flight.
+    /// If it is false, the next poll must be a shared one (invariant 3) that the node answers at once.
     is_shared_answered: bool,
     /// The earliest time for the next shared poll.
     next_shared: Time,
+}
+
+/// What one report in the reply to a read does to the request's position.
+enum ReportEffect {
+    Moved,
+    Unmoved,
+    /// The node cannot continue from the position.
+    Lost(PositionLoss),
 }
 
 /// The requests for one source, and their polls.
@@ -107,10 +115,11 @@ struct Link {
 pub(super) struct Feed {
     // What the watchers want.
     source: WatchSource,
-    /// The unanswered requests, by a number that rises with their arrival. The ids of polls come from the same sequence, so a
-    /// comparison tells whether a request has arrived before a poll. A request's `goal` is `Changes` if it has a position, and
-    /// `Start` if it asks for its first one. A `Probe` is a `Start` that ends early, and names the partitions whose leaders are
-    /// silent.
+    /// The unanswered requests, by a number that rises with their arrival. Each has one of three goals:
+    ///
+    /// - `Changes`: it has a position, and wants the events after it.
+    /// - `Start`: it wants its first position, and is behind in each partition until the leader has supplied that.
+    /// - `Probe`: it runs like a `Start`, but only to find the partitions whose leaders are silent.
     requests: BTreeMap<u64, Waiting>,
     /// The requests that are behind in some partition.
     readers: BTreeSet<u64>,
@@ -169,8 +178,12 @@ impl Feed {
     /// Whether the feed can be dropped: its rule does not exist, or it rests. A resting feed stays while a partition is
     /// unreachable, so that the next reply can report that.
     pub(super) fn is_disposable(&self) -> bool {
-        self.lacks_rule && self.requests.is_empty()
-            || self.next_check.is_none() && self.lanes.iter().all(|(_, lane)| !lane.is_unreachable)
+        let are_all_reachable = || self.lanes.iter().all(|(_, lane)| !lane.is_unreachable);
+        (self.lacks_rule && self.requests.is_empty()) || (self.is_resting() && are_all_reachable())
+    }
+
+    fn is_resting(&self) -> bool {
+        self.next_check.is_none()
     }
 
     /// Whether the poll with this id is in flight to this node.
@@ -180,23 +193,18 @@ impl Feed {
 
     /// Takes a new request, and wakes the feed if it rests.
     pub(super) fn begin(&mut self, ctx: &mut Context, replicas: &Replicas, mut request: Waiting) {
-        if self.next_check.is_none() {
+        if self.is_resting() {
             self.lanes.restart(ctx, replicas);
             self.next_check = Some(ctx.now + CHECK_INTERVAL);
         } else if self.lanes.len() != request.position.indexes.len() {
+            // The position is for a cluster (a *ring*) with another number of partitions.
             return ctx.reply(request.id, Reply::PositionLost(PositionLoss::OtherRing));
         }
         let number = ctx.next_id();
         (self.lacks_rule, self.has_new_request) = (false, true);
-        // If the request widens the polled prefixes, the kept events and the polls in flight lack its keys (invariant 1).
-        if self.interests.add(number, &request.prefixes) {
-            self.lanes.forget_events();
-            for sent in self.links.values_mut().filter_map(|link| link.sent.as_mut()) {
-                sent.is_outdated = true;
-                if let Purpose::Shared { is_narrow } = &mut sent.purpose {
-                    *is_narrow = true;
-                }
-            }
+        let widens_prefixes = self.interests.add(number, &request.prefixes);
+        if widens_prefixes {
+            self.on_prefixes_widened();
         }
         request.find_behind(&self.lanes.overview().position);
         self.requests.insert(number, request);
@@ -204,32 +212,22 @@ impl Feed {
         self.catch_up_or_reply(ctx, number);
     }
 
-    /// Makes a request current wherever the kept events bridge the gap to the shared position, and answers it if it is ready.
+    /// Gives up the kept events and the polls in flight, because they lack the keys of a new prefix (invariant 1).
+    fn on_prefixes_widened(&mut self) {
+        self.lanes.forget_events();
+        for sent in self.links.values_mut().filter_map(|link| link.sent.as_mut()) {
+            sent.is_outdated = true;
+            if let Purpose::Shared { lacks_prefixes } = &mut sent.purpose {
+                *lacks_prefixes = true;
+            }
+        }
+    }
+
+    /// Lets a request catch up from the kept events. Then answers it if it is ready, or else records whether it needs reads.
     fn catch_up_or_reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if request.goal == Goal::Changes {
-            let mut behind = core::mem::take(&mut request.behind);
-            behind.retain(|partition| {
-                // The kept events can neither finish a listing, nor help a position that is outside them.
-                if request.position.progress.contains_key(partition) {
-                    return true;
-                }
-                let index = request.position.indexes[partition.index()];
-                let Some(recent) = self.lanes[*partition].events_after(index) else { return true };
-                let events: Vec<&WatchEvent> =
-                    recent.filter(|event| has_prefix(&event.name, &request.prefixes)).collect();
-                let has_room = request.has_room(&events);
-                if has_room {
-                    request.take(*partition, &events);
-                }
-                !has_room
-            });
-            // A doubt is one leader's statement that it cannot continue the position. It ends when the request has caught up,
-            // or the leader has changed.
-            request.doubts.retain(|partition, doubt| {
-                behind.contains(partition) && self.lanes[*partition].leader == Some(doubt.leader)
-            });
-            request.behind = behind;
+            catch_up(request, &self.lanes);
         }
         if request.is_ready() {
             self.reply(ctx, number);
@@ -298,9 +296,7 @@ impl Feed {
     fn check(&mut self, ctx: &mut Context) {
         let (now, poll_timeout) = (ctx.now, ctx.config.watch_poll_timeout);
         if self.requests.is_empty() && now.since(self.last_request) > poll_timeout {
-            self.lanes.forget_events();
-            (self.next_check, self.links, self.interests) = (None, BTreeMap::new(), Interests::default());
-            return;
+            return self.rest();
         }
         self.next_check = Some(now + CHECK_INTERVAL);
         if now.since(self.interests_checked) > poll_timeout {
@@ -314,6 +310,12 @@ impl Feed {
             self.catch_up_or_reply(ctx, number);
         }
         self.end_overdue(ctx);
+    }
+
+    /// Stops all polls until the next request arrives.
+    fn rest(&mut self) {
+        self.lanes.forget_events();
+        (self.next_check, self.links, self.interests) = (None, BTreeMap::new(), Interests::default());
     }
 
     /// Gives up the polls that are overdue, and the links to nodes that are not `live`.
@@ -346,7 +348,8 @@ impl Feed {
         }
     }
 
-    /// Answers the requests that have waited long enough. Only one that still lacks its first position fails.
+    /// Answers the requests that have waited long enough. A `Start` then fails, because its position is incomplete. The
+    /// others get what they have collected, which may be nothing.
     fn end_overdue(&mut self, ctx: &mut Context) {
         let (poll_timeout, probe_timeout) = (ctx.config.watch_poll_timeout, ctx.timeout(Timing::Reply) * 2);
         let timeout = |request: &Waiting| match request.goal {
@@ -384,18 +387,18 @@ impl Feed {
     fn send_polls(&mut self, ctx: &mut Context) {
         let mut nodes: Vec<NodeRef> =
             ctx.members.in_ring().map(|m| m.node).filter(|node| ctx.member(node.id).has_joined()).collect();
-        // Otherwise a request would always read from the same few nodes first.
+        // Each round starts with another node. Otherwise a request would always read from the same few nodes first.
         self.rounds = self.rounds.wrapping_add(1);
         let first = self.rounds.checked_rem(nodes.len()).unwrap_or(0);
         nodes.rotate_left(first);
-        let reads = nodes.len().clamp(1, READS_MAX);
+        let parallel_reads = nodes.len().clamp(1, READS_MAX);
         for node in nodes {
-            self.send_next_poll(ctx, node, reads);
+            self.send_next_poll(ctx, node, parallel_reads);
         }
     }
 
-    /// Sends one node its next poll, if that is due. `reads` is the number of nodes from which a request may read at once.
-    fn send_next_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) {
+    /// Sends one node its next poll, if that is due. A request may read from `parallel_reads` nodes at once.
+    fn send_next_poll(&mut self, ctx: &mut Context, node: NodeRef, parallel_reads: usize) {
         let link = self.links.entry(node.id).or_default();
         // A poll that is answered at once is never replaced (invariant 2).
         if link.sent.as_ref().is_some_and(|sent| !sent.waits) {
@@ -405,21 +408,26 @@ impl Feed {
         let has_long_poll = link.sent.is_some();
         let is_outdated = link.sent.as_ref().is_some_and(|sent| sent.is_outdated);
         // A request may send its own poll only after a shared one was answered (invariant 3).
-        if is_shared_answered && self.send_own_poll(ctx, node, reads) {
+        if is_shared_answered && self.send_own_poll(ctx, node, parallel_reads) {
             return;
         }
         if has_long_poll {
             if is_outdated {
-                self.send_shared_poll(ctx, node, false, reads);
+                // The replacement of a long poll must be answered at once (invariant 2).
+                let waits = false;
+                self.send_shared_poll(ctx, node, waits, parallel_reads);
             }
         } else if is_shared_answered && next_shared > ctx.now {
             // The node's changes add up during this pause.
             self.schedule(next_shared);
         } else {
-            self.send_shared_poll(ctx, node, is_shared_answered, reads);
+            // A long poll is sent only after a shared one was answered.
+            let waits = is_shared_answered;
+            self.send_shared_poll(ctx, node, waits, parallel_reads);
         }
     }
 
+    /// Makes sure that a round runs no later than `at`.
     fn schedule(&mut self, at: Time) {
         self.next_round = Some(self.next_round.map_or(at, |next| next.min(at)));
     }
@@ -432,13 +440,14 @@ impl Feed {
 
     /// Asks a node about the partitions that it leads (`led`), and about those without a known leader (`sought`), which any
     /// replica may report. `waits` makes it a long poll.
-    fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, reads: usize) {
+    fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, parallel_reads: usize) {
         let (led, sought) = (self.cursors_of(Some(node.id)), self.cursors_of(None));
         if led.is_empty() && sought.is_empty() {
             // There is nothing to ask of this node. That counts as a shared poll, so that the requests may read from it.
             let former = self.links.insert(node.id, Link { is_shared_answered: true, ..Link::default() });
+            // If they could do so before, `send_next_poll` has just found no request that needs this node.
             if former.is_some_and(|former| !former.is_shared_answered) {
-                self.send_own_poll(ctx, node, reads);
+                self.send_own_poll(ctx, node, parallel_reads);
             }
             return;
         }
@@ -447,12 +456,12 @@ impl Feed {
             led.iter().for_each(|(partition, _)| self.lanes[*partition].heard_at = ctx.now);
         }
         let poll = ChangePoll { id: 0, prefixes: self.interests.polled().to_vec(), led, sought, waits };
-        self.send(ctx, node, poll, Purpose::Shared { is_narrow: false }, usize::MAX);
+        self.send(ctx, node, poll, Purpose::Shared { lacks_prefixes: false }, usize::MAX);
     }
 
-    /// Sends the poll of the first request that is behind and needs one from this node. Returns whether there was one. A
-    /// request's limit on events is divided among `reads` nodes.
-    fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, reads: usize) -> bool {
+    /// Sends the poll of the first request that is behind and needs one from this node: a read, or a poll for the ends of the
+    /// logs. Returns whether there was one. A request's limit on events is divided among its `parallel_reads`.
+    fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, parallel_reads: usize) -> bool {
         let Some((number, mut poll)) = self.next_reader(ctx.now, node.id) else { return false };
         let Some(request) = self.requests.get_mut(&number) else { return false };
         if request.goal != Goal::Changes {
@@ -469,7 +478,7 @@ impl Feed {
         let cursors: BTreeMap<PartitionId, Index> = poll.led.iter().chain(&poll.sought).copied().collect();
         let mut progress = request.position.progress.clone();
         progress.retain(|partition, _| cursors.contains_key(partition));
-        let events_max = (request.events_max / reads).max(1);
+        let events_max = (request.events_max / parallel_reads).max(1);
         self.send(ctx, node, poll, Purpose::Read(Read { request: number, cursors, progress }), events_max);
         true
     }
@@ -500,15 +509,15 @@ impl Feed {
     fn own_poll(&self, request: &Waiting, node: NodeId) -> Option<ChangePoll> {
         let is_led = |partition: &&PartitionId| self.lanes[**partition].leader == Some(node);
         let cursor = |partition: &PartitionId| (*partition, request.position.indexes[partition.index()]);
-        // A request with doubts asks only about those partitions, and asks every node, because any replica may have the
-        // changes. One that already has something to reply starts no further read, because its reply waits for all reads.
         let (led, sought): (Vec<_>, Vec<_>) = if !request.doubts.is_empty() {
+            // It asks only about the doubted partitions, and asks every node, because any replica may have the changes.
             let doubted = || request.doubts.keys();
             (
                 doubted().filter(is_led).map(cursor).collect(),
                 doubted().filter(|p| !is_led(p)).map(cursor).collect(),
             )
         } else if request.has_news || request.reading.len() >= READS_MAX {
+            // Its reply waits for all its reads, so it starts no further one once it has something to reply.
             return None;
         } else {
             (request.behind.iter().filter(is_led).map(cursor).collect(), Vec::new())
@@ -517,6 +526,7 @@ impl Feed {
         is_needed.then(|| ChangePoll { id: 0, prefixes: request.prefixes.clone(), led, sought, waits: false })
     }
 
+    /// Gives a poll its id, and sends it in place of any that the node has. Only a history takes `events_max` into account.
     fn send(
         &mut self,
         ctx: &mut Context,
@@ -556,29 +566,42 @@ impl Feed {
         reply.reports.retain(|report| report.partition.index() < self.lanes.len());
         self.next_round = Some(ctx.now);
         match &sent.purpose {
-            Purpose::Read(read) => self.on_read(ctx, from, read, &sent.led, &reply.reports),
+            Purpose::Read(read) => self.on_read_reply(ctx, from, read, &sent.led, &reply.reports),
             Purpose::Start => {
                 self.update_leaders(ctx, from, &sent.led, &reply.reports);
-                self.on_start(ctx, sent.id, &reply.reports);
+                self.on_start_reply(ctx, sent.id, &reply.reports);
                 // These watchers will ask for changes at once. The shared position may be old after an idle time, so it is
                 // brought up to date now.
                 self.send_polls(ctx);
             }
-            Purpose::Shared { is_narrow } => {
-                let next_shared = self.next_shared(ctx.now, &sent, &reply);
-                self.links.insert(from, Link { sent: None, is_shared_answered: true, next_shared });
-                self.update_leaders(ctx, from, &sent.led, &reply.reports);
-                let mut touched = self.readers.clone();
-                // Invariant 1: the reports of a narrow poll may lack the events of a newer request.
-                if !is_narrow {
-                    for report in reply.reports {
-                        self.on_shared_report(ctx, report, &mut touched);
-                    }
-                }
-                for number in touched {
-                    self.catch_up_or_reply(ctx, number);
-                }
+            Purpose::Shared { lacks_prefixes } => {
+                self.on_shared_reply(ctx, from, &sent, reply, *lacks_prefixes);
             }
+        }
+    }
+
+    /// Moves the shared position by the reply to a shared poll, and answers the requests that are ready then.
+    fn on_shared_reply(
+        &mut self,
+        ctx: &mut Context,
+        from: NodeId,
+        sent: &SentPoll,
+        reply: WatchReply,
+        lacks_prefixes: bool,
+    ) {
+        let next_shared = self.next_shared(ctx.now, sent, &reply);
+        self.links.insert(from, Link { sent: None, is_shared_answered: true, next_shared });
+        self.update_leaders(ctx, from, &sent.led, &reply.reports);
+        // The requests to look at again: those that get events or fall behind, and all that may now catch up.
+        let mut touched = self.readers.clone();
+        // Invariant 1: reports that may lack the events of a newer request must not move the shared position.
+        if !lacks_prefixes {
+            for report in reply.reports {
+                self.on_shared_report(ctx, report, &mut touched);
+            }
+        }
+        for number in touched {
+            self.catch_up_or_reply(ctx, number);
         }
     }
 
@@ -599,7 +622,8 @@ impl Feed {
         }
     }
 
-    /// Records which partitions a node leads.
+    /// Records which partitions a node leads. `led` are those that the poll has attributed to it. The node confirms them unless
+    /// a report denies it, because it reports nothing about a partition without news.
     fn update_leaders(&mut self, ctx: &Context, from: NodeId, led: &[PartitionId], reports: &[WatchReport]) {
         let denied: BTreeSet<PartitionId> =
             reports.iter().filter(|r| !r.is_leader).map(|r| r.partition).collect();
@@ -622,8 +646,9 @@ impl Feed {
     }
 
     /// Gives the current positions to the requests that arrived before the poll with this id.
-    fn on_start(&mut self, ctx: &mut Context, poll: u64, reports: &[WatchReport]) {
-        for number in Vec::from_iter(self.readers.range(..poll).copied()) {
+    fn on_start_reply(&mut self, ctx: &mut Context, poll_id: u64, reports: &[WatchReport]) {
+        // The numbers of requests and the ids of polls come from the same rising sequence.
+        for number in Vec::from_iter(self.readers.range(..poll_id).copied()) {
             let Some(request) = self.requests.get_mut(&number).filter(|r| r.goal != Goal::Changes) else {
                 continue;
             };
@@ -641,8 +666,8 @@ impl Feed {
         }
     }
 
-    /// Applies the reply to a read. `on_report` says whether a report has moved the request's position, or returns its loss.
-    fn on_read(
+    /// Applies the reply to a read. A loss becomes a doubt, and ends the request only once that doubt has lasted.
+    fn on_read_reply(
         &mut self,
         ctx: &mut Context,
         from: NodeId,
@@ -652,40 +677,29 @@ impl Feed {
     ) {
         let Some(request) = self.requests.get_mut(&read.request) else { return };
         request.reading.remove(&from);
-        let (mut has_moved, mut lost) = (false, None);
+        let (mut has_moved, mut lasting_loss) = (false, None);
         for report in reports {
-            let loss = match request.on_report(read, report) {
-                Ok(true) => {
-                    has_moved = true;
-                    continue;
+            let denies_leading =
+                self.source == WatchSource::Latest && !report.is_leader && led.contains(&report.partition);
+            match apply_report(request, read, report, denies_leading) {
+                ReportEffect::Moved => has_moved = true,
+                ReportEffect::Unmoved => {}
+                ReportEffect::Lost(loss) => {
+                    let doubt = request
+                        .doubts
+                        .entry(report.partition)
+                        .or_insert(Doubt { leader: from, since: ctx.now });
+                    if ctx.now.since(doubt.since) >= doubt_timeout(ctx, loss) {
+                        lasting_loss = Some(loss);
+                    }
                 }
-                // A node whose change log ends before the position reports no loss, but denies that it leads.
-                Ok(false)
-                    if self.source == WatchSource::Latest
-                        && !report.is_leader
-                        && led.contains(&report.partition) =>
-                {
-                    PositionLoss::Ahead
-                }
-                Ok(false) if report.events.is_empty() => continue,
-                // The reply has no room for these events, so the next request will get them.
-                Ok(false) => {
-                    request.doubts.remove(&report.partition);
-                    continue;
-                }
-                Err(loss) => loss,
-            };
-            let doubt =
-                request.doubts.entry(report.partition).or_insert(Doubt { leader: from, since: ctx.now });
-            if ctx.now.since(doubt.since) >= doubt_timeout(ctx, loss) {
-                lost = Some(loss);
             }
         }
         if !has_moved {
             let pause = if request.doubts.is_empty() { READ_PAUSE } else { ctx.timeout(Timing::Reply) };
             request.paused.insert(from, ctx.now + pause);
         }
-        match lost {
+        match lasting_loss {
             Some(loss) => self.end(ctx, read.request, Reply::PositionLost(loss)),
             None => self.catch_up_or_reply(ctx, read.request),
         }
@@ -701,15 +715,9 @@ impl Feed {
             }
             return;
         }
-        // Invariant 4: the shared position jumps at a loss, at a report that starts after it, at one that ends in the middle of
-        // an entry or a listing (`progress`), and at the events that announce a listing.
-        let is_relisted = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
-        if report.loss.is_some()
-            || report.after > reached
-            || report.progress.is_some()
-            || report.events.iter().any(is_relisted)
-        {
-            // A replica that was asked for the current position, and does not lead, has said nothing.
+        if !is_plain_continuation(&report, reached) {
+            // A report that still starts at `CURSOR_NOW` is from a node that was asked for the end of the log and could not
+            // give it, such as a follower. It says nothing about the shared position.
             if report.after != CURSOR_NOW {
                 self.jump(partition, touched);
             }
@@ -720,8 +728,15 @@ impl Feed {
             return;
         }
         report.events.retain(|event| event.index > reached);
+        self.deliver(partition, &report.events, touched);
+        self.lanes.advance(ctx, partition, report.up_to, report.events);
+    }
+
+    /// Gives the events right after the shared position to the current requests that want them, and adds those to `touched`.
+    fn deliver(&mut self, partition: PartitionId, new_events: &[WatchEvent], touched: &mut BTreeSet<u64>) {
+        let reached = self.lanes[partition].reached;
         let mut wanted = BTreeMap::<u64, Vec<&WatchEvent>>::new();
-        for event in &report.events {
+        for event in new_events {
             for number in self.interests.requests_for(&event.name) {
                 wanted.entry(number).or_default().push(event);
             }
@@ -738,7 +753,6 @@ impl Feed {
             }
             touched.insert(number);
         }
-        self.lanes.advance(ctx, partition, report.up_to, report.events);
     }
 
     /// Gives up the shared position of a partition, which restarts at the end of the leader's log. The current requests fall
@@ -754,6 +768,72 @@ impl Feed {
         self.lanes[partition].restart_at(CURSOR_NOW);
         self.outdate_polls();
     }
+}
+
+/// Makes a request current wherever the kept events bridge the gap to the shared position.
+fn catch_up(request: &mut Waiting, lanes: &Lanes) {
+    let mut behind = core::mem::take(&mut request.behind);
+    behind.retain(|partition| !take_kept_events(request, lanes, *partition));
+    // A doubt is one leader's statement that it cannot continue the position. It ends when the request has caught up, or the
+    // leader has changed.
+    request.doubts.retain(|partition, doubt| {
+        behind.contains(partition) && lanes[*partition].leader == Some(doubt.leader)
+    });
+    request.behind = behind;
+}
+
+/// Gives a request all its events up to a partition's shared position, if they are kept and fit into its reply. Returns whether
+/// it has done so.
+fn take_kept_events(request: &mut Waiting, lanes: &Lanes, partition: PartitionId) -> bool {
+    // The kept events cannot finish a listing.
+    if request.position.progress.contains_key(&partition) {
+        return false;
+    }
+    let index = request.position.indexes[partition.index()];
+    let Some(recent) = lanes[partition].events_after(index) else { return false };
+    let events: Vec<&WatchEvent> =
+        recent.filter(|event| has_prefix(&event.name, &request.prefixes)).collect();
+    let has_room = request.has_room(&events);
+    if has_room {
+        request.take(partition, &events);
+    }
+    has_room
+}
+
+/// Applies one report of a read to its request. `denies_leading` is set if the report is on a change log, and its sender was
+/// asked as the leader but says that it is not.
+fn apply_report(
+    request: &mut Waiting,
+    read: &Read,
+    report: &WatchReport,
+    denies_leading: bool,
+) -> ReportEffect {
+    let has_moved = match request.on_report(read, report) {
+        Ok(has_moved) => has_moved,
+        Err(loss) => return ReportEffect::Lost(loss),
+    };
+    if has_moved {
+        return ReportEffect::Moved;
+    }
+    // A node whose change log ends before the position reports no loss, but denies that it leads.
+    if denies_leading {
+        return ReportEffect::Lost(PositionLoss::Ahead);
+    }
+    if !report.events.is_empty() {
+        // The node can continue from the position, but the reply has no room for these events. The next request will get them.
+        request.doubts.remove(&report.partition);
+    }
+    ReportEffect::Unmoved
+}
+
+/// Whether a report continues from the shared position `reached` with whole entries only (invariant 4).
+fn is_plain_continuation(report: &WatchReport, reached: Index) -> bool {
+    let announces_listing = |event: &WatchEvent| matches!(event.kind, EventKind::Gap | EventKind::Restored);
+    // A report has a `progress` if it ends in the middle of an entry or a listing.
+    report.loss.is_none()
+        && report.after <= reached
+        && report.progress.is_none()
+        && !report.events.iter().any(announces_listing)
 }
 
 /// For how long a leader has to report a loss before the watch ends.

@@ -43,7 +43,7 @@ use store::{Intent, Key};
 
 /// The least time between two looks at the change logs of a busy node. A poll of a history is not delayed like that: its events
 /// carry the values, whereas a change log's keys still have to be read.
-const CHECK_INTERVAL: Duration = Duration::from_millis(2);
+const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 /// A reply ends at about this size. A change in a change log counts as its key and `CHANGE_BYTES`.
 const REPLY_BYTES_MAX: usize = 128 << 10;
 const CHANGE_BYTES: usize = 32;
@@ -54,7 +54,8 @@ pub(super) const CONFIRMED_CHECKS: u32 = 3;
 #[derive(Debug)]
 struct Cursor {
     partition: PartitionId,
-    /// Whether the gateway thinks that this node leads.
+    /// Whether the gateway thinks that this node leads. Otherwise the cursor is *sought*: the gateway asks every replica, because
+    /// it knows no leader that can serve the cursor.
     is_led: bool,
     /// The entry after which the gateway wants the changes.
     asked: Index,
@@ -62,7 +63,7 @@ struct Cursor {
     reached: Index,
     /// Unfinished work in a history, such as a listing.
     progress: Option<Box<Progress>>,
-    /// How far the poll is behind the history: see `Cursor::lag_ms`.
+    /// How far the poll is behind the history: see `Cursor::measure_lag_ms`.
     lag_ms: u64,
     /// Whether the last look at the replica has produced a report.
     has_news: bool,
@@ -75,7 +76,7 @@ struct ParkedPoll {
     source: WatchSource,
     prefixes: Vec<Key>,
     events_max: usize,
-    /// By partition.
+    /// Sorted by partition.
     cursors: Vec<Cursor>,
     deadline: Time,
 }
@@ -84,12 +85,14 @@ struct ParkedPoll {
 #[derive(Debug, Default)]
 pub(crate) struct Publisher {
     polls: BTreeMap<(NodeId, WatchSource), ParkedPoll>,
-    next_check: Time,
+    /// The earliest time at which the parked polls look at the replicas again.
+    next_look: Time,
     /// How often a poll has looked at a replica.
     pub(crate) looks: u64,
 }
 
 impl Publisher {
+    /// Handles a poll of the change logs.
     pub(crate) fn on_poll(
         &mut self,
         ctx: &mut Context,
@@ -103,6 +106,7 @@ impl Publisher {
         self.begin(ctx, replicas, poll);
     }
 
+    /// Handles a poll of a rule's history.
     pub(crate) fn on_history_poll(
         &mut self,
         ctx: &mut Context,
@@ -116,6 +120,7 @@ impl Publisher {
         self.begin(ctx, replicas, ParkedPoll { events_max, ..poll });
     }
 
+    /// Answers a poll at once, or parks it. Either way, it replaces the gateway's parked poll of the same source.
     fn begin(&mut self, ctx: &mut Context, replicas: &mut Replicas, mut poll: ParkedPoll) {
         let key = (poll.gateway.id, poll.source.clone());
         // A duplicate or delayed poll must not replace a newer one.
@@ -129,17 +134,18 @@ impl Publisher {
     }
 
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        // `stepped` has the replicas that may have applied an entry, or gained or lost their leadership, since the last check.
+        // `stepped` has the replicas that may have applied an entry, or gained or lost their leadership, since the last look.
         let deadline = self.polls.values().map(|poll| poll.deadline).min()?;
-        Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(self.next_check.max(ctx.now)) })
+        Some(if replicas.stepped.is_empty() { deadline } else { deadline.min(self.next_look.max(ctx.now)) })
     }
 
+    /// Lets the parked polls follow the logs, and answers those that have news or are due.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         if self.next_timeout(ctx, replicas).is_none_or(|at| at > ctx.now) {
             return;
         }
         let has_history = self.polls.values().any(|poll| poll.source != WatchSource::Latest);
-        self.next_check = if has_history { ctx.now } else { ctx.now + CHECK_INTERVAL };
+        self.next_look = if has_history { ctx.now } else { ctx.now + LOOK_INTERVAL };
         let stepped: Vec<PartitionId> = core::mem::take(&mut replicas.stepped).iter().collect();
         self.polls.retain(|_, poll| {
             // Invariant 4. At its deadline, a poll looks at all its replicas once more.
@@ -157,9 +163,9 @@ impl ParkedPoll {
         poll: ChangePoll,
         mut progress: BTreeMap<PartitionId, Progress>,
     ) -> ParkedPoll {
-        let led = poll.led.into_iter().map(|cursor| (cursor, true));
-        let all = led.chain(poll.sought.into_iter().map(|cursor| (cursor, false)));
-        let cursor = |((partition, asked), is_led): ((PartitionId, Index), bool)| Cursor {
+        let led = poll.led.into_iter().map(|(partition, asked)| (partition, asked, true));
+        let all = led.chain(poll.sought.into_iter().map(|(partition, asked)| (partition, asked, false)));
+        let cursor = |(partition, asked, is_led): (PartitionId, Index, bool)| Cursor {
             partition,
             is_led,
             asked,
@@ -183,8 +189,8 @@ impl ParkedPoll {
         }
     }
 
-    /// The indexes in `cursors` of `only` some partitions, or of all, in the order in which to read them.
-    fn places(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
+    /// The *places* (indexes in `cursors`) to read, in order: those of the partitions in `only`, or all if it is `None`.
+    fn reading_order(&self, only: Option<&[PartitionId]>) -> Vec<usize> {
         let place = |id| self.cursors.binary_search_by_key(id, |c| c.partition).ok();
         let mut places: Vec<usize> = match only {
             Some(ids) => ids.iter().filter_map(place).collect(),
@@ -193,12 +199,13 @@ impl ParkedPoll {
         // Each poll starts at another partition. Otherwise the first partitions could fill every reply.
         let first = usize::try_from(self.id).unwrap_or(0).checked_rem(places.len()).unwrap_or(0);
         places.rotate_left(first);
-        // Work that was begun makes a position larger, so it is finished first.
+        // Cursors with unfinished work go first (`false` sorts before `true`), because that work makes a position larger.
         places.sort_by_key(|place| self.cursors[*place].progress.is_none());
         places
     }
 
-    /// Follows the logs of all partitions or `only` some, and replies if there is news or the poll is due. Returns whether it has replied.
+    /// Follows the logs of the partitions in `only`, or of all if it is `None`. Replies if there is news or the poll is due, and
+    /// returns whether it has replied.
     fn try_reply(
         &mut self,
         ctx: &mut Context,
@@ -208,16 +215,18 @@ impl ParkedPoll {
     ) -> bool {
         let payload_bytes = ctx.config.payload_bytes_max();
         let bytes = REPLY_BYTES_MAX.min(payload_bytes / 4);
+        // A large entry may overdraw `bytes` by the rest of the message, so that its events stay together.
         let mut budget = Budget { bytes, events: self.events_max, entry_bytes: payload_bytes - bytes };
-        let check_interval = ctx.timeout(Timing::Freshness);
+        let freshness_interval = ctx.timeout(Timing::Freshness);
         let mut reports = Vec::new();
-        for place in self.places(only) {
+        for place in self.reading_order(only) {
             *looks += 1;
-            reports.extend(self.follow_log(ctx, replicas, place, check_interval, &mut budget));
+            reports.extend(self.follow_log(ctx, replicas, place, freshness_interval, &mut budget));
         }
         let is_due = !reports.is_empty() || budget.is_spent() || self.deadline <= ctx.now;
         if is_due {
-            self.reply(ctx, reports, !budget.is_spent());
+            let is_complete = !budget.is_spent();
+            self.reply(ctx, reports, is_complete);
         }
         is_due
     }
@@ -228,38 +237,28 @@ impl ParkedPoll {
         ctx: &Context,
         replicas: &mut Replicas,
         place: usize,
-        check_interval: Duration,
+        freshness_interval: Duration,
         budget: &mut Budget,
     ) -> Option<WatchReport> {
         let cursor = &mut self.cursors[place];
         let replica =
             replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
-        let (mut report, former_progress) = (cursor.report(), cursor.progress.clone());
+        let (mut report, former_progress) = (cursor.empty_report(), cursor.progress.clone());
         match (replica, &self.source) {
             (None, _) => report.is_leader = false,
             (Some(p), WatchSource::Latest) => cursor.read_change_log(p, &self.prefixes, budget, &mut report),
             (Some(p), WatchSource::History(scope, rule)) => {
-                let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, check_interval };
-                // Invariant 5: a leader that no quorum has confirmed lately counts as a follower.
-                report.is_leader = p.log.is_serving()
-                    && p.age(ctx, None).is_none_or(|age| age <= check_interval * CONFIRMED_CHECKS);
+                let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, freshness_interval };
+                report.is_leader = is_confirmed_leader(ctx, p, freshness_interval);
                 let loss = cursor.read_history(p, &wanted, budget, &mut report).err();
                 if report.is_leader {
                     report.loss = loss;
-                    cursor.lag_ms = cursor.lag_ms(ctx, p, &wanted);
+                    cursor.lag_ms = cursor.measure_lag_ms(ctx, p, &wanted);
                 }
             }
         }
-        let is_leader_mistaken = report.is_leader != cursor.is_led;
-        let starts_elsewhere = report.after != cursor.asked;
-        // The gateway knows no leader that can serve this cursor, so any advance is news to it, even without an event.
-        let has_sought_advance = !cursor.is_led && cursor.reached > cursor.asked;
-        cursor.has_news = !report.events.is_empty()
-            || report.loss.is_some()
-            || cursor.progress != former_progress
-            || is_leader_mistaken
-            || starts_elsewhere
-            || has_sought_advance;
+        let has_new_progress = cursor.progress != former_progress;
+        cursor.has_news = has_new_progress || cursor.is_news(&report);
         if !cursor.has_news {
             return None;
         }
@@ -268,11 +267,11 @@ impl ParkedPoll {
     }
 
     /// Sends the reports that have news. Cursors that have only passed other keys' changes do not end the wait, but they are
-    /// reported with any reply (invariant 2).
+    /// reported with any reply (invariant 2). `is_complete` is false if the reply's budget has cut the reading short.
     fn reply(&self, ctx: &mut Context, mut reports: Vec<WatchReport>, is_complete: bool) {
         for cursor in &self.cursors {
             if !cursor.has_news && (cursor.reached != cursor.asked || cursor.lag_ms > 0) {
-                reports.push(WatchReport { progress: cursor.progress.clone(), ..cursor.report() });
+                reports.push(WatchReport { progress: cursor.progress.clone(), ..cursor.empty_report() });
             }
         }
         let reply = WatchReply { id: self.id, reports, is_complete };
@@ -286,16 +285,17 @@ impl ParkedPoll {
 
 /// What a poll wants of a history.
 struct Wanted<'a> {
+    /// Whether the rule is for plain keys or for collections.
     scope: Scope,
     rule: &'a Key,
     prefixes: &'a [Key],
     /// The interval of the freshness checks.
-    check_interval: Duration,
+    freshness_interval: Duration,
 }
 
 impl Cursor {
     /// The report of a cursor that has only passed the changes of other keys.
-    fn report(&self) -> WatchReport {
+    fn empty_report(&self) -> WatchReport {
         WatchReport {
             partition: self.partition,
             is_leader: self.is_led,
@@ -308,6 +308,19 @@ impl Cursor {
         }
     }
 
+    /// Whether the gateway has to get this report now, after the cursor has followed its log.
+    fn is_news(&self, report: &WatchReport) -> bool {
+        let is_leader_mistaken = report.is_leader != self.is_led;
+        let starts_elsewhere = report.after != self.asked;
+        // The gateway knows no leader that can serve a sought cursor, so any advance is news to it, even without an event.
+        let has_sought_advance = !self.is_led && self.reached > self.asked;
+        !report.events.is_empty()
+            || report.loss.is_some()
+            || is_leader_mistaken
+            || starts_elsewhere
+            || has_sought_advance
+    }
+
     /// Advances through the change log as far as the budget allows, and reports each changed key with one of the prefixes once.
     fn read_change_log(
         &mut self,
@@ -317,7 +330,8 @@ impl Cursor {
         report: &mut WatchReport,
     ) {
         let (log, chosen) = (&p.records.change_log, p.log.chosen());
-        // A leader that is behind the watchers was deposed, or has yet to learn what a follower knows.
+        // `chosen` is the last decided entry. If the cursor is beyond it, this node does not answer as the leader: it was
+        // deposed, or has yet to learn what a follower knows.
         report.is_leader = p.log.is_serving() && (self.asked == CURSOR_NOW || self.reached <= chosen);
         if report.is_leader && self.asked == CURSOR_NOW {
             (report.after, self.reached) = (chosen, chosen);
@@ -332,8 +346,9 @@ impl Cursor {
         }
         let (mut end, mut changes) = (chosen, BTreeMap::new());
         for (index, key) in log.after(self.reached) {
-            // The changes of one entry stay together.
-            if budget.is_spent() && *index > self.reached {
+            // The report ends only between two entries, so that the changes of one entry stay together.
+            let starts_entry = *index > self.reached;
+            if budget.is_spent() && starts_entry {
                 end = self.reached;
                 break;
             }
@@ -360,14 +375,9 @@ impl Cursor {
         if !report.is_leader && (is_start || self.progress.is_some()) {
             return Ok(());
         }
-        if !is_start && recovery_id(self.reached) != recovery_id(head) {
-            // A forced recovery restarts a log that has lost its quorum, and the upper bits of an index identify the last one.
-            // The entries up to the position may be among those that it has lost (`Salvaged`).
-            let is_later = recovery_epoch(self.reached) > recovery_epoch(head);
-            return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
-        } else if !is_start && self.reached > head {
-            // This comes first, because a deposed leader may also lack the rule.
-            return Err(PositionLoss::Ahead);
+        // This precedes the search for the rule, because a deposed leader may also lack the rule.
+        if !is_start {
+            check_is_in_log(self.reached, head)?;
         }
         let queue = p.records.history().queue(wanted.scope, wanted.rule).ok_or(PositionLoss::NoRule)?;
         if self.reached == CURSOR_NOW {
@@ -393,7 +403,7 @@ impl Cursor {
     }
 
     /// A lower bound for the age of the next change in the history, or of a transaction that has yet to apply its writes.
-    fn lag_ms(&self, ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> u64 {
+    fn measure_lag_ms(&self, ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> u64 {
         let mut lag = Duration::ZERO;
         if self.reached < p.log.chosen()
             && let Some(queue) = p.records.history().queue(wanted.scope, wanted.rule)
@@ -402,18 +412,43 @@ impl Cursor {
         {
             lag = p.event_age(ctx, next.index);
         }
-        // A transaction's writes wait in its locks. Their age comes from the freshness checks, which can date only the oldest
-        // locks.
-        let oldest = p.records.locks().map(|(_, lock)| lock.version).min();
-        let is_pending = wanted.scope == Scope::Keys
-            && p.records.locks().any(|(key, lock)| {
-                Some(lock.version) == oldest
-                    && lock.intent != Intent::Keep
-                    && has_prefix(key, wanted.prefixes)
-            });
-        if is_pending && let Some(age) = p.age(ctx, oldest) {
-            lag = lag.max(age.saturating_sub(wanted.check_interval * 2));
-        }
+        lag = lag.max(pending_write_age(ctx, p, wanted));
         u64::try_from(lag.as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+/// Whether this replica leads, and a quorum has confirmed that lately (invariant 5). Any other counts as a follower.
+fn is_confirmed_leader(ctx: &Context, p: &mut Partition, freshness_interval: Duration) -> bool {
+    // The `age` is the time since the last successful freshness check. A leader that has had none yet passes.
+    p.log.is_serving() && p.age(ctx, None).is_none_or(|age| age <= freshness_interval * CONFIRMED_CHECKS)
+}
+
+/// Checks that the cursor `index` belongs to the log whose last decided entry is `head`.
+fn check_is_in_log(index: Index, head: Index) -> Result<(), PositionLoss> {
+    // A forced recovery restarts a log that has lost its quorum, and the upper bits of an index identify the last one.
+    if recovery_id(index) != recovery_id(head) {
+        // Unless this replica has missed a recovery, the entries up to the cursor may have been lost in one (`Salvaged`).
+        let is_later = recovery_epoch(index) > recovery_epoch(head);
+        return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
+    }
+    if index > head {
+        return Err(PositionLoss::Ahead);
+    }
+    Ok(())
+}
+
+/// For how long a transaction's write to a wanted key has waited in its lock, or zero if none is known to wait.
+fn pending_write_age(ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> Duration {
+    // The age comes from the freshness checks, which can date only the oldest locks.
+    let oldest = p.records.locks().map(|(_, lock)| lock.version).min();
+    let is_pending = wanted.scope == Scope::Keys
+        && p.records.locks().any(|(key, lock)| {
+            Some(lock.version) == oldest && lock.intent != Intent::Keep && has_prefix(key, wanted.prefixes)
+        });
+    if is_pending && let Some(age) = p.age(ctx, oldest) {
+        // `age` counts from the last check before the lock was taken, so it is too high. Two intervals allow for that.
+        age.saturating_sub(wanted.freshness_interval * 2)
+    } else {
+        Duration::ZERO
     }
 }

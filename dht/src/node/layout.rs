@@ -13,8 +13,8 @@
 //!
 //! Invariants:
 //! 1. A node follows a new layout only after it is decided.
-//! 2. A request for the present settings replaces the record too, and a request whose replacement fails is not repeated. So a
-//!    write whose outcome was unknown cannot take effect after a later request has succeeded.
+//! 2. A write whose outcome was unknown cannot take effect after a later request has succeeded. The later request replaces the
+//!    record even if it asks for the present settings, so the earlier compare-and-swap fails, and that is never retried.
 
 use super::configurations::Configuration;
 use super::{DhtNode, zones};
@@ -25,7 +25,7 @@ use messages::api::layout::{Forecast, LayoutChange, LayoutRefusal, LayoutReport}
 use messages::api::{Failure, Phase, Reply, RequestId};
 use ring::layout::Layout;
 use ring::members::{Disk, MemberInfo};
-use ring::{Load, NodeId, Placement, to_u64};
+use ring::{Load, NodeId, NodeRef, Placement, to_u64};
 use std::collections::BTreeMap;
 use store::collection::{EditResult, TxnResult};
 
@@ -44,7 +44,7 @@ struct Moves {
     lost: u64,
 }
 
-/// What separates the present members of the partitions from a placement.
+/// How the present members of the partitions differ from those that a placement gives them.
 #[derive(Debug, Default)]
 struct Differences {
     /// The number of partitions that do not have their target members.
@@ -58,8 +58,8 @@ fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration
     for c in configurations {
         // An override is a list of members that the load balancer has chosen in place of the computed ones.
         let targets = placement.overridden(c.partition, ctx.placement.overrides().members(c.partition));
-        // If this node does not know the members, it presumes the intended ones. That does not show that the partition has
-        // moved.
+        // If this node does not know the members, `c` has the intended ones as a guess. Such a partition may not have moved yet,
+        // so it counts as pending.
         let mut is_pending = c.is_presumed;
         for id in c.members.iter() {
             let moves = differences.moves.entry(*id).or_default();
@@ -83,10 +83,11 @@ fn compare(ctx: &Context, placement: &Placement, configurations: &[Configuration
 /// The report on what a change to `wanted` would copy, and to which nodes. Sizes are estimated from the mean replica.
 fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> LayoutReport {
     let before = ctx.layout();
-    let computed = ctx.placement.computed();
-    let changed = if wanted == before { None } else { Some(computed.with_layout(wanted)) };
+    // Both placements are as computed from their layouts, without overrides.
+    let present_placement = ctx.placement.computed();
+    let new_placement = if wanted == before { None } else { Some(present_placement.with_layout(wanted)) };
     let Differences { partitions_pending, moves } =
-        compare(ctx, changed.as_ref().unwrap_or(computed), configurations);
+        compare(ctx, new_placement.as_ref().unwrap_or(present_placement), configurations);
     let moves_of = |m: &MemberInfo| moves.get(&m.node.id).copied().unwrap_or_default();
 
     let total_bytes = ctx.live_holders().map(|m| m.load.data_bytes).fold(0, u64::saturating_add);
@@ -104,14 +105,20 @@ fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> Layo
         wanted,
         is_changed: false,
         refusal: None,
-        tolerated_zones_before: if changed.is_some() { zones::tolerated_by(ctx, computed) } else { None },
-        tolerated_zones: changed.as_ref().and_then(|placement| zones::tolerated_by(ctx, placement)),
+        // How many zones (failure domains) may fail, before and after a change.
+        tolerated_zones_before: if new_placement.is_some() {
+            zones::tolerated_by(ctx, present_placement)
+        } else {
+            None
+        },
+        tolerated_zones: new_placement.as_ref().and_then(|placement| zones::tolerated_by(ctx, placement)),
         holders: ctx.hash_ring().len(),
         partitions: configurations.len(),
         partitions_pending,
         replicas_to_copy,
         bytes_to_copy: to_u64(replicas_to_copy).saturating_mul(replica_bytes),
         receivers: ctx.live_holders().filter(|m| moves_of(m).gained > 0).map(forecast).collect(),
+        // The holders that do not follow the present layout yet.
         outdated: ctx
             .live_holders()
             .filter(|m| !ctx.layout_of(m).has_settings_of(before))
@@ -120,38 +127,52 @@ fn plan(ctx: &Context, wanted: Layout, configurations: &[Configuration]) -> Layo
     }
 }
 
-/// Why the members cannot take what a change requires. Fewer copies under the same rule always fit.
+/// Why the members cannot take the replicas that a change requires, or `None` if they can.
 fn lack_of_room(ctx: &Context, report: &LayoutReport) -> Option<LayoutRefusal> {
-    let (before, wanted) = (report.before.copies, report.wanted.copies);
-    let durable = ctx.hash_ring().iter().filter(|(_, n)| n.id.is_durable()).count();
-    if wanted < before && report.wanted.rule == report.before.rule {
+    let (copies_before, copies_wanted) = (report.before.copies, report.wanted.copies);
+    let durable_holders = ctx.hash_ring().iter().filter(|(_, n)| n.id.is_durable()).count();
+    // Fewer copies under the same rule always fit.
+    if copies_wanted < copies_before && report.wanted.rule == report.before.rule {
         return None;
-    } else if wanted > before && (1..wanted.count()).contains(&durable) {
-        // The cluster has nodes with a disk, but too few for all copies, so some copies would be only in memory.
-        return Some(LayoutRefusal::TooFewDurable(durable));
-    } else if let Some(f) = report.receivers.iter().find(|f| ctx.member(f.node.id).disk != Disk::Ok) {
-        return Some(LayoutRefusal::Impaired(f.node));
     }
-    // A member that has reported no load yet cannot be judged, and is left out.
+    // Some holders have a disk, but too few for all copies, so some copies would be only in memory.
+    let has_too_few_durable = (1..copies_wanted.count()).contains(&durable_holders);
+    if copies_wanted > copies_before && has_too_few_durable {
+        return Some(LayoutRefusal::TooFewDurable(durable_holders));
+    }
+    if let Some(receiver) = report.receivers.iter().find(|f| ctx.member(f.node.id).disk != Disk::Ok) {
+        return Some(LayoutRefusal::Impaired(receiver.node));
+    }
+    if let Some((per_mille, fullest)) = fullest_receiver(ctx, &report.receivers)
+        && per_mille > LayoutReport::USED_PER_MILLE_MAX
+    {
+        return Some(LayoutRefusal::TooFull(fullest, per_mille));
+    }
+    None
+}
+
+/// The highest share of its memory for data that a receiver would use after the moves, in thousandths, with that receiver.
+fn fullest_receiver(ctx: &Context, receivers: &[Forecast]) -> Option<(u64, NodeRef)> {
     let used_per_mille = |forecast: &Forecast| {
         let load = ctx.member_info(forecast.node.id)?.load;
+        // A member that has reported no load yet cannot be judged, and is left out.
         if load == Load::default() {
             return None;
         }
         let load_after = Load { data_bytes: forecast.data_bytes, ..load };
         Some((load_after.per_mille_with(0), forecast.node))
     };
-    // Without any receiver to judge, there is no reason to refuse.
-    let (per_mille, fullest) = report.receivers.iter().filter_map(used_per_mille).max()?;
-    if per_mille > LayoutReport::USED_PER_MILLE_MAX {
-        return Some(LayoutRefusal::TooFull(fullest, per_mille));
-    }
-    None
+    receivers.iter().filter_map(used_per_mille).max()
 }
 
 /// The layout that results from a change.
 fn after_change(layout: Layout, change: LayoutChange) -> Layout {
     layout.with(change.copies.unwrap_or(layout.copies), change.rule.unwrap_or(layout.rule))
+}
+
+/// Whether a request names no setting, and so only asks for the progress of the moves.
+fn asks_only_for_progress(change: LayoutChange) -> bool {
+    change == LayoutChange::default()
 }
 
 impl DhtNode {
@@ -176,6 +197,7 @@ impl DhtNode {
         self.ctx.reply(id, reply);
     }
 
+    /// The report on a change, relative to the layout that this node follows now.
     fn plan_layout(&self, change: LayoutChange) -> Box<LayoutReport> {
         Box::new(plan(&self.ctx, after_change(self.ctx.layout(), change), &self.configurations()))
     }
@@ -188,7 +210,7 @@ impl DhtNode {
 
     /// The reply to a request that could not read the record.
     fn reply_without_record(&self, change: LayoutChange, failure: Failure) -> Reply {
-        if change == LayoutChange::default() {
+        if asks_only_for_progress(change) {
             // A request for the progress has to work during an outage too, so it gets this node's own view.
             Reply::Layout(self.plan_layout(change))
         } else if matches!(failure, Failure::Unavailable { .. }) {
@@ -198,6 +220,7 @@ impl DhtNode {
         }
     }
 
+    /// Sends an operation to the record's partition, as for a client. Its outcome arrives in `on_layout_record`.
     fn begin_layout_step(&mut self, id: RequestId, step: LayoutStep, operation: GatewayOp) {
         self.layout_requests.insert(id, step);
         let partition = layout_record::partition(&self.ctx);
@@ -247,7 +270,7 @@ impl DhtNode {
         if report.wanted != report.before {
             report.refusal = lack_of_room(&self.ctx, &report);
         }
-        if is_dry_run || report.refusal.is_some() || change == LayoutChange::default() {
+        if is_dry_run || report.refusal.is_some() || asks_only_for_progress(change) {
             return self.ctx.reply(id, Reply::Layout(report));
         }
         // This gives the new layout its version.
@@ -263,8 +286,9 @@ impl DhtNode {
         if let Some(layout) = decided {
             self.ctx.follow_layout(layout);
         }
-        // Two requests for the same settings both succeed.
-        if !decided.is_some_and(|layout| layout.has_settings_of(report.wanted)) {
+        // A request that has lost the race still succeeds if the winner has set the same settings.
+        let has_wanted_settings = decided.is_some_and(|layout| layout.has_settings_of(report.wanted));
+        if !has_wanted_settings {
             report.refusal = Some(LayoutRefusal::Overtaken);
         }
         report.is_changed = result.succeeded && !report.wanted.has_settings_of(report.before);

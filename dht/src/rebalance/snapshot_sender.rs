@@ -10,7 +10,8 @@
 //!
 //! Partitions with the fewest copies start first. A *first copy* is a snapshot of a partition that has no copy on a node that
 //! stays in the cluster. All lanes may share one network link, so no other learner's transfer starts while a first copy waits
-//! or runs.
+//! or runs. A *last copy* is the urgent kind of first copy: the present members have no disks and are leaving or down, so the
+//! data would be lost without it. If a leaving member has the data on its disk, the snapshot is only a first copy.
 //!
 //! A key that is written after it was sent has to be sent again, so writes can *outrun* a transfer by adding data as fast as it
 //! is sent. The transfer may then *build ahead*: it builds all remaining chunks in memory, before the link has room for them.
@@ -20,7 +21,7 @@
 //! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
 //! 2. The time in which a chunk waits in the send queue, or behind others that are being acknowledged, causes no timeout.
 //! 3. A transfer that writes outrun builds its chunks ahead, if the log can carry those writes. Otherwise it ends and backs
-//!    off. If the data would be lost without it (the *last copy*), it continues, and the writes are throttled instead.
+//!    off. A last copy continues, and the writes are throttled instead.
 //! 4. Chunks that are built ahead count as memory in use, and never make a node full.
 //!
 //! Source: `docs/design/network.md`, "Flow control".
@@ -57,11 +58,12 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
 /// A transfer survives a silence of this many times `snapshot_timeout`. That can be long, because a side that gives up says so.
 const OUTAGE_TIMEOUTS: u32 = 15;
-/// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for new data. If new
-/// data shrinks the headroom so that they take twice as much as that, they are dropped.
+/// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for new data.
 const AHEAD_PER_HEADROOM: usize = 2;
+/// The chunks are dropped when new data has shrunk the headroom so far that they take more than this many times their limit.
+const AHEAD_EXCESS_FACTOR: usize = 2;
 
-/// How long the other side of a transfer may be silent. The last of the timeouts includes an allowance for round trips.
+/// How long the other side of a transfer may be silent: `OUTAGE_TIMEOUTS` timeouts, of which one is extended for round trips.
 pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
     ctx.config.snapshot_timeout * (OUTAGE_TIMEOUTS - 1) + ctx.timeout(Timing::SnapshotChunk(id))
 }
@@ -69,6 +71,26 @@ pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
 /// Whether a transfer continues although its peer is suspected: it has run for so long that a restart would cost too much.
 pub(super) fn outlasts_suspicion(ctx: &Context, id: NodeId, began: Time) -> bool {
     !ctx.member(id).is_gone() && ctx.now.since(began) > ctx.config.snapshot_timeout
+}
+
+/// The window of the lane to a node. For example, a configured 4 MiB become 12 MiB at a round trip of 120 ms.
+fn window_bytes(ctx: &Context, to: NodeId) -> usize {
+    let factor =
+        usize::try_from(1 + ctx.round_trip(to).as_millis() / WINDOW_ROUND_TRIP_MS).unwrap_or(usize::MAX);
+    ctx.config.snapshot_in_flight_bytes_max * factor.min(WINDOW_FACTOR_MAX)
+}
+
+/// How many more bytes may be built ahead, if `ahead_bytes` are built and their limit is `ahead_bytes_max` at present.
+///
+/// The chunks use up the headroom, so their limit falls as they grow. For example, with a headroom of 90 MB and no chunks, the
+/// limit is 180 MB, but only 60 MB may be built: that leaves a headroom of 30 MB, and so a limit of 60 MB.
+fn room_ahead_bytes(ctx: &Context, replicas: &Replicas, ahead_bytes: usize, ahead_bytes_max: usize) -> usize {
+    // The chunks also have to fit into the unused part of the budget for old revisions and retained logs. The memory beyond
+    // that budget is for the writes that arrive while those are being freed.
+    let unused_budget_bytes =
+        replicas.reclaimable_bytes_max(ctx).saturating_sub(replicas.reclaimable_bytes());
+    let bytes_to_limit = ahead_bytes_max.saturating_sub(ahead_bytes) / (1 + AHEAD_PER_HEADROOM);
+    unused_budget_bytes.min(bytes_to_limit)
 }
 
 /// A snapshot that waits for its turn. It is dropped unless it is asked for again.
@@ -142,9 +164,7 @@ impl Destination {
     /// Sends one chunk of each transfer in turn, and starts further transfers, until the link or the window is full.
     fn send_chunks(&mut self, ctx: &mut Context, replicas: &mut Replicas, has_first_copies: bool) {
         let to = self.lane.to.id;
-        let factor =
-            usize::try_from(1 + ctx.round_trip(to).as_millis() / WINDOW_ROUND_TRIP_MS).unwrap_or(usize::MAX);
-        let window_bytes = ctx.config.snapshot_in_flight_bytes_max * factor.min(WINDOW_FACTOR_MAX);
+        let window_bytes = window_bytes(ctx, to);
         while ctx.links.has_room(to, Class::Snapshot) {
             // A lost chunk still takes its part of the window, so it can be sent again when no new one may be built.
             let may_build = self.lane.window_used_bytes < window_bytes;
@@ -193,7 +213,7 @@ impl Destination {
             let to = self.lane.to;
             // While the request has waited, this node may have lost the leadership, or the learner may have become a member.
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
-                && (purpose == Purpose::CatchUp || p.log.is_leader() && !p.log.members().contains(to.id))
+                && (purpose == Purpose::CatchUp || (p.log.is_leader() && !p.log.members().contains(to.id)))
             {
                 self.next_in_turn = PartitionId(id.0 + 1);
                 self.running.insert(id, OutgoingTransfer::begin(ctx, p, purpose));
@@ -219,6 +239,7 @@ impl Destination {
         ctx.member(self.lane.to.id).is_responsive() && purposes.any(|purpose| purpose == Purpose::FIRST_COPY)
     }
 
+    /// Forgets a running transfer, and frees what it holds.
     fn remove(&mut self, replicas: &mut Replicas, id: PartitionId) {
         self.turns.retain(|other| *other != id);
         if let Some(transfer) = self.running.remove(&id) {
@@ -265,14 +286,7 @@ impl Destination {
         let built_bytes = self.lane.ahead_bytes + self.lane.unacked_bytes;
         let remaining_bytes = ring::to_u64(pending.iter().map(unbuilt_bytes).sum::<usize>() + built_bytes);
         let sent_bytes = ring::to_u64(self.lane.acked_bytes);
-        // The first acks say more about the round trip than about the rate.
-        let remaining = if is_outrun || sent_bytes < ESTIMATED_FROM_BYTES {
-            None
-        } else {
-            let elapsed_ms = now.since(self.began).as_millis();
-            let remaining_ms = elapsed_ms * u128::from(remaining_bytes) / u128::from(sent_bytes);
-            u64::try_from(remaining_ms).ok().map(Duration::from_millis)
-        };
+        let remaining = if is_outrun { None } else { self.remaining_time(now, sent_bytes, remaining_bytes) };
         let partitions = u32::try_from(pending.len()).ok()?;
         Some(TransferStatus {
             to: self.lane.to,
@@ -282,6 +296,17 @@ impl Destination {
             remaining,
             is_outrun,
         })
+    }
+
+    /// How long the remaining bytes take at the mean rate so far, if that is known.
+    fn remaining_time(&self, now: Time, sent_bytes: u64, remaining_bytes: u64) -> Option<Duration> {
+        // The first acks say more about the round trip than about the rate.
+        if sent_bytes < ESTIMATED_FROM_BYTES {
+            return None;
+        }
+        let elapsed_ms = now.since(self.began).as_millis();
+        let remaining_ms = elapsed_ms * u128::from(remaining_bytes) / u128::from(sent_bytes);
+        u64::try_from(remaining_ms).ok().map(Duration::from_millis)
     }
 
     /// Checks each running transfer, and drops the requests and backoffs that have expired.
@@ -295,11 +320,17 @@ impl Destination {
         for (id, fault) in faults {
             self.fail(ctx, replicas, id, fault);
         }
-        // A request expires unless it is repeated. The rebalancer repeats a learner's every `rebalance_interval`, and a lagging
-        // member repeats its own whenever its leader probes it.
+        self.forget_expired(ctx);
+    }
+
+    /// Drops the requests that were not repeated in time, and the backoffs of transfers that are no longer asked for.
+    fn forget_expired(&mut self, ctx: &Context) {
         let (now, request_valid_for) = (ctx.now, 2 * ctx.config.snapshot_timeout);
-        let valid_for = |w: &WantedSnapshot| {
-            if w.purpose == Purpose::CatchUp { request_valid_for } else { 3 * ctx.config.rebalance_interval }
+        let valid_for = |w: &WantedSnapshot| match w.purpose {
+            // A lagging member repeats its request whenever its leader checks on it.
+            Purpose::CatchUp => request_valid_for,
+            // The rebalancer repeats its request every `rebalance_interval`.
+            Purpose::Learner { .. } => 3 * ctx.config.rebalance_interval,
         };
         self.wanted.retain(|_, wanted| now.since(wanted.asked_at) < valid_for(wanted));
         // A backoff outlasts its pause, so that the next failure of the same transfer doubles it.
@@ -309,6 +340,11 @@ impl Destination {
                 || self.wanted.contains_key(id)
         });
     }
+
+    /// Whether it has any transfer that runs, waits or has failed lately.
+    fn is_in_use(&self) -> bool {
+        !self.running.is_empty() || !self.wanted.is_empty() || !self.backoffs.is_empty()
+    }
 }
 
 /// The outgoing snapshots of one node.
@@ -317,7 +353,7 @@ pub(crate) struct SnapshotSender {
     destinations: BTreeMap<NodeId, Destination>,
     /// When a receiver last acknowledged a chunk.
     acked_at: Option<Time>,
-    /// Whether some partition that has no copy on a staying node is waiting for one, or being sent. Other learners then wait.
+    /// Whether a first copy waits or runs. The transfers to other learners then wait.
     has_first_copies: bool,
     next_check: Option<Time>,
 }
@@ -349,7 +385,7 @@ impl SnapshotSender {
         self.destinations.values().any(|d| d.running.contains_key(&id) || d.wanted.contains_key(&id))
     }
 
-    /// Whether `to` has refused the last snapshot of the partition that has ended.
+    /// Whether the partition's transfer to `to` has a backoff because `to` has refused it.
     pub(super) fn was_refused(&self, id: PartitionId, to: NodeId) -> bool {
         let backoff = self.destinations.get(&to).and_then(|d| d.backoffs.get(&id));
         backoff.is_some_and(|backoff| backoff.fault == Some(TransferFault::Refused))
@@ -387,8 +423,8 @@ impl SnapshotSender {
         }
     }
 
-    /// Builds chunks ahead as far as memory allows. Old revisions are compacted to make room for the chunks, and the chunks are
-    /// dropped to make room for clients' data.
+    /// Builds chunks ahead as far as memory allows. Clients' data has the first claim on memory, then these chunks, and then old
+    /// revisions, which are compacted to make room.
     fn build_ahead(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let ahead_bytes = self.ahead_bytes();
         let mut transfers = self.destinations.values().flat_map(|d| d.running.values());
@@ -396,33 +432,28 @@ impl SnapshotSender {
             return;
         }
         let ahead_bytes_max = replicas.headroom_bytes(ctx).saturating_mul(AHEAD_PER_HEADROOM);
-        if ahead_bytes / 2 > ahead_bytes_max {
+        if ahead_bytes / AHEAD_EXCESS_FACTOR > ahead_bytes_max {
             return self.destinations.values_mut().for_each(|d| d.drop_chunks_ahead(ctx, replicas));
         }
-        // The chunks share one budget with old revisions and retained logs. The memory beyond it is for the writes that arrive
-        // while those are being freed.
-        let free_bytes = replicas.reclaimable_bytes_max(ctx).saturating_sub(replicas.reclaimable_bytes());
-        // Each byte that is built also lowers the headroom by one, and so the limit by `AHEAD_PER_HEADROOM`. Hence the divisor.
-        let mut room_bytes =
-            free_bytes.min(ahead_bytes_max.saturating_sub(ahead_bytes) / (1 + AHEAD_PER_HEADROOM));
+        let mut room_bytes = room_ahead_bytes(ctx, replicas, ahead_bytes, ahead_bytes_max);
         for destination in self.destinations.values_mut() {
             room_bytes = destination.build_ahead(ctx, replicas, room_bytes);
         }
     }
 
     /// Handles an ack of the first `chunks` chunks. `installed_at` is the snapshot's log index once the receiver has installed
-    /// it. Returns whether it has.
+    /// it. Returns whether this ack has completed the transfer.
     pub(crate) fn on_ack(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         from: NodeRef,
-        (id, transfer): (PartitionId, u64),
+        (id, transfer_id): (PartitionId, u64),
         chunks: u32,
         installed_at: Option<Index>,
     ) -> bool {
         let Some(destination) = self.destinations.get_mut(&from.id) else { return false };
-        let Some(outgoing) = destination.running.get_mut(&id).filter(|t| t.id == transfer) else {
+        let Some(outgoing) = destination.running.get_mut(&id).filter(|t| t.id == transfer_id) else {
             return false;
         };
         let acked_bytes_before = destination.lane.acked_bytes;
@@ -447,12 +478,12 @@ impl SnapshotSender {
         destination.backoffs.remove(&id);
         destination.remove(replicas, id);
         if self.has_first_copies {
-            self.check_first_copies(ctx);
+            self.update_has_first_copies(ctx);
         }
         true
     }
 
-    fn check_first_copies(&mut self, ctx: &Context) {
+    fn update_has_first_copies(&mut self, ctx: &Context) {
         self.has_first_copies = self.destinations.values().any(|d| d.takes_first_copy(ctx));
     }
 
@@ -462,10 +493,10 @@ impl SnapshotSender {
         ctx: &mut Context,
         replicas: &mut Replicas,
         from: NodeId,
-        (id, transfer): (PartitionId, u64),
+        (id, transfer_id): (PartitionId, u64),
     ) {
         if let Some(destination) = self.destinations.get_mut(&from)
-            && destination.running.get(&id).is_some_and(|t| t.id == transfer)
+            && destination.running.get(&id).is_some_and(|t| t.id == transfer_id)
         {
             destination.fail(ctx, replicas, id, TransferFault::Refused);
         }
@@ -475,11 +506,9 @@ impl SnapshotSender {
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas, node: NodeId) {
         let Some(destination) = self.destinations.get_mut(&node) else { return };
         destination.wanted.clear();
-        // A transfer survives only if it is old and partly sent, and its receiver is not gone for good.
-        let lost = destination
-            .running
-            .iter()
-            .filter(|(_, t)| !(t.is_under_way() && outlasts_suspicion(ctx, node, t.began)));
+        // Under way means that some chunks have arrived, and others have yet to be sent.
+        let survives = |t: &OutgoingTransfer| t.is_under_way() && outlasts_suspicion(ctx, node, t.began);
+        let lost = destination.running.iter().filter(|(_, transfer)| !survives(transfer));
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
             destination.fail(ctx, replicas, id, TransferFault::Interrupted);
         }
@@ -493,9 +522,8 @@ impl SnapshotSender {
         for destination in self.destinations.values_mut() {
             destination.check(ctx, replicas);
         }
-        self.destinations
-            .retain(|_, d| !(d.running.is_empty() && d.wanted.is_empty() && d.backoffs.is_empty()));
-        self.check_first_copies(ctx);
+        self.destinations.retain(|_, destination| destination.is_in_use());
+        self.update_has_first_copies(ctx);
         self.next_check = (!self.destinations.is_empty()).then(|| ctx.now + CHECK_INTERVAL);
     }
 

@@ -8,13 +8,17 @@
 //! partitions, the node does only a *slice* of work at a time, and then *pauses* such work to serve its other inputs. Inputs
 //! that cause work wait in the *backlog* meanwhile (`super::backlog`), and `run_backlog` admits them later.
 //!
+//! A transaction is *long* if its conditions cover so many keys that checking them takes several slices (`super::compares`).
+//! It returns to the backlog after each slice, as an `Input::Comparison`.
+//!
 //! A *reservation* lets a retried transaction queue for a key at the leader (`partition::reservations`).
 
-use super::backlog::Input;
+use super::backlog::{Backlog, Input};
 use super::{Replicas, compares};
 use crate::context::Context;
 use crate::context::disk::space;
 use crate::partition::{AttemptCaller, Partition, further_reservation_bytes};
+use core::time::Duration;
 use messages::collections::Query;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::{Entry, EntryPayload, PaxosBody, PaxosMessage, SyncPoint};
@@ -32,8 +36,8 @@ fn entries(body: &PaxosBody<Command>) -> impl Iterator<Item = &Entry<Command>> {
     plain.iter().chain(with_ballots.iter().map(|(_, entry)| entry)).map(|entry| &**entry)
 }
 
-/// The most work that an input with these entries can cause: it may decide them, and those that are undecided.
-fn work_bytes<'a>(replica: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>>) -> usize {
+/// The most work that an input with the entries `new` can cause: it may decide them, and all undecided entries of the log.
+fn work_bytes_max<'a>(replica: &'a Partition, new: impl Iterator<Item = &'a Entry<Command>>) -> usize {
     let work = |entry: &Entry<Command>| {
         if let EntryPayload::Apply(command) = &entry.command {
             replica.records.work_bytes(command)
@@ -44,7 +48,7 @@ fn work_bytes<'a>(replica: &'a Partition, new: impl Iterator<Item = &'a Entry<Co
     replica.log.undecided().map(|(_, entry)| entry).chain(new).map(work).sum()
 }
 
-/// What a write costs, or a transaction that only reads. Other operations count as free.
+/// The size and work of a write, or of a transaction that only reads. Other operations count as free.
 #[derive(Clone, Copy)]
 struct Cost {
     size_bytes: usize,
@@ -79,6 +83,18 @@ fn is_overloaded(ctx: &Context, replica: &Partition, op: &PartitionOp, cost: Cos
     }
 }
 
+/// Checks one slice of a long transaction's conditions, if it is the oldest such transaction of its partition. Returns whether
+/// all its conditions have been checked.
+fn compare_in_turn(
+    ctx: &Context,
+    replica: &Partition,
+    backlog: &mut Backlog,
+    op: &mut PartitionOp,
+    arrived: Time,
+) -> bool {
+    compares::is_next(backlog, replica.id, op, arrived) && compares::run_slice(ctx, replica, backlog, op)
+}
+
 fn reject_as_overload(ctx: &mut Context, caller: AttemptCaller) {
     caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
 }
@@ -110,10 +126,24 @@ impl Replicas {
         caller: AttemptCaller,
         op: PartitionOp,
     ) {
-        // Only these two reads can reserve keys, which takes memory. If that is short, they run as ordinary reads.
-        if !matches!(op, PartitionOp::Reserve(_) | PartitionOp::Point(_)) {
-            return self.admit_attempt(ctx, id, caller, op, None);
+        let may_reserve = matches!(op, PartitionOp::Reserve(_) | PartitionOp::Point(_));
+        if may_reserve {
+            self.run_reserving_read(ctx, id, caller, op);
+        } else {
+            self.admit_attempt(ctx, id, caller, op, None);
         }
+    }
+
+    /// Runs a read that may reserve keys. It causes no work, so it never waits in the backlog. If there is no memory for its
+    /// reservation, it runs as an ordinary read.
+    #[inline]
+    fn run_reserving_read(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: AttemptCaller,
+        op: PartitionOp,
+    ) {
         let op = if self.has_room_to_reserve(ctx, further_reservation_bytes(&op)) {
             op
         } else {
@@ -127,14 +157,14 @@ impl Replicas {
         }
     }
 
-    /// Runs an attempt, puts it into the backlog, or rejects it. `arrived` is set if the attempt has waited in the backlog.
+    /// Runs an attempt, puts it into the backlog, or rejects it. `queued_since` is set if it comes from the backlog.
     fn admit_attempt(
         &mut self,
         ctx: &mut Context,
         id: PartitionId,
         caller: AttemptCaller,
         mut op: PartitionOp,
-        arrived: Option<Time>,
+        queued_since: Option<Time>,
     ) {
         let may_be_expensive = matches!(op, PartitionOp::Execute(..) | PartitionOp::Query(_, Query::Txn(_)));
         let Some(replica) =
@@ -148,19 +178,15 @@ impl Replicas {
         {
             return;
         }
-        let is_new = arrived.is_none();
-        let arrived = arrived.unwrap_or(ctx.now);
-        // A transaction is long if its conditions cover so many keys that checking them takes several slices
-        // (`super::compares`). It then returns to the backlog after each slice. A partition checks only its oldest such
-        // transaction.
+        let is_new = queued_since.is_none();
+        let arrived = queued_since.unwrap_or(ctx.now);
         let is_long = compares::is_long(ctx, replica, &mut op);
         if is_long {
             if is_new && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
                 return reject_as_overload(ctx, caller);
             }
-            let has_turn = compares::is_next(&self.backlog, id, &op, arrived);
-            let is_compared = has_turn && compares::run_slice(ctx, replica, &mut self.backlog, &mut op);
-            if !is_compared {
+            if !compare_in_turn(ctx, replica, &mut self.backlog, &mut op, arrived) {
+                // Its next turn takes a whole slice.
                 let cost = Cost { work_bytes: ctx.config.slice_work_bytes, ..Cost::of(replica, &op) };
                 self.backlog.record_unfinished(&ctx.config, ctx.now.since(arrived));
                 return self.queue_attempt(ctx, id, caller, Input::Comparison(caller, op, arrived), cost);
@@ -235,8 +261,7 @@ impl Replicas {
         }
     }
 
-    /// Handles a message, unless this node has a write-ahead log (`ctx.journal`) that cannot take its entries: the disk is full
-    /// or stalled, or too much waits for the next sync.
+    /// Handles a message, or drops it if this node has a write-ahead log (`ctx.journal`) that cannot take its entries.
     #[inline]
     fn admit_log(
         &mut self,
@@ -245,28 +270,34 @@ impl Replicas {
         id: PartitionId,
         message: PaxosMessage<Command>,
     ) {
-        if ctx.journal.is_some()
-            && let Some(replica) = self.all.get(id)
-            && !space::admit_entries(ctx, id, &replica.log, &message.body)
-        {
-            return;
+        if ctx.journal.is_none() || self.admit_to_journal(ctx, id, &message.body) {
+            self.handle_log(ctx, from, id, message);
         }
-        if ctx.journal.is_some()
-            && matches!(message.body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. })
+    }
+
+    /// Counts a message's entries towards the next batch of the write-ahead log. Returns false if the message has to be dropped
+    /// instead: the disk is full or stalled, or too much waits for the next sync.
+    #[inline]
+    fn admit_to_journal(&self, ctx: &mut Context, id: PartitionId, body: &PaxosBody<Command>) -> bool {
+        if let Some(replica) = self.all.get(id)
+            && !space::admit_entries(ctx, id, &replica.log, body)
         {
+            return false;
+        }
+        if matches!(body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. }) {
             // Entries stay in memory until they are written.
-            let size_bytes = entries(&message.body).map(Entry::size_bytes).sum();
+            let size_bytes = entries(body).map(Entry::size_bytes).sum();
             // A node is sidelined if its disk has stalled, and it then accepts no entries.
             let is_sidelined = match self.all.get(id) {
                 Some(replica) => ctx.is_sidelined(&replica.log),
                 None => ctx.is_disk_stalled(),
             };
             if is_sidelined || (size_bytes > 0 && ctx.is_batch_full(size_bytes)) {
-                return;
+                return false;
             }
             ctx.count_for_batch(size_bytes);
         }
-        self.handle_log(ctx, from, id, message);
+        true
     }
 
     /// Handles the news that a replica's log is on disk up to `point`. Unlike a message, that is never repeated, so it is
@@ -292,7 +323,7 @@ impl Replicas {
         if self.backlog.is_idle() {
             return None;
         }
-        let work_bytes = work_bytes(self.all.get(id)?, new);
+        let work_bytes = work_bytes_max(self.all.get(id)?, new);
         // An input must not overtake those that already wait in its partition.
         (self.backlog.has_queue(id) || self.backlog.is_paused(&ctx.config, work_bytes)).then_some(work_bytes)
     }
@@ -304,18 +335,33 @@ impl Replicas {
             match input {
                 Input::Log(from, message) => self.admit_log(ctx, from, id, message),
                 Input::Synced(point) => self.handle_synced(ctx, id, point),
-                // An attempt that has waited for `attempt_timeout` is rejected below, because its gateway has sent it again by
-                // then.
-                Input::Attempt(caller, op, at) if ctx.now.since(at) < ctx.config.attempt_timeout => {
-                    self.admit_attempt(ctx, id, caller, op, Some(at));
+                Input::Attempt(caller, op, arrived) => {
+                    // After this time, its gateway has sent it again.
+                    let wait_max = ctx.config.attempt_timeout;
+                    self.resume_attempt(ctx, id, caller, op, arrived, wait_max);
                 }
-                Input::Comparison(caller, op, at) if ctx.now.since(at) < compares::timeout(ctx, &op) => {
-                    self.admit_attempt(ctx, id, caller, op, Some(at));
-                }
-                Input::Attempt(caller, ..) | Input::Comparison(caller, ..) => {
-                    reject_as_overload(ctx, caller);
+                Input::Comparison(caller, op, arrived) => {
+                    let wait_max = compares::timeout(ctx, &op);
+                    self.resume_attempt(ctx, id, caller, op, arrived, wait_max);
                 }
             }
+        }
+    }
+
+    /// Admits an attempt from the backlog, or rejects it if it has waited for `wait_max`.
+    fn resume_attempt(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: AttemptCaller,
+        op: PartitionOp,
+        arrived: Time,
+        wait_max: Duration,
+    ) {
+        if ctx.now.since(arrived) < wait_max {
+            self.admit_attempt(ctx, id, caller, op, Some(arrived));
+        } else {
+            reject_as_overload(ctx, caller);
         }
     }
 }

@@ -5,7 +5,8 @@
 //! `trim_logs` and `release_history` free memory.
 //!
 //! *Live data* is the current keys, values and leases. The *headroom* is the memory for data that it leaves free. The *unused*
-//! memory is the headroom minus what requests have borrowed, and minus the room for a write that waits. These use the headroom:
+//! memory is the headroom minus what requests have borrowed, and minus the room for a write that waits. A *pin* keeps the old
+//! values that a frozen view of a replica needs. These use the headroom:
 //!
 //! | use | what it is | limit |
 //! |---|---|---|
@@ -41,6 +42,22 @@ const PINS_DIVISOR: usize = 64;
 /// One pass over the logs ends when it has dropped this many entries.
 const TRIMMED_ENTRIES_MAX: u64 = 8192;
 
+/// Whether a partition has room for a write, or else the most serious obstacle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteRoom {
+    Fits,
+    /// Freeing history would not help: some member is full, or the live data leaves no room for the write here.
+    Full,
+    /// This leader's disk is full, and another member could lead instead.
+    OnlyDiskReserve,
+    /// A smaller member may be full by an estimate, or this process exceeds its memory limit. A retry may succeed.
+    Delayed,
+    /// It fits once enough history or log has been freed.
+    AfterReclaiming {
+        needed_bytes: usize,
+    },
+}
+
 impl ReplicaUsage {
     /// The bytes that no compaction can free.
     pub(crate) fn live_bytes(&self) -> usize {
@@ -66,8 +83,8 @@ impl ReplicaUsage {
         self.unsettled = self.unsettled + now.unsettled - before.unsettled;
     }
 
-    /// Counts a partition again if a watch has a large revision left to send. The partition then counts as `unsettled`, which
-    /// means that it has background work.
+    /// Updates the total if a partition has this kind of background work: sending a large revision to a watcher. `unsettled`
+    /// counts the partitions that have any background work.
     #[inline]
     pub(super) fn note_unsettled(&mut self, replica: &mut Partition) {
         if replica.has_large_watches() {
@@ -105,7 +122,7 @@ impl Replicas {
         self.unused_bytes(ctx) / 4 * 3
     }
 
-    /// Bytes of the pins of snapshots for clients.
+    /// Bytes of the pins of cuts.
     pub(crate) fn cut_bytes(&self) -> usize {
         self.usage.cut_bytes
     }
@@ -122,7 +139,7 @@ impl Replicas {
         self.usage.pinned_bytes
     }
 
-    /// The limit on them. Data, indexes and snapshots come first, but even a full node has room for a backup during which few
+    /// The limit on them. Data, indexes and cuts come first, but even a full node has room for a backup during which few
     /// keys change.
     pub(super) fn pinned_bytes_max(&self, ctx: &Context) -> usize {
         let free_bytes =
@@ -135,7 +152,7 @@ impl Replicas {
         self.usage.reservation_bytes + further_bytes < self.unused_bytes(ctx) / RESERVATIONS_DIVISOR
     }
 
-    /// The headroom that calls have not borrowed, and no write waits for.
+    /// The unused memory: the headroom that requests have not borrowed, and that no write waits for (`deferred_bytes`).
     fn unused_bytes(&self, ctx: &Context) -> usize {
         self.headroom_bytes(ctx).saturating_sub(self.deferred_bytes + ctx.memory.borrowed_bytes())
     }
@@ -180,7 +197,7 @@ impl Replicas {
         self.usage.overhead_bytes
     }
 
-    /// The headroom: the memory for data, minus live data and what is about to become that.
+    /// The headroom: the memory for data, minus live data and the data in flight, such as queued inputs and snapshot chunks.
     pub(crate) fn headroom_bytes(&self, ctx: &Context) -> usize {
         // The overhead is not counted during a restore, so that a backup fits into a ring of the size that it came from,
         // whichever release wrote it.
@@ -189,12 +206,14 @@ impl Replicas {
         ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())
     }
 
-    /// The budget for history and retained log: the headroom minus a quarter of the limit, but at least half
-    /// of the headroom. The rest absorbs the writes that arrive during a compaction.
+    /// The budget for history and retained log. They get what indexes and pins leave of the unused memory, minus a margin for
+    /// the writes that arrive during a compaction. The margin is a quarter of the memory limit, but at most half of what is left.
+    ///
+    /// For example, with a limit of 1000 MB, the budget is 550 MB if 800 MB are left, and 100 MB if 200 MB are left.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
         let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
-        let headroom = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
-        let allowance = (headroom / 2).max(headroom.saturating_sub(ctx.config.memory_bytes_max / 4));
+        let left_bytes = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
+        let allowance = (left_bytes / 2).max(left_bytes.saturating_sub(ctx.config.memory_bytes_max / 4));
         // A request or a transaction that lacks memory may have asked for a lower budget.
         let asked_for = [ctx.memory.external.history_bytes_max, ctx.memory.history_bytes_max];
         asked_for.into_iter().flatten().fold(allowance, usize::min)
@@ -205,7 +224,7 @@ impl Replicas {
         self.headroom_bytes(ctx) <= self.health_room_bytes
     }
 
-    /// Adapts the room for changes of health to what is registered.
+    /// Adapts the health room to the services that are registered now.
     pub(crate) fn reserve_health_room(&mut self, ctx: &Context) {
         let registry = self.all.get(ctx.partition(&Key::new(SERVICE_REGISTRY)));
         self.health_room_bytes = registry.map_or(0, Partition::health_room_bytes);
@@ -229,28 +248,56 @@ impl Replicas {
         action: &Action,
     ) -> Option<Rejection> {
         let replica = self.all.get(id).filter(|replica| replica.log.is_leader())?;
+        // Besides itself, a write may add what a patch copies, and keep the values that it updates in the history.
         let size_bytes =
             action.size_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
-        let headroom_bytes = self.headroom_bytes(ctx);
         // A sidelined leader proposes nothing, because its disk is stalled.
         if ctx.is_sidelined(&replica.log) {
             return Some(Rejection::Busy);
         } else if let Some(rejection) = replica.check_quota(seq, action) {
             return Some(rejection);
         }
-        let fit = self.smaller_members.admit(ctx, &self.all, replica, size_bytes);
-        // Freeing history would not help a refused write: some member is full, or the live data leaves no room for it here.
-        let is_refused = fit == Fit::Full
+        let smaller_members_fit = self.smaller_members.admit(ctx, &self.all, replica, size_bytes);
+        let room = self.room_for_write(ctx, replica, action, size_bytes, smaller_members_fit);
+        if room == WriteRoom::Fits || action.is_allowed_when_full() {
+            // A write that is admitted in this way must not count against the health room.
+            self.all.get_mut(id)?.renew_health_room(action, size_bytes);
+            return None;
+        }
+        if room == WriteRoom::Full {
+            return rejection_when_full(ctx, self.all.get_mut(id)?, action, size_bytes);
+        }
+        if frees_tombstones(replica, action) {
+            return None;
+        }
+        if room == WriteRoom::OnlyDiskReserve {
+            return Some(Rejection::Busy);
+        }
+        if let WriteRoom::AfterReclaiming { needed_bytes } = room {
+            // This lowers `reclaimable_bytes_max`, so that the memory is freed for a retry.
+            self.deferred_bytes = self.deferred_bytes.max(needed_bytes);
+        }
+        Some(Rejection::Overloaded)
+    }
+
+    /// Whether this leader and the other members have the memory and disk space for a write that takes `size_bytes`.
+    #[inline]
+    fn room_for_write(
+        &self,
+        ctx: &Context,
+        replica: &Partition,
+        action: &Action,
+        size_bytes: usize,
+        smaller_members_fit: Fit,
+    ) -> WriteRoom {
+        let headroom_bytes = self.headroom_bytes(ctx);
+        let is_full = smaller_members_fit == Fit::Full
             || lacks_disk_space(ctx, replica)
             || has_full_member(ctx, replica)
             || size_bytes + self.health_room_bytes >= headroom_bytes;
-        // The disk's reserve is for elections, deletes and checkpoints. In a moment, this node has handed the partition over
-        // or has learnt that the other disks are full too.
-        let leads_better = |member: MemberCondition| member.rank() < LeaderRank::DiskFull;
-        let saves_disk_reserve = ctx.disk.is_full() && ctx.members_of(&replica.log).any(leads_better);
-        // A delayed write is retried: a smaller member may be full by an estimate, or this process exceeds its memory limit. A
-        // release is a write that frees as much as it adds, like the release of a lock.
-        let is_delayed = (fit == Fit::Doubtful && !replica.is_release(action))
+        let saves_disk_reserve = should_save_disk_reserve(ctx, replica);
+        // A release is a write that frees as much as it adds, like the release of a lock.
+        let is_delayed = (smaller_members_fit == Fit::Doubtful && !replica.is_release(action))
             || (ctx.memory.is_growth_paused && is_growth(replica, action));
         // The history may record a write as an event with the whole value. The write waits for that room, but for at most half of
         // the remaining headroom, which trimming can free. So it is never refused for its event.
@@ -258,26 +305,17 @@ impl Replicas {
             replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(size_bytes) / 2);
         let needed_bytes = size_bytes + event_bytes;
         let used_bytes = self.reclaimable_bytes() + self.usage.index_bytes + ctx.memory.borrowed_bytes();
-        let fits =
-            !is_refused && !saves_disk_reserve && !is_delayed && needed_bytes + used_bytes < headroom_bytes;
-        if fits || action.is_allowed_when_full() {
-            self.all.get_mut(id)?.renew_health_room(action, size_bytes);
-            return None;
+        if is_full {
+            WriteRoom::Full
+        } else if saves_disk_reserve {
+            WriteRoom::OnlyDiskReserve
+        } else if is_delayed {
+            WriteRoom::Delayed
+        } else if needed_bytes + used_bytes < headroom_bytes {
+            WriteRoom::Fits
+        } else {
+            WriteRoom::AfterReclaiming { needed_bytes }
         }
-        if is_refused {
-            return rejection_when_full(ctx, self.all.get_mut(id)?, action, size_bytes);
-        }
-        if unpins_tombstones(replica, action) {
-            return None;
-        }
-        if saves_disk_reserve {
-            return Some(Rejection::Busy);
-        }
-        if !is_delayed {
-            // The write fits once history or log has been freed. Recording its size lowers their budget, which makes that happen.
-            self.deferred_bytes = self.deferred_bytes.max(needed_bytes);
-        }
-        Some(Rejection::Overloaded)
     }
 
     /// Drops decided log entries, the largest logs first, until about `bytes_max` are left. A member that
@@ -333,11 +371,12 @@ fn rejection_when_full(
     action: &Action,
     size_bytes: usize,
 ) -> Option<Rejection> {
-    // No exemption covers plain keys that are written together with a collection.
+    // A transaction can write *plain* keys, which are outside any collection, along with its edit of a collection. No exemption
+    // covers those keys.
     if action.adds_plain_data_to_edit() {
         return Some(Rejection::Full);
     }
-    if unpins_tombstones(replica, action) {
+    if frees_tombstones(replica, action) {
         return None;
     }
     // The other two exemptions need space on the disk.
@@ -348,6 +387,15 @@ fn rejection_when_full(
         return None;
     }
     replica.check_health_room(action, size_bytes)
+}
+
+/// Whether this leader's disk is full, and another member would lead better. Writes then wait, because the disk's reserve is for
+/// elections, deletes and checkpoints. In a moment, this node has handed the partition over, or has learnt that the other disks
+/// are full too.
+#[inline]
+fn should_save_disk_reserve(ctx: &Context, replica: &Partition) -> bool {
+    let leads_better = |member: MemberCondition| member.rank() < LeaderRank::DiskFull;
+    ctx.disk.is_full() && ctx.members_of(&replica.log).any(leads_better)
 }
 
 /// Whether a member that is present has reported that its memory is full.
@@ -372,13 +420,16 @@ fn lacks_disk_space(ctx: &Context, replica: &Partition) -> bool {
         && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).takes_replicas())
 }
 
-/// Whether a write frees more than it takes. The tombstones of a collection's latest revision can be compacted only after another
-/// revision, which this write provides. Without this exception, deleting many small keys at once would leave a full node full.
-fn unpins_tombstones(replica: &Partition, action: &Action) -> bool {
+/// Whether a write lets more memory be freed than it takes. The tombstones of a collection's latest revision can be compacted
+/// only after another revision, which this write provides. Without this exception, deleting many small keys at once would leave
+/// a full node full.
+fn frees_tombstones(replica: &Partition, action: &Action) -> bool {
     let Some((collection, edit)) = action.edit() else { return false };
+    // An undecided entry may provide that revision already.
+    let is_all_decided = replica.log.last() == replica.log.chosen();
     edit.txn().is_some()
         && !action.adds_plain_data_to_edit()
-        && replica.log.last() == replica.log.chosen()
+        && is_all_decided
         && replica
             .records
             .collections()

@@ -4,7 +4,8 @@
 //! A partition *needs* the stopping node if the members that go on voting are too few for a quorum, and waiting can change
 //! that. The *relief* is the nodes that stay in the cluster, and could take over its part in that quorum. A *durable* node
 //! keeps its replicas on disk, and may return, while a *memory-only* node loses them. A member is *proved dead* if it can never
-//! vote again. The *survey* asks the other members which replicas they have (`survey`).
+//! vote again. The *survey* asks the other members which replicas they have (`survey`). A member announces its exit in two ways:
+//! it is *leaving* if it wants its replicas to be moved, and `is_stopping` if it is durable and its process is about to exit.
 //!
 //! For example, the memory-only node A stops, in a ring with these other members:
 //!
@@ -19,7 +20,7 @@
 //! members. `docs/design/stopping.md` gives all the rules.
 //!
 //! Invariants:
-//! 1. Silence never ends a stop. A silent member does not count as a voter, but it still counts as possible relief.
+//! 1. Silence never ends a stop. A silent member is no staying voter, but it still counts as relief.
 //! 2. A durable node counts on a member's vote only after that member has acknowledged its stop. Of two members that stop
 //!    together, at least one therefore knows of the other.
 
@@ -59,23 +60,16 @@ impl Outlook {
                 continue;
             }
             // Only a durable node may replace a durable one.
-            if id.is_durable() || (id.kind() == NodeKind::Memory && !is_this_node_durable) {
+            let can_replace_this_node =
+                id.is_durable() || (id.kind() == NodeKind::Memory && !is_this_node_durable);
+            if can_replace_this_node {
                 outlook.relief.insert(id);
             }
             if ctx.member(id).votes(Vote::Promptly) && !ctx.is_stopping(id) {
                 outlook.staying_voters.insert(id);
             }
         }
-        outlook.relief_min = if !is_this_node_durable {
-            // A partition of memory-only nodes can shrink to one member.
-            1
-        } else if outlook.possible_voters.iter().any(|id| id.kind() == NodeKind::Memory) {
-            // With fewer durable holders than copies, the placement would move durable replicas to memory-only nodes.
-            ctx.copies()
-        } else {
-            // A partition keeps the stopped members for which there is no other node, so a quorum has to stay.
-            ctx.copies() / 2 + 1
-        };
+        outlook.relief_min = relief_min(ctx, &outlook.possible_voters);
         outlook
     }
 
@@ -96,7 +90,7 @@ impl Outlook {
         if keeps_quorum && is_established(p) {
             return false;
         }
-        // Even without enough members for a handover, it is worth waiting for those that the partition already has.
+        // Even if the relief is too small for all partitions, waiting helps one in which it is a quorum of the members already.
         let could_be_relieved = self.has_relief() || has_quorum_among(p, |id| self.relief.contains(&id));
         // A partition that can never decide again cannot replace this node, so waiting would not help it.
         could_be_relieved && self.may_decide(ctx, p)
@@ -108,11 +102,11 @@ impl Outlook {
         if !self.staying_voters.contains(&id) {
             return false;
         }
-        // Invariant 2: the member has yet to acknowledge this node's stop.
+        // Invariant 2. A member that is up to date has acknowledged this node's latest state, which includes its stop.
         if ctx.me.id.is_durable() && !ctx.peers.is_up_to_date(id) {
             return false;
         }
-        // The survey covers only the partitions of which this node is a member. In any other, the replica is assumed.
+        // The survey covers only the partitions of which this node is a member. In any other, the member's replica is assumed.
         !p.log.is_member(&ctx.process) || survey.has_replica(id, p.id)
     }
 
@@ -150,8 +144,8 @@ impl Outlook {
             && !p.records.is_empty()
     }
 
-    /// Whether this durable node can exit only after a partition has got new members. That is not so if the partition only
-    /// waits for an answer, a snapshot or an election, or if all nodes that stay are its members already.
+    /// Whether this durable node can exit only after a partition has got new members: too few of the present ones stay, and
+    /// there are other nodes to add. A partition that only waits for an answer, a snapshot or an election needs none.
     pub(super) fn calls_for_replacement(&self, ctx: &Context, p: &Partition) -> bool {
         self.has_relief()
             && self.lacks_staying_quorum(p)
@@ -164,7 +158,7 @@ impl Outlook {
         !has_quorum_among(p, |id| self.staying_voters.contains(&id))
     }
 
-    /// Whether a partition may still change its members. One that has lost its quorum for good can take no handover.
+    /// Whether a partition may still get a quorum, and so change its members. It cannot if too many of them will never vote.
     fn may_decide(&self, ctx: &Context, p: &Partition) -> bool {
         p.log.has_quorum(&ctx.process, |id| id == ctx.me.id || self.possible_voters.contains(&id))
     }
@@ -172,20 +166,35 @@ impl Outlook {
     /// What this node leaves behind if it exits now.
     pub(super) fn report(&self, ctx: &Context, replicas: &Replicas, reason: StopReason) -> StopReport {
         let held = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
-        let is_last_copy = |p: &&Partition| !p.log.members().nodes.iter().any(|n| remains(ctx, n.id));
+        let is_last_copy =
+            |p: &&Partition| !p.log.members().nodes.iter().any(|n| votes_after_exit(ctx, n.id));
         StopReport {
             reason,
             members_staying: self.relief.len(),
             replicas: held.clone().count(),
-            without_quorum: count_without_quorum(ctx, replicas, |id| remains(ctx, id)),
+            without_quorum: count_without_quorum(ctx, replicas, |id| votes_after_exit(ctx, id)),
             last_copies: held.filter(is_last_copy).count(),
         }
     }
 }
 
+/// How many nodes have to stay in order to take over all of this node's partitions.
+fn relief_min(ctx: &Context, possible_voters: &BTreeSet<NodeId>) -> usize {
+    if !ctx.me.id.is_durable() {
+        // A partition of memory-only nodes can shrink to one member.
+        1
+    } else if possible_voters.iter().any(|id| id.kind() == NodeKind::Memory) {
+        // With fewer durable nodes than the replication factor, durable replicas would move to memory-only nodes.
+        ctx.copies()
+    } else {
+        // A stopped durable node stays a member if there is no node to replace it. The others have to be a quorum without it.
+        ctx.copies() / 2 + 1
+    }
+}
+
 /// Whether every partition would have a quorum after this node's exit, at the latest when its stopped durable members return.
 pub(super) fn is_exit_safe(ctx: &Context, replicas: &Replicas) -> bool {
-    count_without_quorum(ctx, replicas, |id| remains(ctx, id) || has_stopped_with_disk(ctx, id)) == 0
+    count_without_quorum(ctx, replicas, |id| votes_after_exit(ctx, id) || has_stopped_with_disk(ctx, id)) == 0
 }
 
 /// How many of this node's partitions have no quorum after its exit, if the members that `votes` accepts go on voting.
@@ -193,8 +202,8 @@ fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeI
     // `ctx.process` has this node's identity and the nodes that are proved dead, from which the log computes its quorums.
     let mut survivors_view = ctx.process.clone();
     if !ctx.me.id.is_durable() {
-        // To the survivors, this node is just another member, so the view gets a wildcard identity. This node announces its
-        // end, so they can drop it as proved dead.
+        // A memory-only node announces its exit, so the survivors will count it as proved dead. To imitate their view, in which
+        // this node is just another member, the copy gets a wildcard identity.
         survivors_view.me.id = NodeId::ANY;
         survivors_view.prove_dead(ctx.me.id);
     }
@@ -202,9 +211,10 @@ fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeI
     held.filter(|p| !p.log.has_quorum(&survivors_view, &votes)).count()
 }
 
-/// Whether a member can be expected to vote after this node's exit. A durable member that is stopping cannot. A memory-only
-/// member that is leaving can, because such nodes exit one at a time, and the partition drops each before the next.
-fn remains(ctx: &Context, id: NodeId) -> bool {
+/// Whether a member can be expected to vote right after this node's exit. A durable member that is stopping cannot. A
+/// memory-only member that is leaving can, although it is no staying voter: such nodes exit one at a time, and the partition
+/// drops each before the next.
+fn votes_after_exit(ctx: &Context, id: NodeId) -> bool {
     id != ctx.me.id && ctx.member(id).is_live() && !ctx.is_stopping(id)
 }
 
@@ -222,12 +232,14 @@ fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
     match m.info.state {
         MemberState::Alive | MemberState::Leaving => false,
         MemberState::Left => true,
+        // Unlike a proved death, this is only the failure detector's verdict, so the member may still return.
         MemberState::Dead => {
             let was_long_gone = signal_at.since(m.since) >= GONE_AFTER;
-            // Durable nodes exchange greetings after a start, so a member without one has been down since this node started. It
-            // must not count: after a shutdown of the whole cluster, the first node to start would otherwise wait for all
-            // others if it is stopped again.
-            was_long_gone || (ctx.me.id.is_durable() && ctx.is_ungreeted(id))
+            // Durable nodes exchange greetings after a start, so a member without one has been down since this node started.
+            // Suppose that a whole cluster is shut down, and one node is started and stopped again. It must not wait for the
+            // others.
+            let was_never_seen = ctx.me.id.is_durable() && ctx.is_ungreeted(id);
+            was_long_gone || was_never_seen
         }
     }
 }
