@@ -20,8 +20,11 @@
 //!   together.
 //! - Disputes. A partition is *disputed* if its replicas differ and no majority shows which is right (`disputes`).
 //!
+//! A node can be dead in two senses. It is *declared dead* after a long silence, which may be a mistake. It is *proved dead* if
+//! it can never vote again, for example because it kept its data only in memory and a new process answers at its address.
+//!
 //! Invariants:
-//! 1. A member that is *proved dead* (it can never vote again) is removed at once, without waiting for a snapshot transfer.
+//! 1. A member that is proved dead is removed at once, without waiting for a snapshot transfer.
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
 //! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to lead.
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
@@ -56,6 +59,7 @@ use crate::rebalance::snapshot_sender::{Purpose, SnapshotSender};
 use crate::rebalance::throttle::Throttle;
 use crate::replication::Replicas;
 use core::cmp::Reverse;
+use core::ops::ControlFlow;
 use core::time::Duration;
 use messages::api::OverrideReason;
 use messages::counters::RoundKind;
@@ -95,12 +99,13 @@ pub(crate) struct Rebalancer {
     throttle: Throttle,
     /// Holds back moves while nodes keep joining.
     arrivals: Arrivals,
-    disputed_handovers: DisputedHandovers,
+    /// Chooses the steps of disputed partitions.
+    dispute_policy: DisputedHandovers,
 
     // Moves that are waiting, and what other nodes have to learn of them.
     /// When the next leader hints are due.
     next_hint: Time,
-    /// The pending partitions with target members that have no room for them.
+    /// For each pending partition, the targets that cannot be given a replica, usually for lack of room.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
     /// Since when the move of a partition that lacks no member has been waiting for a target to get room.
     blocked_since: BTreeMap<PartitionId, Time>,
@@ -118,11 +123,13 @@ pub(crate) struct Rebalancer {
 }
 
 /// The members that a partition has, and those that it should have.
-#[derive(Clone, Copy, Debug)]
-struct Move<'a> {
+#[derive(Debug)]
+struct Move {
     id: PartitionId,
-    present: &'a [NodeRef],
-    targets: &'a [NodeRef],
+    present: Vec<NodeRef>,
+    targets: Vec<NodeRef>,
+    /// Set if the partition is disputed, and a new member has to get a copy of this particular replica. Only the leader sends it.
+    must_keep_lead: bool,
 }
 
 /// The result of one rebalancing step for a partition.
@@ -200,15 +207,7 @@ impl Rebalancer {
         }
         self.queue_sweep_slice(ctx);
         self.throttle.begin_check(ctx, transfers);
-        let mut changed = Vec::from_iter(core::mem::take(&mut self.changed));
-        changed.sort_unstable_by_key(|id| move_order(*id));
-        for id in changed {
-            self.unplaced.remove(&id);
-            let progress = self.rebalance(ctx, replicas, transfers, id, disputed.contains(&id));
-            if progress == RebalanceProgress::Done {
-                self.pending.remove(&id);
-            }
-        }
+        self.rebalance_changed(ctx, replicas, transfers, disputed);
         if self.has_new_override {
             self.has_new_override = false;
             overrides::announce(ctx, replicas);
@@ -221,6 +220,25 @@ impl Rebalancer {
             let next_check =
                 if is_sweep_done { self.next_sweep.max(ctx.now) } else { ctx.now + SWEEP_SLICE_PAUSE };
             self.schedule(next_check);
+        }
+    }
+
+    /// Takes one step in each partition of `changed`. Those that are done are no longer pending.
+    fn rebalance_changed(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        transfers: &mut SnapshotSender,
+        disputed: &[PartitionId],
+    ) {
+        let mut changed = Vec::from_iter(core::mem::take(&mut self.changed));
+        changed.sort_unstable_by_key(|id| move_order(*id));
+        for id in changed {
+            self.unplaced.remove(&id);
+            let progress = self.rebalance(ctx, replicas, transfers, id, disputed.contains(&id));
+            if progress == RebalanceProgress::Done {
+                self.pending.remove(&id);
+            }
         }
     }
 
@@ -247,8 +265,8 @@ impl Rebalancer {
         self.changed.extend(slice.filter(|id| self.pending.contains(id)));
     }
 
-    /// Tells target members that are not members yet who leads, because gateways will send attempts to them.
-    /// Leaving members get the same hint while snapshots advance.
+    /// Tells targets that are not members yet who leads, because other nodes will send clients' requests to them. Members that
+    /// are leaving the ring get the same hint, but only while this node's snapshot transfers make progress.
     fn send_leader_hints(&mut self, ctx: &mut Context, replicas: &Replicas, transfers: &SnapshotSender) {
         if self.next_hint > ctx.now {
             return;
@@ -276,9 +294,7 @@ impl Rebalancer {
         }
     }
 
-    /// Takes the next step towards a partition's target members. It first settles who the targets are, and then returns early
-    /// if the move has to wait or only the leadership has to move. Otherwise it sends snapshots and proposes the next
-    /// membership.
+    /// Takes the next step towards a partition's target members.
     fn rebalance(
         &mut self,
         ctx: &mut Context,
@@ -289,91 +305,135 @@ impl Rebalancer {
     ) -> RebalanceProgress {
         // `call_off_if_stuck` puts this back if the move is still blocked.
         let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
+        let planned = match self.plan_move(ctx, replicas, transfers, id, is_disputed) {
+            ControlFlow::Continue(planned) => planned,
+            ControlFlow::Break(progress) => return progress,
+        };
+        let Move { present, targets, .. } = &planned;
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
-        if !p.log.is_leader() {
+        if awaits_backup(ctx, p, present) {
+            return RebalanceProgress::Pending;
+        }
+        // The placement is provisional while the holders compute different targets, and they could then move a partition back and
+        // forth. When they agree again, the placement gets a new version, which queues the partition again.
+        if targets.is_empty() || (ctx.is_placement_provisional() && can_wait(ctx, present, targets)) {
             return RebalanceProgress::Done;
+        }
+        let has_ready_learner = retain_target_learners(p, targets);
+        if needs_only_leader(ctx, present, targets) {
+            let is_placed = self.leadership.balance(ctx, replicas, id, targets);
+            return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
+        }
+        let awaits_arrivals = self.awaits_arrivals(ctx, &planned);
+        let is_under_way = transfers.has_transfer(id) || has_ready_learner;
+        self.pass_lead_early(ctx, replicas, &planned, is_under_way);
+        if awaits_arrivals || self.awaits_successor(ctx, id) {
+            return RebalanceProgress::Pending;
+        }
+        self.send_snapshots(ctx, replicas, transfers, id, targets);
+        self.change_members(ctx, replicas, transfers, &planned, blocked_since)
+    }
+
+    /// Settles who a partition's targets are. Returns `Break` if there is no move to carry out now: this node does not lead, the
+    /// targets are about to change, or a dispute has called for another step, which has then been taken.
+    fn plan_move(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        transfers: &SnapshotSender,
+        id: PartitionId,
+        is_disputed: bool,
+    ) -> ControlFlow<RebalanceProgress, Move> {
+        let Some(p) = replicas.get_mut(id) else { return ControlFlow::Break(RebalanceProgress::Done) };
+        if !p.log.is_leader() {
+            return ControlFlow::Break(RebalanceProgress::Done);
         }
         // An undecided override is about to change the targets.
         if !p.log.is_serving() || overrides::is_proposed(p) {
-            return RebalanceProgress::Pending;
+            return ControlFlow::Break(RebalanceProgress::Pending);
         }
         let has_new_override = overrides::refresh(ctx, p);
         self.has_new_override |= has_new_override;
         let present = p.log.members().nodes.clone();
         let mut targets = targets_with_absent(ctx, id, &present);
-        // In a disputed partition, a new member may have to get a copy of this particular replica. This node then must keep the
-        // lead.
-        let mut must_lead = false;
+        let mut must_keep_lead = false;
         if is_disputed && !targets.is_empty() {
-            match self.disputed_handovers.next_step(ctx, p, &targets) {
-                DisputedStep::Stay => return self.keep_members(ctx, replicas, id, &present, &targets),
+            match self.dispute_policy.next_step(ctx, p, &targets) {
+                DisputedStep::Stay => {
+                    return ControlFlow::Break(self.keep_members(ctx, replicas, id, &present, &targets));
+                }
                 DisputedStep::PassLead(to) => {
                     self.leadership.pass_lead(ctx, replicas, id, to);
-                    return RebalanceProgress::Pending;
+                    return ControlFlow::Break(RebalanceProgress::Pending);
                 }
+                // This node is to be replaced by a copy of its own replica.
                 DisputedStep::HandOver(members) => {
                     targets = members;
-                    must_lead = true;
+                    must_keep_lead = true;
                 }
                 DisputedStep::Change(members) => targets = members,
             }
         }
         // If the partition lacks a member, another node stands in for a target that cannot store the replica.
         blocked::substitute(ctx, p, transfers, &mut targets);
-        // A backup needs a moment without moves to capture all partitions at one instant (its cut). The removal of a dead member
-        // does not wait for that (invariant 1), and neither does a leader that is about to exit, which has a deadline.
-        if p.is_awaiting_cut(ctx.now)
-            && !present.iter().any(|n| ctx.process.is_dead(n.id))
-            && !ctx.member(ctx.me.id).avoids_leading
-        {
-            return RebalanceProgress::Pending;
+        ControlFlow::Continue(Move { id, present, targets, must_keep_lead })
+    }
+
+    /// Whether a move is put off because nodes keep joining, and the next join may undo it. That requires that all present
+    /// members are healthy.
+    fn awaits_arrivals(&self, ctx: &Context, planned: &Move) -> bool {
+        self.arrivals.are_expected(ctx.now)
+            && can_wait(ctx, &planned.present, &planned.targets)
+            && planned.present.iter().all(|n| ctx.member(n.id).takes_replicas())
+    }
+
+    /// Lets a fitter member take the lead before the move is complete, unless this node is needed for the move. A move
+    /// `is_under_way` once a snapshot is being sent or has arrived.
+    fn pass_lead_early(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        planned: &Move,
+        is_under_way: bool,
+    ) {
+        // A leader that is leaving the ring finishes such a move, because a successor would send the snapshots again. It still
+        // passes the lead if its disk has stalled.
+        let finishes_move = is_under_way && is_leaving(ctx, ctx.me.id) && !ctx.is_disk_stalled();
+        if !planned.must_keep_lead && !finishes_move {
+            self.leadership.hand_over_early(ctx, replicas, planned.id, &planned.present, &planned.targets);
         }
-        // The placement is provisional while the holders compute different targets, and they could then move a partition back and
-        // forth. When they agree again, the placement gets a new version, which queues the partition again.
-        if targets.is_empty() || (ctx.is_placement_provisional() && can_wait(ctx, &present, &targets)) {
-            return RebalanceProgress::Done;
-        }
-        // While nodes keep joining, the next join may undo this move. It is put off only if all present members are healthy.
-        let awaits_arrivals = self.arrivals.are_expected(ctx.now)
-            && can_wait(ctx, &present, &targets)
-            && present.iter().all(|n| ctx.member(n.id).takes_replicas());
-        let learners: Vec<NodeRef> = p.log.ready_learners().collect();
-        // The log is retained for each learner, so one that is no longer a target must not stay.
-        for n in learners.iter().filter(|n| !is_in(&targets, n)) {
-            p.log.remove_learner(n.id);
-        }
-        if needs_only_leader(ctx, &present, &targets) {
-            let is_placed = self.leadership.balance(ctx, replicas, id, &targets);
-            return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
-        }
-        // A leaving leader keeps a partition that has learners, because a successor would send their snapshots again.
-        let has_learners = transfers.has_transfer(id) || learners.iter().any(|n| is_in(&targets, n));
-        // It still hands over if its disk has stalled.
-        let finishes_move = has_learners && is_leaving(ctx, ctx.me.id) && !ctx.is_disk_stalled();
-        if !must_lead && !finishes_move {
-            self.leadership.hand_over_early(ctx, replicas, id, &present, &targets);
-        }
-        // For the same reason, it starts no snapshot while a successor is about to take over.
-        let awaits_successor = is_leaving(ctx, ctx.me.id) && self.leadership.has_just_handed_over(ctx, id);
-        if awaits_arrivals || awaits_successor {
-            return RebalanceProgress::Pending;
-        }
-        self.send_snapshots(ctx, replicas, transfers, id, &targets);
+    }
+
+    /// Whether this node is leaving the ring, and has just asked another member to take the lead. It then starts no snapshot,
+    /// because its successor would send that again.
+    fn awaits_successor(&self, ctx: &Context, id: PartitionId) -> bool {
+        is_leaving(ctx, ctx.me.id) && self.leadership.has_just_handed_over(ctx, id)
+    }
+
+    /// Proposes the next membership if one is possible yet, and otherwise checks whether the move is stuck.
+    fn change_members(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        transfers: &SnapshotSender,
+        planned: &Move,
+        blocked_since: Time,
+    ) -> RebalanceProgress {
+        let id = planned.id;
         // Only the leader knows how much of each TTL is left. It logs that now, because the next membership may have another
         // leader.
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
-        let is_proposed = self.propose_step(ctx, p, transfers, &present, &targets);
+        let is_proposed = self.propose_step(ctx, p, transfers, &planned.present, &planned.targets);
         if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
             self.leadership.on_reconfiguration(ctx);
+            // Clients' requests may be held for a moment, until the leader of the new membership is known.
             replicas.begin_handover(ctx, id);
             replicas.mark_unsent(id);
-            return RebalanceProgress::Pending;
+        } else {
+            self.call_off_if_stuck(ctx, replicas, transfers, planned, blocked_since);
         }
-        // No step is possible yet.
-        let planned = Move { id, present: &present, targets: &targets };
-        self.call_off_if_stuck(ctx, replicas, transfers, planned, blocked_since);
         RebalanceProgress::Pending
     }
 
@@ -383,9 +443,10 @@ impl Rebalancer {
         ctx: &mut Context,
         replicas: &mut Replicas,
         transfers: &SnapshotSender,
-        Move { id, present, targets }: Move<'_>,
+        planned: &Move,
         blocked_since: Time,
     ) {
+        let (id, present, targets) = (planned.id, planned.present.as_slice(), planned.targets.as_slice());
         let full = self.full_targets(ctx, transfers, id, present, targets);
         if full.is_empty() || !is_complete(ctx, present, targets) {
             return;
@@ -490,14 +551,15 @@ impl Rebalancer {
         present: &[NodeRef],
         targets: &[NodeRef],
     ) -> Option<Vec<Vec<NodeRef>>> {
-        // The log removes a dead member first, and nothing is more urgent.
-        if has_dead(ctx, present) {
+        // The log first removes a member that is proved dead, and nothing is more urgent.
+        if has_proved_dead(ctx, present) {
             return None;
         }
         if let Some(steps) = zone_preserving_steps(ctx, present, targets) {
             return Some(steps);
         }
-        // The log would drop a surplus member only together with adding the learner that has no room.
+        // A target has no room. The log would drop a surplus member only in the step that adds that target, so the surplus
+        // member is dropped by itself.
         if self.unplaced.contains_key(&id) {
             return blocked::without_surplus(ctx, present, targets).map(|next| vec![next]);
         }
@@ -514,34 +576,30 @@ impl Rebalancer {
         targets: &[NodeRef],
     ) {
         let Some(p) = replicas.get(id) else { return };
-        let load = |n: &NodeRef| reported_load(ctx, n.id);
-        let has_copy = |n: &NodeRef| {
-            p.log.members().contains(n.id)
-                || p.log.ready_learners().any(|learner| learner.id == n.id)
-                || transfers.is_sending(id, n.id)
-        };
-        let (served, mut missing): (Vec<&NodeRef>, Vec<_>) = targets.iter().partition(|n| has_copy(n));
-        let others = p.log.members().nodes.iter().filter(|n| targets.iter().all(|t| t.id != n.id));
-        // The copies that are, or will soon be, on nodes that stay in the ring. The fewer there are, the sooner a transfer
-        // starts.
-        let mut copies = served.into_iter().chain(others).filter(|n| ctx.member(n.id).stays()).count();
+        let (mut missing, mut other_copies) = missing_targets_and_copies(ctx, p, transfers, targets);
         missing.retain(|n| ctx.member(n.id).is_responsive());
-        // A last copy goes to a node without room only if no target has any, and then to the emptiest.
-        missing.sort_by_key(|n| (!has_room(load(n), p.records.bytes())).then(|| load(n).per_mille_with(0)));
+        // The targets with room come first (`None`), and then the others, from the emptiest to the fullest. So a last copy goes
+        // to a node without room only if no target has any.
+        let fullness_if_no_room = |n: &NodeRef| {
+            let load = reported_load(ctx, n.id);
+            if has_room(load, p.records.bytes()) { None } else { Some(load.per_mille_with(0)) }
+        };
+        missing.sort_by_key(|n| fullness_if_no_room(n));
         for to in missing {
             if !ctx.member(to.id).takes_replicas() {
                 self.unplaced.entry(id).or_default().push(*to);
                 continue;
             }
-            let load = load(to);
-            let purpose = Purpose::Learner { other_copies: copies.min(ctx.copies()) };
+            let load = reported_load(ctx, to.id);
+            // The fewer other copies there are, the sooner the transfer starts.
+            let purpose = Purpose::Learner { other_copies: other_copies.min(ctx.copies()) };
             // A last copy is one without which the data would be lost, so it is sent even to a node without room (invariant 5).
-            if has_room(load, p.records.bytes()) || (copies == 0 && is_last_copy(ctx, p)) {
+            if has_room(load, p.records.bytes()) || (other_copies == 0 && is_last_copy(ctx, p)) {
                 let may_start = self.throttle.try_start(ctx, &p.log.members().nodes);
                 if may_start {
                     transfers.request(ctx, id, *to, purpose);
                 }
-                copies += 1;
+                other_copies += 1;
                 continue;
             }
             // A replica that fits once its history is compacted is only late, so it is not reported as refused.
@@ -568,14 +626,51 @@ fn is_in(list: &[NodeRef], node: &NodeRef) -> bool {
     list.iter().any(|n| n.id == node.id)
 }
 
-fn has_dead(ctx: &Context, members: &[NodeRef]) -> bool {
+fn has_proved_dead(ctx: &Context, members: &[NodeRef]) -> bool {
     members.iter().any(|n| ctx.process.is_dead(n.id))
+}
+
+/// Whether a move waits for a backup, which needs a moment without moves to capture all partitions at one instant (its *cut*).
+/// The removal of a member that is proved dead does not wait (invariant 1), and neither does a leader that is about to exit,
+/// which has a deadline.
+fn awaits_backup(ctx: &Context, p: &Partition, present: &[NodeRef]) -> bool {
+    p.is_awaiting_cut(ctx.now) && !has_proved_dead(ctx, present) && !ctx.member(ctx.me.id).avoids_leading
+}
+
+/// Removes the learners that are no longer targets, because the log is retained for each learner. Returns whether a learner with
+/// a complete replica remains.
+fn retain_target_learners(p: &mut Partition, targets: &[NodeRef]) -> bool {
+    let learners: Vec<NodeRef> = p.log.ready_learners().collect();
+    for n in learners.iter().filter(|n| !is_in(targets, n)) {
+        p.log.remove_learner(n.id);
+    }
+    learners.iter().any(|n| is_in(targets, n))
+}
+
+/// Returns the targets that neither have a copy of the partition nor are being sent one, and the number of copies that are, or
+/// will soon be, on nodes that stay in the ring.
+fn missing_targets_and_copies<'a>(
+    ctx: &Context,
+    p: &Partition,
+    transfers: &SnapshotSender,
+    targets: &'a [NodeRef],
+) -> (Vec<&'a NodeRef>, usize) {
+    let id = p.id;
+    let has_copy = |n: &NodeRef| {
+        p.log.members().contains(n.id)
+            || p.log.ready_learners().any(|learner| learner.id == n.id)
+            || transfers.is_sending(id, n.id)
+    };
+    let (served, missing): (Vec<&NodeRef>, Vec<_>) = targets.iter().partition(|n| has_copy(n));
+    let others = p.log.members().nodes.iter().filter(|n| targets.iter().all(|t| t.id != n.id));
+    let staying_copies = served.into_iter().chain(others).filter(|n| ctx.member(n.id).stays()).count();
+    (missing, staying_copies)
 }
 
 /// Whether at most the leadership has to move, because the targets are the present members. That also holds if the partition
 /// shrinks to one other node: that node takes the lead and proposes the change itself, which proves that it is alive.
 fn needs_only_leader(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
-    if has_dead(ctx, present) || !targets.iter().all(|n| is_in(present, n)) {
+    if has_proved_dead(ctx, present) || !targets.iter().all(|n| is_in(present, n)) {
         return false;
     }
     let shrinks_to_other_node = targets.len() == 1 && !is_in(targets, &ctx.me);
@@ -594,11 +689,13 @@ fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId)
 }
 
 /// Whether a move restores no missing replica, so that it can be delayed safely. A leader that is about to stop cannot delay
-/// it. The number of members may also differ from the target while the holders disagree on the number of copies
-/// (`is_disputed_size`).
+/// it.
 fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
-    !has_dead(ctx, present)
-        && (present.len() == targets.len() || ctx.is_disputed_size(present.len()))
+    // While some holders want 3 copies and others 5, for example, any size from 3 to 5 will do. `is_disputed_size` refers to
+    // that disagreement, and not to differing replicas.
+    let has_acceptable_size = present.len() == targets.len() || ctx.is_disputed_size(present.len());
+    !has_proved_dead(ctx, present)
+        && has_acceptable_size
         && present.iter().all(|n| ctx.placement.computed().holder(n.id).is_some())
         && !ctx.member(ctx.me.id).avoids_leading
 }
@@ -609,17 +706,21 @@ fn move_order(id: PartitionId) -> u32 {
     id.0.reverse_bits()
 }
 
-/// Whether this node has heard from a member since it last timed out another member of the partition. If not, this node may be
-/// the one that receives nothing. It then times out the near members first, and must not drop them just because the longer
-/// timeout of a far member is still running.
+/// Whether this node has heard from the member `id` since it last declared another member of the partition dead. If not, this
+/// node may be the one that receives nothing.
+///
+/// For example, A is cut off from its near peer B and its far peer C. It declares B dead first, because its timeout for C is
+/// longer. C still looks healthy, but A must not count on it in order to drop B.
 fn is_heard_since_deaths(ctx: &Context, present: &[NodeRef], id: NodeId) -> bool {
+    // A proved death does not rest on a timeout, so it is no sign that this node is cut off.
     let members = present.iter().filter(|n| !ctx.process.is_dead(n.id)).filter_map(|n| ctx.members.get(n.id));
-    let last_death = members.clone().filter(|m| m.info.state == MemberState::Dead).map(|m| m.since).max();
-    let Some(last_death) = last_death else { return true };
+    let declared_dead = members.clone().filter(|m| m.info.state == MemberState::Dead);
+    let Some(last_death) = declared_dead.map(|m| m.since).max() else { return true };
     members.filter(|m| m.info.node.id == id).all(|m| m.last_contact > last_death)
 }
 
-/// A partition's target members. A durable member that is absent or stopping stays while there is no node to take its place.
+/// A partition's target members. A member with a data directory that is *absent* (declared dead) or stopping may return with its
+/// data, so it stays while there is no node to take its place.
 fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> Vec<NodeRef> {
     let mut targets = ctx.target_members(id);
     let may_return = |n: &&NodeRef| {

@@ -12,16 +12,14 @@
 //!
 //! A client that gets no reply sends its commit to another node, with the same *commit id*. The id keeps the commit from being
 //! applied twice, but partitions forget ids after a minute or two (`docs/design/commits.md`). That matters after a *stall*, a
-//! time in which this process did not run.
+//! time in which this process did not run. For example, a commit waits in a socket while this node is frozen for five minutes.
+//! Its client commits through another node, and the id is forgotten. This node must not apply the commit again when it wakes.
 //!
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
 //! 2. All runs of a call have the age of its first one. Older transactions win conflicts over locks, so each eventually wins.
-//! 3. A commit with an id is not applied if it may have waited here during a long stall. Its client may have committed it
-//!    through another node meanwhile, and the id may be forgotten by now. Two kinds of commits are exempt, because they carry
-//!    a log position from which the partition sees whether it may have forgotten the id. One has a *point*, a position from
-//!    before it was first sent (`coordinator::once`). The other is marked as a retry by its client, and has a *read point*,
-//!    the position of an earlier read.
+//! 3. A commit with an id is not applied if it may have waited here during a long stall, unless it carries an earlier position of
+//!    the partition's log. From that position, the partition itself sees whether it may have forgotten the id.
 
 mod admission;
 mod coordinator;
@@ -62,11 +60,14 @@ const REPORTS_MAX: usize = 1024;
 const SESSION_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Later, the pause between two checks is the time that the call has taken so far, divided by this.
 const SESSION_POLL_FRACTION: u32 = 32;
-/// A stall is long if it lasts for the time that commit ids are kept, divided by this: 15 s by default.
+/// A stall is *long* from `commit_id_retention / LONG_STALL_DIVISOR` on, which is 15 s by default.
 const LONG_STALL_DIVISOR: u32 = 4;
-/// A call that is read just after a long stall may have waited in its socket all along. That is assumed for the time that
-/// commit ids are kept, divided by this: 2 s by default.
+/// A call that is read just after a long stall may have waited in its socket all along. That is assumed for
+/// `commit_id_retention / AFTER_STALL_DIVISOR` after the stall, which is 2 s by default.
 const AFTER_STALL_DIVISOR: u32 = 30;
+
+/// The serial number of a job.
+type JobId = u64;
 
 /// The client that waits for a call.
 #[derive(Debug)]
@@ -112,21 +113,21 @@ enum TxWakeup {
     /// Starts the next run of a call.
     Run(Box<Run>),
     /// Checks again whether this job's sessions are open, so that it can get its transaction id.
-    AllocateId(u64),
+    AllocateId(JobId),
     /// Checks the large operations of this job, and reports its progress to the leaders.
-    Progress(u64),
+    Progress(JobId),
 }
 
 /// The transactions of this node's clients.
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    jobs: BTreeMap<u64, TxJob>,
-    last_job: u64,
+    jobs: BTreeMap<JobId, TxJob>,
+    last_job: JobId,
     quota: Quota,
     /// The large runs that wait for room in the quota, by the time at which they are refused.
     waiting: BTreeMap<(Time, RequestId), Run>,
-    /// A call that began before this time may have arrived before a long stall.
-    stalled_until: Option<Time>,
+    /// A call that was read from its socket by this time may have been sent before a long stall, and so is suspected of being old.
+    suspect_until: Option<Time>,
     /// The timers, by their time and a serial number.
     wakeups: BTreeMap<(Time, u64), TxWakeup>,
     last_wakeup: u64,
@@ -149,16 +150,16 @@ impl Transactions {
         self.quota.core = usage;
     }
 
-    /// Notes that this node has not run for this long.
+    /// Notes that this node has not run for the time `stalled`. After a long stall, commits with ids are ended (invariant 3).
     pub(crate) fn on_stall(&mut self, ctx: &mut Context, gateway: &mut Gateway, stalled: Duration) {
         let retention = ctx.config.commit_id_retention;
         // A node that stalls again at once may not have read its sockets yet, so even a short stall then
         // extends the time in which calls may be old.
-        let is_continued = self.stalled_until.is_some_and(|until| ctx.now <= until + stalled);
+        let is_continued = self.suspect_until.is_some_and(|until| ctx.now <= until + stalled);
         if is_continued || stalled >= retention / LONG_STALL_DIVISOR {
-            self.stalled_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
-            // The commits at the gateway have passed the check in `submit` before this stall. Their deadlines
-            // are not enough: a reply that has waited in a socket would send them on before a timer fires.
+            self.suspect_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
+            // The commits at the gateway passed the check in `submit` before this stall. They cannot be left to time out: a
+            // reply that has waited in a socket could make the gateway send them again before their timers fire.
             gateway.end_commits_with_ids(ctx);
         }
     }
@@ -185,24 +186,11 @@ impl Transactions {
         } else if let Some(refusal) = admission::complete_commit(ctx, &mut request) {
             return ctx.reply(id, refusal);
         }
-        // Two hints from this node's own replicas: whether several of the keys to read are being written, and which keys have
-        // changed since earlier calls read them.
-        let is_contended = admission::is_contended(ctx, replicas, &request);
-        let overwritten = admission::overwritten_keys(ctx, replicas, &request);
-        let started_us = ctx.tx_clock.next_us(ctx.now);
-        let call = TxCall {
-            turn: reservations::turn(ctx, &request, started_us),
-            request,
-            started_us,
-            round_trip: ctx.distance(),
-            locks_decider: false,
-            overwritten,
-            is_contended,
-        };
+        let call = new_call(ctx, replicas, request);
         let recorder = ctx.config.reports_transactions.then(Box::default);
         let client = TxClient { request: id, began: ctx.now, waited: ctx.waited, recorder };
         let charge = Charge::of(&call.request);
-        // `queue` starts the run, makes it wait for room in the quota, or refuses it.
+        // This starts the run, makes it wait for room in the quota, or refuses it.
         self.admit(ctx, gateway, Run { call, client, trace: ctx.trace, charge });
     }
 
@@ -233,11 +221,11 @@ impl Transactions {
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
-        id: u64,
+        job_id: JobId,
         op_index: usize,
         result: OperationResult,
     ) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
         // Start times come from a logical clock, which catches up with the latest time that the partition has seen.
         if let Some(evaluated) = applied(&result).and_then(CommandResult::evaluated) {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
@@ -248,7 +236,7 @@ impl Transactions {
         if is_answered {
             job.progress.report(ctx, gateway, &job.coordinator);
         }
-        self.process_outputs(ctx, gateway, id);
+        self.process_outputs(ctx, gateway, job_id);
         // The job may have ended, and freed its share of the quota.
         self.start_waiting(ctx, gateway);
     }
@@ -258,26 +246,26 @@ impl Transactions {
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
-        id: u64,
+        job_id: JobId,
         result: &OperationResult,
     ) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
         let Some(inquiry) = &mut job.inquiry else { return };
         if let Some(reply) = inquiry.on_result(result) {
             job.inquiry = None;
-            self.reply(ctx, gateway, id, reply);
-            self.process_outputs(ctx, gateway, id);
+            self.reply(ctx, gateway, job_id, reply);
+            self.process_outputs(ctx, gateway, job_id);
             self.start_waiting(ctx, gateway);
         }
     }
 
     /// Carries out all that a job's coordinator asks for, and removes the job once it is done.
-    fn process_outputs(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
-        while let Some(job) = self.jobs.get_mut(&id) {
+    fn process_outputs(&mut self, ctx: &mut Context, gateway: &mut Gateway, job_id: JobId) {
+        while let Some(job) = self.jobs.get_mut(&job_id) {
             let Some(output) = job.coordinator.poll_output() else {
                 if job.coordinator.is_done() && job.inquiry.is_none() {
                     self.quota.remove(ctx, job.charge.with_values(job.value_bytes));
-                    self.jobs.remove(&id);
+                    self.jobs.remove(&job_id);
                 }
                 break;
             };
@@ -287,17 +275,20 @@ impl Transactions {
             }
             match output {
                 CoordinatorOutput::Submit(op_index, partition, operation) => {
-                    self.submit(ctx, gateway, (id, op_index), partition, operation);
+                    self.submit(ctx, gateway, (job_id, op_index), partition, operation);
                 }
                 CoordinatorOutput::Reserve(value_bytes) => job.reserve(ctx, &mut self.quota, value_bytes),
                 CoordinatorOutput::Inquire(inquiry) => {
-                    inquiry.begin(ctx, gateway, id);
+                    inquiry.begin(ctx, gateway, job_id);
                     job.inquiry = Some(inquiry);
                 }
-                CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, id),
-                CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, id, reply),
-                CoordinatorOutput::Retry(keys) => self.retry(ctx, id, keys),
-                CoordinatorOutput::Restart => self.schedule_run(ctx, id, ctx.now, 0),
+                CoordinatorOutput::AllocateId => self.allocate_id(ctx, gateway, job_id),
+                CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, job_id, reply),
+                CoordinatorOutput::Retry(keys) => self.retry(ctx, job_id, keys),
+                CoordinatorOutput::Restart => {
+                    let new_conflicts = 0;
+                    self.schedule_run(ctx, job_id, ctx.now, new_conflicts);
+                }
                 CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(ctx, &tx),
             }
         }
@@ -309,39 +300,44 @@ impl Transactions {
         &mut self,
         ctx: &mut Context,
         gateway: &mut Gateway,
-        (id, op_index): (u64, usize),
+        (job_id, op_index): (JobId, usize),
         partition: PartitionId,
         mut operation: GatewayOp,
     ) {
         if let GatewayOp::FinishTx { is_deferrable, .. } = &mut operation {
             // `FinishTx` releases the locks. If it is deferrable, the leader may delay it until it has another entry to
-            // replicate. The job keeps its charge for that long, so this is allowed only while half of the quota and of the
-            // jobs are free.
-            *is_deferrable &=
-                self.quota.is_half_free(ctx) && 2 * self.jobs.len() <= ctx.config.transactions_max;
+            // replicate. The job keeps its charge for that long, so this is allowed only under a light load.
+            *is_deferrable &= self.is_half_free(ctx);
         }
-        let Some(job) = self.jobs.get_mut(&id) else { return };
-        // Invariant 3. This is not reported as overload, because the retry policy of gRPC stubs does not retry that.
-        if self.stalled_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
+        // Invariant 3. The failure is `Stalled` and not overload, because generated gRPC clients do not retry after overload.
+        if self.suspect_until.is_some_and(|until| job.may_have_outlived_its_id(until)) {
             return job.coordinator.fail(Failure::Stalled);
         }
         // A *transfer* is an operation that is slow because of its size, and progress has to be reported while it lasts.
         // Without locks that is needless: the job blocks no other, and no leader would abort it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
-        let op_id = gateway.begin(ctx, Waiter::Coordinator(id, op_index), partition, operation);
+        let op_id = gateway.begin(ctx, Waiter::Coordinator(job_id, op_index), partition, operation);
         if is_transfer {
             job.progress.transfers.push(op_id);
             // One timer serves all transfers of a job, and renews itself while there are any.
             if job.progress.transfers.len() == 1 {
-                self.wake_at(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
+                self.wake_at(ctx.now + progress::interval(ctx), TxWakeup::Progress(job_id));
             }
         }
     }
 
+    /// Whether at least half of the quota and half of the allowed jobs are free.
+    fn is_half_free(&self, ctx: &Context) -> bool {
+        self.quota.is_half_free(ctx) && 2 * self.jobs.len() <= ctx.config.transactions_max
+    }
+
     /// Gives a job the transaction id that its locks will carry. It waits until all its sessions are open, so that it takes no
     /// lock while a partition is unavailable.
-    fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, id: u64) {
-        let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&id) else { return };
+    fn allocate_id(&mut self, ctx: &mut Context, gateway: &mut Gateway, job_id: JobId) {
+        let Some(TxJob { coordinator, client: Some(client), .. }) = self.jobs.get_mut(&job_id) else {
+            return;
+        };
         let waited = ctx.now.since(client.began);
         let are_open = gateway.open_sessions(ctx, &coordinator.sessions());
         let tx = if are_open { gateway.allocate_tx_id(coordinator.decider()) } else { None };
@@ -350,7 +346,7 @@ impl Transactions {
         } else if waited < ctx.config.operation_deadline {
             self.wake_at(
                 ctx.now + SESSION_POLL_INTERVAL.max(waited / SESSION_POLL_FRACTION),
-                TxWakeup::AllocateId(id),
+                TxWakeup::AllocateId(job_id),
             );
         } else {
             coordinator.fail(Failure::Unavailable { waited });
@@ -363,8 +359,8 @@ impl Transactions {
     }
 
     /// Answers the job's client, unless that has been done, and files the call's report.
-    fn reply(&mut self, ctx: &mut Context, gateway: &Gateway, id: u64, reply: Reply) {
-        let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&id) else { return };
+    fn reply(&mut self, ctx: &mut Context, gateway: &Gateway, job_id: JobId, reply: Reply) {
+        let Some(TxJob { coordinator, client, .. }) = self.jobs.get_mut(&job_id) else { return };
         let Some(TxClient { request, began, recorder, .. }) = client.take() else { return };
         if let Some(mut recorder) = recorder
             && self.reports.len() < REPORTS_MAX
@@ -381,8 +377,8 @@ impl Transactions {
     }
 
     /// Starts another run after a backoff, or reports the conflict after the retry timeout.
-    fn retry(&mut self, ctx: &mut Context, id: u64, keys: Vec<Key>) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+    fn retry(&mut self, ctx: &mut Context, job_id: JobId, keys: Vec<Key>) {
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
         if let Some(recorder) = job.recorder() {
             recorder.record_conflict(&keys);
         }
@@ -392,15 +388,16 @@ impl Transactions {
             let factor = job.coordinator.call().request.conflicts.min(BACKOFF_CONFLICTS_MAX) + 1;
             // The pause is random, so that two contenders do not meet again in the same order.
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
-            self.schedule_run(ctx, id, ctx.now + pause, 1);
+            let new_conflicts = 1;
+            self.schedule_run(ctx, job_id, ctx.now + pause, new_conflicts);
         } else {
             job.coordinator.give_up(keys);
         }
     }
 
     /// Passes the call on to its next run, which starts at `at` without waiting for room in the quota.
-    fn schedule_run(&mut self, ctx: &mut Context, id: u64, at: Time, new_conflicts: u32) {
-        let Some(job) = self.jobs.get_mut(&id) else { return };
+    fn schedule_run(&mut self, ctx: &mut Context, job_id: JobId, at: Time, new_conflicts: u32) {
+        let Some(job) = self.jobs.get_mut(&job_id) else { return };
         let Some(client) = job.client.take() else { return };
         let TxJob { trace, charge, .. } = *job;
         let mut call = job.coordinator.call().clone();
@@ -410,20 +407,21 @@ impl Transactions {
         self.wake_at(at, TxWakeup::Run(Box::new(Run { call, client, trace, charge })));
     }
 
+    /// Runs the wakeups that are due, and then starts or refuses the runs that wait for the quota.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context, gateway: &mut Gateway) {
         while let Some(wakeup) = self.wakeups.first_entry().filter(|wakeup| wakeup.key().0 <= ctx.now) {
             match wakeup.remove() {
                 TxWakeup::Run(run) => self.start(ctx, gateway, *run),
-                TxWakeup::Progress(id) => {
-                    let Some(job) = self.jobs.get_mut(&id) else { continue };
+                TxWakeup::Progress(job_id) => {
+                    let Some(job) = self.jobs.get_mut(&job_id) else { continue };
                     job.progress.check_transfers(ctx, gateway, &job.coordinator);
                     if !job.progress.transfers.is_empty() {
-                        self.wake_at(ctx.now + progress::interval(ctx), TxWakeup::Progress(id));
+                        self.wake_at(ctx.now + progress::interval(ctx), TxWakeup::Progress(job_id));
                     }
                 }
-                TxWakeup::AllocateId(id) => {
-                    self.allocate_id(ctx, gateway, id);
-                    self.process_outputs(ctx, gateway, id);
+                TxWakeup::AllocateId(job_id) => {
+                    self.allocate_id(ctx, gateway, job_id);
+                    self.process_outputs(ctx, gateway, job_id);
                 }
             }
         }
@@ -445,6 +443,24 @@ impl Transactions {
     }
 }
 
+/// The call for a request that has been accepted. Its age is fixed here, for all its runs (invariant 2).
+fn new_call(ctx: &mut Context, replicas: &Replicas, request: TxRequest) -> TxCall {
+    // Two hints from this node's own replicas: whether several of the keys to read are being written, and which keys have
+    // changed since earlier calls read them.
+    let is_contended = admission::is_contended(ctx, replicas, &request);
+    let overwritten = admission::overwritten_keys(ctx, replicas, &request);
+    let started_us = ctx.tx_clock.next_us(ctx.now);
+    TxCall {
+        turn: reservations::turn(ctx, &request, started_us),
+        request,
+        started_us,
+        round_trip: ctx.distance(),
+        locks_decider: false,
+        overwritten,
+        is_contended,
+    }
+}
+
 impl TxJob {
     fn recorder(&mut self) -> Option<&mut TxRecorder> {
         self.client.as_mut()?.recorder.as_deref_mut()
@@ -452,15 +468,21 @@ impl TxJob {
 
     /// Whether this job is about to commit with a commit id, although its call may have arrived before a long stall (invariant
     /// 3). Only this call's arrival counts, so a transaction whose earlier calls came before the stall still commits.
-    fn may_have_outlived_its_id(&self, stalled_until: Time) -> bool {
+    fn may_have_outlived_its_id(&self, suspect_until: Time) -> bool {
         let request = &self.coordinator.call().request;
-        // The partition itself refuses a retry with a read point if it may have forgotten the id.
+        // `op` is the id of a commit without a *point*. That is a log position from before the commit was first sent, by which
+        // the partition checks a commit itself (`coordinator::once`).
+        let has_commit_id = request.op.is_some();
+        // The partition also checks a commit that its client has marked as a retry, if that has a *read point*: the position of
+        // an earlier read in the partition that decides.
         let is_safe_when_late =
             request.is_retry && request.log.trailer.read_points.contains_key(&self.coordinator.decider());
+        // The call was read from its socket at `began - waited`.
+        let is_suspect = |client: &TxClient| client.began <= suspect_until + client.waited;
         self.coordinator.is_deciding()
-            && request.op.is_some()
+            && has_commit_id
             && !is_safe_when_late
-            && self.client.as_ref().is_some_and(|client| client.began <= stalled_until + client.waited)
+            && self.client.as_ref().is_some_and(is_suspect)
     }
 
     /// Raises the job's charge before it reads large values of this size, and tells the coordinator whether there was room.

@@ -16,7 +16,8 @@
 //! 2. B's reply echoes that token, and says that A has once reported batch 90 of boot 3.
 //! 3. A's directory lacks that batch, so A may have forgotten votes. It stops before it has cast any.
 //!
-//! With a current directory, A would mark its next greeting as verified, and B would record its state.
+//! With a current directory, A would pass this check and flag its next greeting as *verified*. B would then record A's state,
+//! which is called A's *report*.
 //!
 //! Invariants:
 //! 1. A durable node exchanges nothing else with a member before that member has replied in this boot. By then it
@@ -26,13 +27,13 @@
 //! 4. Of two processes with one id, a member listens only to the later boot, and tells the other that it is an old copy.
 
 use crate::context::Context;
-use crate::context::peers::{Acknowledgement, PeerReport};
+use crate::context::peers::{Acknowledgement, PeerReport, PeerState};
 use crate::context::timing::Timing;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
 use messages::compat::Level;
-use messages::greeting::{Greeting, Willingness};
+use messages::greeting::{BootMark, Greeting, Willingness};
 use messages::{Event, Message};
 use ring::members::Gossip;
 use ring::{NodeId, NodeRef, Time};
@@ -59,16 +60,17 @@ pub(crate) struct Greetings {
 impl Greetings {
     /// Schedules a round, because a member may not be up to date.
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
-        // Revision 1 is the first, so a higher one means that there is a change to report.
-        let is_needed =
-            ctx.placement.has_durable() || ctx.peers.revision > 1 || ctx.hash_ring().len() <= ROUND_MAX;
+        // Revision 1 is the first.
+        let has_change_to_report = ctx.peers.revision > 1;
+        let is_small_ring = ctx.hash_ring().len() <= ROUND_MAX;
+        let is_needed = ctx.placement.has_durable() || has_change_to_report || is_small_ring;
         if is_needed {
             self.next_round = Some(ctx.now + delay);
         }
     }
 
-    /// Greets the nodes to which other messages were dropped for lack of a reply (invariant 1). Schedules a round if this
-    /// node's revision has changed.
+    /// Greets the nodes in `to_greet`. Messages to them were dropped, because they have not replied to a greeting yet (invariant
+    /// 1). Also schedules a round if this node's revision has changed.
     #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(to) = ctx.peers.to_greet.pop() {
@@ -87,10 +89,10 @@ impl Greetings {
         }
         self.next_round = None;
         let members = ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node);
-        let outdated: Vec<NodeRef> = members.filter(|n| !ctx.peers.is_up_to_date(n.id)).collect();
-        if !outdated.is_empty() {
-            self.greet_some(ctx, &outdated, ROUND_MAX);
-            let nearest = outdated.iter().map(|n| ctx.round_trip(n.id)).min().unwrap_or_default();
+        let uninformed: Vec<NodeRef> = members.filter(|n| !ctx.peers.is_up_to_date(n.id)).collect();
+        if !uninformed.is_empty() {
+            self.greet_some(ctx, &uninformed, ROUND_MAX);
+            let nearest = uninformed.iter().map(|n| ctx.round_trip(n.id)).min().unwrap_or_default();
             self.next_round = Some(ctx.now + ctx.config.rejoin_probe_interval + nearest);
         }
     }
@@ -154,7 +156,8 @@ fn willingness(ctx: &Context) -> Willingness {
 
 /// Sends a greeting, which also serves as the reply to one.
 fn greet(ctx: &mut Context, to: NodeRef) {
-    // A reply acknowledges this node's revision, and shows which boot runs at a member's new address.
+    // A reply is needed if the member has yet to acknowledge this node's revision. It is also needed from a member at a new
+    // address, because it shows which boot runs there.
     let is_settled = ctx.peers.is_up_to_date(to.id) && !is_displaced(ctx, to);
     let wants_reply = !is_settled && !ctx.peers.retired.contains(&to.id);
     let peer = ctx.peers.states.entry(to.id).or_default();
@@ -162,6 +165,7 @@ fn greet(ctx: &mut Context, to: NodeRef) {
     let greeting = Greeting {
         is_verified: !ctx.me.id.is_durable() || peer.verified_at.is_some(),
         echo: peer.token,
+        // Only a report from the receiver's present boot is acknowledged.
         acked_revision: peer.report.as_ref().filter(|r| r.token == peer.token).map_or(0, |r| r.revision),
         remembered: peer.mark,
         wants_reply,
@@ -184,32 +188,23 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     }
     // Only a node that was greeted in this boot knows its token.
     let is_reply = greeting.echo == ctx.boots.current().token;
-    // This node stops for good if it was retired, if its release is too old for the ring, or if its directory lacks a batch
-    // that the sender remembers.
-    if greeting.retired.contains(&ctx.me.id) {
-        ctx.peers.retired.insert(ctx.me.id);
-        return ctx.halt(Event::Retired);
-    } else if !ctx.config.feature_level_max().includes(greeting.feature_level) {
-        return ctx.halt(Event::FeatureLevelUnsupported { level: greeting.feature_level });
-    } else if is_reply && greeting.remembered.is_some_and(|mark| !ctx.boots.includes(mark)) {
-        ctx.boots.is_outdated = true;
-        return ctx.halt(Event::Outdated { by: from });
+    let has_halted = halt_if_required(ctx, from, &greeting, is_reply);
+    if has_halted {
+        return;
     }
     raise_feature_level(ctx, greeting.feature_level);
     greeting.retired.iter().for_each(|id| retire(ctx, replicas, *id));
     let peer = ctx.peers.states.entry(from.id).or_default();
     peer.token = greeting.mark.token;
     if is_reply {
+        // This node's directory has passed the check against what the sender remembers.
         peer.verified_at.get_or_insert(ctx.now);
-        // A delayed greeting must not lower the acknowledgement, and that of another boot no longer counts.
-        let acked_before = if peer.acked.token == peer.token { peer.acked.revision } else { 0 };
-        peer.acked =
-            Acknowledgement { revision: greeting.acked_revision.max(acked_before), token: peer.token };
+        record_acknowledgement(peer, greeting.acked_revision);
     }
     // A newer report from this member has been recorded already.
     let is_late =
         peer.report.as_ref().is_some_and(|r| (r.boot, r.revision) > (greeting.mark.boot, greeting.revision));
-    // An earlier boot that is still running learns from the reply that it has been superseded.
+    // The sender is an earlier boot that is still running. It learns from the reply that it has been superseded (invariant 4).
     let is_superseded = peer.report.as_ref().is_some_and(|r| r.boot > greeting.mark.boot);
     let wants_reply = greeting.wants_reply || is_superseded;
     let mut has_restarted = false;
@@ -227,6 +222,30 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
     }
 }
 
+/// Stops this node for good if the greeting shows that it was retired, that its release is too old for the ring, or that its
+/// directory lacks a batch which the sender remembers. Returns whether it has stopped.
+fn halt_if_required(ctx: &mut Context, from: NodeRef, greeting: &Greeting, is_reply: bool) -> bool {
+    if greeting.retired.contains(&ctx.me.id) {
+        ctx.peers.retired.insert(ctx.me.id);
+        ctx.halt(Event::Retired);
+    } else if !ctx.config.feature_level_max().includes(greeting.feature_level) {
+        ctx.halt(Event::FeatureLevelUnsupported { level: greeting.feature_level });
+    } else if is_reply && greeting.remembered.is_some_and(|mark| !ctx.boots.includes(mark)) {
+        ctx.boots.is_outdated = true;
+        ctx.halt(Event::Outdated { by: from });
+    } else {
+        return false;
+    }
+    true
+}
+
+/// Records that the peer's present boot has this revision of this node.
+fn record_acknowledgement(peer: &mut PeerState, revision: u64) {
+    // A delayed greeting must not lower the acknowledgement, and that of another boot no longer counts.
+    let acked_before = if peer.acked.token == peer.token { peer.acked.revision } else { 0 };
+    peer.acked = Acknowledgement { revision: revision.max(acked_before), token: peer.token };
+}
+
 /// Records a member's state. Returns whether this is the first report from a boot that followed a restart.
 fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) -> bool {
     let Greeting { info, version, feature_level_max, mark, willingness, revision, .. } = greeting;
@@ -236,13 +255,10 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
         // and the failure detector counts the report as an answer.
         ctx.members.record_answer(ctx.now, from.id);
     }
+    // The sender's own entry, which has its present address, is merged into the member table like gossip.
     ctx.members.handle_gossip(ctx.now, from, Gossip::Table { members: vec![info], has_data: false });
     let peer = ctx.peers.states.entry(from.id).or_default();
-    // Whether this boot of the member began before this node's last shutdown. The stored mark shows that for the first report.
-    let has_kept_running = match &peer.report {
-        Some(known) => known.has_kept_running && known.boot == mark.boot,
-        None => peer.mark.is_some_and(|stored| stored.boot == mark.boot),
-    };
+    let has_kept_running = has_run_since_before_this_boot(peer, mark);
     let report = PeerReport {
         boot: mark.boot,
         token: mark.token,
@@ -261,16 +277,27 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     let is_new_boot = before.as_ref().map_or(mark.boot > 0, |b| b.boot < mark.boot);
     if is_new_boot && before.is_some() {
         ctx.record_restart(from);
-        // It may have been back before it was suspected, and it no longer leads anything.
+        // The restart may have been too quick for the failure detector, but the member no longer leads anything.
         replicas.on_node_lost(ctx, from.id);
     }
-    if is_new_boot || before.map_or(Willingness::Willing, |b| b.willingness) != willingness {
+    let willingness_before = before.map_or(Willingness::Willing, |b| b.willingness);
+    if is_new_boot || willingness_before != willingness {
         ctx.recheck_placement();
     }
     is_new_boot
 }
 
-/// Adopts a feature level that every member supports.
+/// Whether the peer's boot in `mark` began before this node's last shutdown. Such a peer knows a leader or elects one, so this node
+/// waits longer before it starts an election after its restart.
+fn has_run_since_before_this_boot(peer: &PeerState, mark: BootMark) -> bool {
+    match &peer.report {
+        Some(known) => known.has_kept_running && known.boot == mark.boot,
+        // This is the first report since this node started, so `peer.mark` is still the one that it has read from its disk.
+        None => peer.mark.is_some_and(|stored| stored.boot == mark.boot),
+    }
+}
+
+/// Adopts a feature level that every member supports. `barrier` holds back all effects until the level is synced (invariant 3).
 pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     if !ctx.peers.feature_level.includes(level) {
         ctx.set_feature_level(level);
@@ -284,11 +311,11 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     }
 }
 
-/// Ends `Phase::Held`, in which this node has not served because its ring's feature level was too low for its release. It has
-/// dropped its leaders' messages meanwhile, so resetting `verified_at` gives them the same time to contact it as after a
-/// restart.
+/// Ends `Phase::Held`, in which this node has not served because its ring's feature level was too low for its release.
 fn end_held_phase(ctx: &mut Context) {
     ctx.phase = Phase::Member;
+    // This node has dropped its leaders' messages meanwhile. Resetting `verified_at` gives them the same time to contact it as
+    // after a restart.
     for peer in ctx.peers.states.values_mut() {
         if peer.verified_at.is_some() {
             peer.verified_at = Some(ctx.now);

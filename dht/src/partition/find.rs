@@ -16,7 +16,7 @@
 //! 2. An index only supplies candidates, which are then filtered like any key. They include the keys that it may not list under
 //!    their value: the locked ones, those that wait to be indexed, and those that have changed since the revision or the cut being read.
 
-use super::index::Candidates;
+use super::index::{Candidates, FieldIndex};
 use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use core::ops::Bound;
@@ -28,8 +28,8 @@ use messages::message::{AttemptResult, Rejection};
 use ring::{Time, to_u64};
 use std::collections::VecDeque;
 use std::sync::Arc;
-use store::collection::{CollectionItem, VersionRef};
-use store::{CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
+use store::collection::{CollectionItem, KeyRange, VersionRef};
+use store::{Collection, CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
 
 /// A find replies after this time, however few matches it has, so that its gateway does not take it for lost.
 pub(crate) const TIME_MAX: Duration = Duration::from_millis(200);
@@ -59,11 +59,13 @@ pub(crate) struct RunningFind {
     cut: Option<u64>,
     /// Its range starts at the first key that has not been read.
     query: FindQuery,
+    /// The compiled form of the query's filter. It is `None` until that is compiled, and for a query without one.
     filter: Option<Arc<Filter>>,
     page: FindPage,
     page_bytes: u64,
     /// Set if an index has supplied the keys to read.
     candidates: Option<UnreadCandidates>,
+    /// The index that has supplied them.
     index: Option<Arc<IndexDefinition>>,
     began: Time,
 }
@@ -83,7 +85,8 @@ struct UnreadCandidates {
 pub(crate) struct FilterTerms(Vec<(Arc<IndexDefinition>, Option<Vec<TermRange>>)>);
 
 impl FilterTerms {
-    fn of(&mut self, filter: &Filter, index: &Arc<IndexDefinition>) -> Option<&[TermRange]> {
+    /// The terms of `filter` in this index, which are computed on the first call.
+    fn in_index(&mut self, filter: &Filter, index: &Arc<IndexDefinition>) -> Option<&[TermRange]> {
         let position = self.0.iter().position(|(known, _)| known == index).unwrap_or(self.0.len());
         if position == self.0.len() {
             self.0.push((Arc::clone(index), filter.term_ranges(&index.field)));
@@ -99,6 +102,7 @@ enum Visited<'a> {
 }
 
 impl Visited<'_> {
+    /// A plain key at a cut, where no lock matters.
     fn pinned(record: Option<RecordRef<'_>>) -> Visited<'_> {
         Visited::Plain(KeyView { record, lock: None, removed: 0 })
     }
@@ -110,6 +114,7 @@ impl Visited<'_> {
         }
     }
 
+    /// The key's entry for a page. An absent key has the version 0 and no value.
     fn item(&self, key: &Key) -> CollectionItem {
         match self {
             Visited::Collection(Some(version)) => version.item(key),
@@ -155,11 +160,13 @@ impl RunningFind {
         self.candidates.as_ref().is_some_and(|unread| unread.keys.is_empty() && unread.end.is_none())
     }
 
+    /// Whether the page has reached its limit of keys or of bytes.
     pub(crate) fn is_full(&self) -> bool {
         to_u64(self.page.found.len()) >= self.query.budget.keys_max
             || self.page_bytes >= self.query.budget.bytes_max
     }
 
+    /// The memory that it keeps between its slices.
     pub(crate) fn held_bytes(&self) -> usize {
         self.page.found.len() * size_of::<Found>()
             + usize::try_from(self.page_bytes).unwrap_or(0)
@@ -167,7 +174,8 @@ impl RunningFind {
             + self.filter.as_ref().map_or(0, |filter| filter.pattern_bytes())
     }
 
-    /// Reads keys until they end, the page is full or the work is used up. Returns the first key that was not read.
+    /// Reads keys until they end, the page is full or the work is used up. Returns the first key that was not read. Each key
+    /// costs `step_work_bytes`, plus the work of filtering its value.
     fn read<'a>(
         &mut self,
         ctx: &Context,
@@ -185,10 +193,11 @@ impl RunningFind {
             self.page.keys_read += 1;
             let (value, filter) = (visited.value(), self.filter.as_deref());
             let work_bytes = value.zip(filter).map_or(0, |(value, filter)| filter.work_bytes(value));
-            // Two kinds of keys go into the page unfiltered, for the gateway to read and filter: one whose value would block
-            // the event loop, and one that is locked by a transaction which may have committed a new value.
-            let is_deferred =
-                work_bytes > value_work_max || matches!(&visited, Visited::Plain(s) if s.is_write_locked());
+            // Two kinds of keys are *deferred*: they go into the page unfiltered, for the gateway to read and filter. One has a
+            // value that would block the event loop. The other is locked by a transaction which may have committed a new value.
+            let is_too_slow = work_bytes > value_work_max;
+            let is_write_locked = matches!(&visited, Visited::Plain(state) if state.is_write_locked());
+            let is_deferred = is_too_slow || is_write_locked;
             *work_left = work_left.saturating_sub(step_work_bytes + if is_deferred { 0 } else { work_bytes });
             if is_deferred || value.is_some_and(|value| filter.is_none_or(|filter| filter.matches(value))) {
                 self.add(visited.item(key), is_deferred);
@@ -196,12 +205,12 @@ impl RunningFind {
         }
     }
 
-    /// Adds a key to the page. An *unresolved* key comes without its value, and the gateway reads it separately.
+    /// Adds a key to the page. It is *unresolved* if it is deferred, or if its value is wanted but larger than a whole page. It
+    /// then comes without its value, and the gateway reads it separately.
     fn add(&mut self, mut item: CollectionItem, is_deferred: bool) {
         let value_bytes = item.value.as_ref().map_or(0, |value| to_u64(value.as_bytes().len()));
-        // A value that is larger than a whole page is left out too.
-        let is_unresolved =
-            is_deferred || self.query.include_values && value_bytes > self.query.budget.bytes_max;
+        let is_too_large = self.query.include_values && value_bytes > self.query.budget.bytes_max;
+        let is_unresolved = is_deferred || is_too_large;
         if is_unresolved || !self.query.include_values {
             item.value = None;
         }
@@ -211,7 +220,7 @@ impl RunningFind {
 }
 
 impl Partition {
-    /// Queues a find for the node's time slices.
+    /// Queues a find in this partition. `ctx.find_turns` gets one entry for it, by which all finds of the node take turns.
     pub(super) fn begin_find(&mut self, ctx: &mut Context, caller: AttemptCaller, mut query: FindQuery) {
         // A retry takes over the work of its earlier attempt.
         if let Some((earlier, _)) =
@@ -238,7 +247,7 @@ impl Partition {
     }
 
     /// Runs the find at the front of the queue until `work_left` is used up, and then replies or queues it again. `compile`
-    /// returns the compiled filter and the work that compiling took.
+    /// returns the compiled filter and the work that compiling took, or `None` for a malformed filter.
     pub(crate) fn continue_find(
         &mut self,
         ctx: &mut Context,
@@ -260,11 +269,13 @@ impl Partition {
             return caller.respond(ctx, AttemptResult::Rejected(Rejection::Busy));
         }
         let read = self.read_slice(ctx, &mut find, work_left);
+        // `find_turns` has the node's other finds, but not this one.
+        let running_finds = ctx.find_turns.len() + 1;
         // A find that exceeds its time or its equal share of the memory replies with a partial page, whose `next` key
-        // continues it. `find_turns` has the node's other finds, so the `+ 1` is this one.
+        // continues it.
         let may_continue = !find.is_full()
             && ctx.now.since(find.began) < TIME_MAX
-            && find.held_bytes() * (ctx.find_turns.len() + 1) <= HELD_BYTES_MAX;
+            && find.held_bytes() * running_finds <= HELD_BYTES_MAX;
         match read {
             Ok(Some(next)) if may_continue => {
                 find.resume_at(next);
@@ -324,35 +335,16 @@ impl Partition {
         let Some(filter) = &find.filter else { return };
         let span = &find.query.span;
         let collection = find.query.collection().map(|name| self.records.collections().get(name));
-        // A large deletion stores its tombstones later. Until then, the keys that have changed since the revision are not all
-        // known, so invariant 2 could not be kept.
+        // A large deletion takes effect at once, but marks the single keys as deleted only later. Until then, the keys that have
+        // changed since the revision are not all known, so invariant 2 could not be kept.
         if collection.as_ref().is_some_and(|c| c.is_deleting() && find.page.revision < c.revision()) {
             return;
         }
-        // Half of the allowed work is for the keys that the index lists, and half for the unlisted ones below.
+        // Half of the allowed work is for the keys that the index lists, and half for those that it may not list.
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
-        let usable = self.indexes.covering(find.query.collection(), span).filter_map(|index| {
-            let ranges = terms.of(filter, &index.definition)?;
-            let found = index.candidates(ranges, span, visits_max);
-            let visits = found.as_ref().map_or(visits_max, |found| found.keys.len());
-            *work_left = work_left.saturating_sub(STEP_WORK_BYTES * visits);
-            Some((index, found?))
-        });
-        // A complete list is better than one that was cut short.
-        let best = usable.min_by_key(|(_, found)| (found.end.is_some(), found.keys.len()));
+        let best = self.best_index(&find.query, filter, terms, visits_max, work_left);
         let Some((index, Candidates { mut keys, end })) = best else { return };
-        // These are the keys that the index may not list under the value being read (invariant 2). Taking one more than the
-        // limit shows that there are too many.
-        let mut unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
-            let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
-            changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
-        } else if let Some(collection) = &collection {
-            collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
-        } else {
-            let locked = self.records.locks().filter(|(_, lock)| lock.intent != Intent::Keep);
-            locked.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
-        };
-        unlisted.extend(index.waiting_keys().take(visits_max + 1).cloned());
+        let unlisted = self.unlisted_keys(find, collection.as_deref(), index, visits_max);
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * unlisted.len());
         if unlisted.len() <= visits_max {
             keys.extend(unlisted);
@@ -364,7 +356,54 @@ impl Partition {
         }
     }
 
-    /// Reads keys for a find that [`Partition::can_search`] allows. Returns the first key that was not read.
+    /// Looks the filter up in each index that covers the range, visiting about `visits_max` entries at most in each. Returns the
+    /// index with the fewest candidates, and those candidates.
+    fn best_index(
+        &self,
+        query: &FindQuery,
+        filter: &Filter,
+        terms: &mut FilterTerms,
+        visits_max: usize,
+        work_left: &mut usize,
+    ) -> Option<(&FieldIndex, Candidates)> {
+        let span = &query.span;
+        let usable = self.indexes.covering(query.collection(), span).filter_map(|index| {
+            let ranges = terms.in_index(filter, &index.definition)?;
+            let found = index.candidates(ranges, span, visits_max);
+            // A lookup that gave up has used all its visits.
+            let visits = found.as_ref().map_or(visits_max, |found| found.keys.len());
+            *work_left = work_left.saturating_sub(STEP_WORK_BYTES * visits);
+            Some((index, found?))
+        });
+        // A complete list is better than one that was cut short.
+        usable.min_by_key(|(_, found)| (found.end.is_some(), found.keys.len()))
+    }
+
+    /// The keys that `index` may not list under the value that the find reads (invariant 2). If there are more than `visits_max`,
+    /// the result is incomplete, but also longer than `visits_max`.
+    fn unlisted_keys(
+        &self,
+        find: &RunningFind,
+        collection: Option<&Collection>,
+        index: &FieldIndex,
+        visits_max: usize,
+    ) -> Vec<Key> {
+        let span = &find.query.span;
+        let mut unlisted: Vec<Key> = if let Some(view) = find.cut.and_then(|cut| self.at_cut(cut)) {
+            let changed = view.changed_from(&span.from).take_while(|(key, _)| span.reaches(key));
+            changed.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
+        } else if let Some(collection) = collection {
+            collection.keys_changed_after(find.page.revision).take(visits_max + 1).cloned().collect()
+        } else {
+            let write_locked = self.records.locks().filter(|(_, lock)| lock.intent != Intent::Keep);
+            write_locked.map(|(key, _)| key.clone()).take(visits_max + 1).collect()
+        };
+        unlisted.extend(index.waiting_keys().take(visits_max + 1).cloned());
+        unlisted
+    }
+
+    /// Reads keys for a find that [`Partition::can_search`] allows: its candidates if it has any, and otherwise its whole
+    /// range. Returns the first key that was not read.
     pub(crate) fn read_slice(
         &self,
         ctx: &Context,
@@ -394,21 +433,31 @@ impl Partition {
                 .map(|(key, version)| (key, Visited::Collection(version)));
             Ok(find.read(ctx, keys, STEP_WORK_BYTES, work_left))
         } else {
-            let mut share_left = work_left.div_ceil(PLAIN_SCAN_WEIGHT);
-            let next = if let Some(view) = view {
-                let keys = view.keys_from(&span.from).take_while(|(key, _)| span.reaches(key));
-                let keys = keys.map(|(key, record)| (key, Visited::pinned(record)));
-                find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left)
-            } else {
-                let keys = self
-                    .records
-                    .keys_from(Bound::Included(&span.from))
-                    .take_while(|(key, _)| span.reaches(key));
-                let keys = keys.map(|(key, state)| (key, Visited::Plain(state)));
-                find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left)
-            };
-            *work_left = share_left * PLAIN_SCAN_WEIGHT;
-            Ok(next)
+            Ok(self.scan_plain_keys(ctx, find, &span, view, work_left))
         }
+    }
+
+    /// Scans the plain keys of `span`, at a cut if `view` is set. Returns the first key that was not read.
+    fn scan_plain_keys(
+        &self,
+        ctx: &Context,
+        find: &mut RunningFind,
+        span: &KeyRange,
+        view: Option<CutView<'_>>,
+        work_left: &mut usize,
+    ) -> Option<Key> {
+        let mut share_left = work_left.div_ceil(PLAIN_SCAN_WEIGHT);
+        let next = if let Some(view) = view {
+            let keys = view.keys_from(&span.from).take_while(|(key, _)| span.reaches(key));
+            let keys = keys.map(|(key, record)| (key, Visited::pinned(record)));
+            find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left)
+        } else {
+            let keys =
+                self.records.keys_from(Bound::Included(&span.from)).take_while(|(key, _)| span.reaches(key));
+            let keys = keys.map(|(key, state)| (key, Visited::Plain(state)));
+            find.read(ctx, keys, STEP_WORK_BYTES, &mut share_left)
+        };
+        *work_left = share_left * PLAIN_SCAN_WEIGHT;
+        next
     }
 }

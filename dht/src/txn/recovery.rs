@@ -62,17 +62,17 @@ struct LockTimeouts {
 }
 
 impl LockTimeouts {
-    /// The configured limits, extended by `LOCKED_ROUND_TRIPS` for a slow network. The extension is capped, so that the refusal
-    /// still reaches the requesting node before its deadline, and the abort comes within three quarters of the time to the
-    /// refusal.
+    /// The configured limits, extended by `LOCKED_ROUND_TRIPS` for a slow network.
     fn current(ctx: &Context) -> LockTimeouts {
         let config = &ctx.config;
         let round_trip = ctx.round_trip_max();
         let extend = |configured: Duration, limit: Duration| {
             (configured + round_trip * LOCKED_ROUND_TRIPS).min(limit).max(configured)
         };
+        // The refusal should still reach the requesting node before its deadline.
         let latest_refusal = config.operation_deadline.saturating_sub(round_trip * 2);
         let refuse_after = extend(config.lock_wait_timeout, latest_refusal);
+        // The abort should free the lock before the waiting operation is refused.
         let abort_after = extend(config.lock_age_max, refuse_after * 3 / 4);
         LockTimeouts { abort_after, refuse_after }
     }
@@ -86,7 +86,7 @@ struct TrackedTx {
     /// Since when it has kept a request waiting.
     blocking_since: Option<Time>,
     /// When the pending status check or abort was sent, if there is one. It also identifies the answer.
-    checked_at: Option<Time>,
+    check_sent_at: Option<Time>,
     backoff: Backoff,
     /// The earliest time for the next status check.
     next_check_at: Time,
@@ -103,13 +103,33 @@ enum Blocked {
     OlderTx,
 }
 
+impl Blocked {
+    /// What waits for a holder, if anything. Each argument is `Some` if a request of that kind waits, and is `Some(true)` if that
+    /// request belongs to an older transaction.
+    fn most_urgent(read_is_older: Option<bool>, write_is_older: Option<bool>) -> Option<Blocked> {
+        match (read_is_older, write_is_older) {
+            (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTx),
+            (Some(false), _) => Some(Blocked::Read),
+            (None, Some(false)) => Some(Blocked::Write),
+            (None, None) => None,
+        }
+    }
+}
+
 impl TrackedTx {
     fn new(now: Time) -> TrackedTx {
         let backoff = Backoff::new(STATUS_CHECK_DELAY * 2, STATUS_CHECK_BACKOFF_MAX);
-        TrackedTx { progressed_at: now, blocking_since: None, checked_at: None, backoff, next_check_at: now }
+        TrackedTx {
+            progressed_at: now,
+            blocking_since: None,
+            check_sent_at: None,
+            backoff,
+            next_check_at: now,
+        }
     }
 
-    /// The abort or status check that is due, if any.
+    /// Returns the abort or status check that is due for the holder `tx`, if any, and counts it as sent. Only one is pending at a
+    /// time.
     fn poll(
         &mut self,
         ctx: &mut Context,
@@ -118,12 +138,34 @@ impl TrackedTx {
         abort_after: Duration,
     ) -> Option<GatewayOp> {
         self.blocking_since = if blocked.is_some() { self.blocking_since.or(Some(ctx.now)) } else { None };
-        if self.checked_at.is_some() {
+        if self.check_sent_at.is_some() {
             return None;
         }
-        let stalled_for = ctx.now.since(self.progressed_at);
         let blocking_for = self.blocking_since.map(|since| ctx.now.since(since));
-        let is_overdue = match blocking_for {
+        // A holder that blocks a request first gets a short grace period, within which most holders finish by themselves.
+        let is_grace_over = blocking_for.is_some_and(|time| time >= ctx.timeout(Timing::Wound));
+        let operation = if self.is_stuck(ctx, blocking_for, abort_after) {
+            ctx.totals.stalled_aborts += 1;
+            GatewayOp::Execute(Action::Abort { tx })
+        } else if is_grace_over && blocked == Some(Blocked::OlderTx) {
+            // The holder may in turn be waiting for the older transaction, so it is aborted to prevent a deadlock (wound-wait).
+            ctx.totals.wounds += 1;
+            GatewayOp::Execute(Action::Abort { tx })
+        } else if self.next_check_at <= ctx.now && (is_grace_over || blocked == Some(Blocked::Read)) {
+            // A read does not wait for the grace period, because even the status "pending" lets it go on. A write gains only
+            // if the holder is decided, and the coordinator then usually releases the lock sooner than a check could.
+            GatewayOp::TxStatus(tx)
+        } else {
+            return None;
+        };
+        self.check_sent_at = Some(ctx.now);
+        Some(operation)
+    }
+
+    /// Whether the holder has made no progress for so long that it is to be aborted (invariant 2).
+    fn is_stuck(&self, ctx: &Context, blocking_for: Option<Duration>, abort_after: Duration) -> bool {
+        let stalled_for = ctx.now.since(self.progressed_at);
+        match blocking_for {
             // Only the time counts in which it has both blocked a request and made no progress.
             Some(blocking_for) => blocking_for.min(stalled_for) >= abort_after,
             // A large transaction takes time, and does no harm until it blocks a request.
@@ -132,25 +174,7 @@ impl TrackedTx {
                     ctx.config.operation_deadline + ctx.round_trip_max() * LOCKED_ROUND_TRIPS;
                 stalled_for >= abort_after.max(longest_commit)
             }
-        };
-        // Whether the holder has used up the short time that it gets to finish by itself.
-        let is_late = blocking_for.is_some_and(|time| time >= ctx.timeout(Timing::Wound));
-        let operation = if is_overdue {
-            ctx.totals.stalled_aborts += 1;
-            GatewayOp::Execute(Action::Abort { tx })
-        } else if is_late && blocked == Some(Blocked::OlderTx) {
-            // The holder may in turn be waiting for the older transaction, so it is aborted to prevent a deadlock (wound-wait).
-            ctx.totals.wounds += 1;
-            GatewayOp::Execute(Action::Abort { tx })
-        } else if self.next_check_at <= ctx.now && (is_late || blocked == Some(Blocked::Read)) {
-            // Even the status "pending" lets a read go on. A write gains only if the holder is decided, and
-            // its coordinator usually releases the lock sooner than a check could.
-            GatewayOp::TxStatus(tx)
-        } else {
-            return None;
-        };
-        self.checked_at = Some(ctx.now);
-        Some(operation)
+        }
     }
 }
 
@@ -230,7 +254,7 @@ impl TxRecovery {
             if has_waiting_request {
                 self.contended.insert(id);
                 // A holder with a pending check needs no timer, because the answer schedules the next check.
-                let has_unchecked_holder = holders.values().any(|holder| holder.checked_at.is_none());
+                let has_unchecked_holder = holders.values().any(|holder| holder.check_sent_at.is_none());
                 let delay = if has_unchecked_holder { STATUS_CHECK_DELAY } else { STATUS_CHECK_BACKOFF_MAX };
                 self.schedule(ctx.now + delay);
             }
@@ -244,7 +268,8 @@ impl TxRecovery {
         }
     }
 
-    /// Checks a partition's transactions. Returns whether a request waits in it.
+    /// Does all that is due for the transactions of one partition, and updates its `holders`. Returns whether a request still
+    /// waits in it.
     fn check_partition(
         &mut self,
         ctx: &mut Context,
@@ -261,30 +286,7 @@ impl TxRecovery {
             return false;
         };
         self.forgetting.start_timer(ctx, replica);
-        let current = replica.records.lock_holders();
-        holders.retain(|tx, _| current.contains(tx));
-        let LockTimeouts { abort_after, refuse_after } = LockTimeouts::current(ctx);
-        replica.reject_late_reads(ctx, refuse_after);
-        replica.reject_late_writes(ctx, refuse_after, abort_after);
-        let read_blockers = replica.blockers_of_reads();
-        let write_blockers = replica.blockers_of_writes();
-        for tx in current {
-            // The flags say whether the waiting request belongs to an older transaction.
-            let blocked = match (read_blockers.get(&tx), write_blockers.get(&tx)) {
-                (Some(true), _) | (_, Some(true)) => Some(Blocked::OlderTx),
-                (Some(false), _) => Some(Blocked::Read),
-                (None, Some(false)) => Some(Blocked::Write),
-                (None, None) => None,
-            };
-            let holder = holders.entry(tx).or_insert_with(|| TrackedTx::new(ctx.now));
-            if replica.is_finishing(tx) {
-                // The release of its locks is already under way.
-                continue;
-            }
-            if let Some(operation) = holder.poll(ctx, tx, blocked, abort_after) {
-                gateway.begin(ctx, Waiter::TxRecovery(id, tx, ctx.now), tx.partition, operation);
-            }
-        }
+        check_holders(ctx, replica, gateway, holders);
         if replica.has_unsent {
             replicas.mark_unsent(id);
         }
@@ -292,7 +294,7 @@ impl TxRecovery {
         replicas.get(id).is_some_and(Partition::has_lock_waits)
     }
 
-    /// The leader of the decision partition finishes committed transactions whose coordinator is gone.
+    /// Starts to finish the orphans that were decided in this partition, unless that is under way.
     fn adopt_orphans(
         &mut self,
         ctx: &mut Context,
@@ -301,6 +303,7 @@ impl TxRecovery {
         id: PartitionId,
     ) {
         let Some(replica) = replicas.get(id) else { return };
+        // A transaction id consists of the decision partition, the coordinator's session there, and a number in that session.
         let committed = |(session, seq, decision): (Index, u64, &Decision)| match decision {
             Decision::Committed(participants) => {
                 Some((TxId { partition: id, session, seq }, participants.clone()))
@@ -321,21 +324,21 @@ impl TxRecovery {
         }
     }
 
-    /// Handles the result of a status check or of an abort.
+    /// Handles the result of a status check or of an abort, which was sent at `sent_at` for the locks of `tx` in partition `id`.
     pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        (id, tx, checked_at): (PartitionId, TxId, Time),
+        (id, tx, sent_at): (PartitionId, TxId, Time),
         result: &OperationResult,
     ) {
         let Some(holder) = self.tracked.get_mut(&id).and_then(|holders| holders.get_mut(&tx)) else { return };
         // A check from an earlier leadership of this node may end while another one is pending. Its late
         // "pending" would let a read that began after the commit return the old value.
-        if holder.checked_at != Some(checked_at) {
+        if holder.check_sent_at != Some(sent_at) {
             return;
         }
-        holder.checked_at = None;
+        holder.check_sent_at = None;
         holder.next_check_at = ctx.now + holder.backoff.next_delay();
         self.schedule(ctx.now + STATUS_CHECK_DELAY);
         let status = match result {
@@ -349,7 +352,7 @@ impl TxRecovery {
             | OperationResult::Rejected(_)
             | OperationResult::Unknown(_) => return,
         };
-        replicas.on_tx_status(ctx, id, tx, status, checked_at);
+        replicas.on_tx_status(ctx, id, tx, status, sent_at);
     }
 
     /// Handles the result of finishing an orphan in one of its participants.
@@ -379,6 +382,35 @@ impl TxRecovery {
     }
 }
 
+/// Updates `holders` from the replica's locks, refuses the requests that have waited too long, and sends the status checks and
+/// aborts that are due.
+fn check_holders(
+    ctx: &mut Context,
+    replica: &mut Partition,
+    gateway: &mut Gateway,
+    holders: &mut BTreeMap<TxId, TrackedTx>,
+) {
+    let current = replica.records.lock_holders();
+    holders.retain(|tx, _| current.contains(tx));
+    let LockTimeouts { abort_after, refuse_after } = LockTimeouts::current(ctx);
+    replica.reject_late_reads(ctx, refuse_after);
+    replica.reject_late_writes(ctx, refuse_after, abort_after);
+    let read_blockers = replica.blockers_of_reads();
+    let write_blockers = replica.blockers_of_writes();
+    for tx in current {
+        let blocked = Blocked::most_urgent(read_blockers.get(&tx).copied(), write_blockers.get(&tx).copied());
+        let holder = holders.entry(tx).or_insert_with(|| TrackedTx::new(ctx.now));
+        if replica.is_finishing(tx) {
+            // The release of its locks is already under way.
+            continue;
+        }
+        if let Some(operation) = holder.poll(ctx, tx, blocked, abort_after) {
+            gateway.begin(ctx, Waiter::TxRecovery(replica.id, tx, ctx.now), tx.partition, operation);
+        }
+    }
+}
+
+/// Asks a participant to apply an orphan's write intents and to release its locks.
 fn finish_orphan(ctx: &mut Context, gateway: &mut Gateway, tx: TxId, participant: PartitionId) {
     let operation = GatewayOp::FinishTx { tx, commits: true, is_deferrable: false };
     gateway.begin(ctx, Waiter::Orphan(tx, participant), participant, operation);

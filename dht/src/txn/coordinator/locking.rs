@@ -23,10 +23,22 @@ use messages::message::{AttemptResult, Rejection};
 use messages::tx::KeyState;
 use ring::PartitionId;
 use store::transaction::access::{Access, Evaluation};
-use store::{Action, CommandResult, Index, ObservedState, Record, TxId};
+use store::{Action, CommandResult, Index, Key, ObservedState, Record, TxId};
+
+/// Why requests of a round were not granted. It is empty if all were.
+#[derive(Default)]
+struct Refusals {
+    /// The last failure that is neither of the two cases below.
+    failure: Option<Failure>,
+    /// Set after a conflict, with the keys that have changed since they were read.
+    changed_keys: Option<Vec<Key>>,
+    /// One key for each partition in which another transaction's lock was in the way.
+    blocked_keys: Vec<Key>,
+}
 
 impl Coordinator {
-    /// Starts the commit, or the locking of a transaction that only reads.
+    /// Starts the commit, or the locking of a transaction that only reads. If no partition needs locks, the decision follows
+    /// at once.
     pub(super) fn lock(&mut self) {
         if let Err(failure) = self.plan() {
             return self.fail(failure);
@@ -43,7 +55,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether a participant has yet to get a lock request.
+    /// Whether a participant has yet to get a lock request. The decision partition gets one only if `locks_decider` is set.
     pub(super) fn needs_locks(&self, participant: &Participant) -> bool {
         !participant.may_hold_locks
             && !participant.keys.is_empty()
@@ -79,7 +91,31 @@ impl Coordinator {
 
     /// Sends a round of lock requests to the participants that still need one.
     fn request_locks(&mut self, has_decider_answered: bool) {
+        let mut requests = self.next_lock_requests();
+        // A request may take its locks even if no answer arrives.
+        for (index, ..) in &requests {
+            self.participants[*index].may_hold_locks = true;
+        }
+        if let Some(tx) = self.tx
+            && !has_decider_answered
+            && !self.sends_locks_to_decider()
+        {
+            // This read only tests for a quorum. A decision that is sent to a partition without a
+            // quorum has an unknown outcome, and would keep the locks for the whole outage.
+            requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
+        }
+        self.submit(Stage::Locking, requests);
+    }
+
+    /// Whether the decision partition gets a lock request too. That request shows whether it has a quorum.
+    fn sends_locks_to_decider(&self) -> bool {
+        self.call.locks_decider && !self.participants[self.decider_index()].keys.is_empty()
+    }
+
+    /// The lock requests of the next round, each with the index of its participant.
+    fn next_lock_requests(&self) -> Operations {
         let is_large = |participant: &Participant| participant.size_bytes() >= self.large_bytes_min;
+        // `seen` is the state in which the transaction has read a key, or `Any` if it has not read it.
         let has_read_keys = |participant: &Participant| {
             participant.keys.iter().any(|planned| planned.seen != ObservedState::Any)
         };
@@ -99,23 +135,11 @@ impl Coordinator {
                 requests.push((index, participant.id, self.lock_request(participant)));
             }
         }
-        // A request may take its locks even if no answer arrives.
-        for (index, ..) in &requests {
-            self.participants[*index].may_hold_locks = true;
-        }
-        // The decision partition is tested unless it has just answered, or is locked too, which tests it anyway.
-        if let Some(tx) = self.tx
-            && !has_decider_answered
-            && (!self.call.locks_decider || self.participants[self.decider_index()].keys.is_empty())
-        {
-            // This read only tests for a quorum. A decision that is sent to a partition without a
-            // quorum has an unknown outcome, and would keep the locks for the whole outage.
-            requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
-        }
-        self.submit(Stage::Locking, requests);
+        requests
     }
 
-    /// The request that locks a participant's keys, and stores or computes their write intents.
+    /// The request that locks a participant's keys, and stores or computes their write intents. `write_intents` uses it again
+    /// for keys that are already locked.
     fn lock_request(&self, participant: &Participant) -> GatewayOp {
         let tx = self.tx.expect("locks are requested with an id");
         let mut keys = participant.keys.clone();
@@ -142,36 +166,7 @@ impl Coordinator {
     /// Handles the results of a round of lock requests or of write intents. A failure takes precedence over a conflict, and
     /// that over a key which another transaction has locked.
     pub(super) fn on_locked(&mut self, round: Round) -> Result<(), Failure> {
-        let mut failure = None;
-        let mut changed_keys = None;
-        let mut blocked_keys = Vec::new();
-        for (index, result) in round {
-            let answer = applied(&result);
-            let participant = &mut self.participants[index];
-            if let Some(CommandResult::Evaluated(evaluated)) = answer {
-                participant.evaluation = Some(evaluated.evaluation);
-                if !self.call.request.commit {
-                    self.log.trailer.read_points.insert(participant.id, evaluated.point);
-                }
-                self.record_answer(index, evaluated.point.version, &evaluated.reads);
-                continue;
-            } else if matches!(result, OperationResult::Answered(AttemptResult::TxStatus(_))) {
-                // This read has only tested the decision partition for a quorum.
-                continue;
-            }
-            // A request that has failed for certain has locked nothing. But write intents are sent to
-            // partitions that already have locks from an earlier round.
-            participant.may_hold_locks =
-                self.stage == Stage::WritingIntents || matches!(result, OperationResult::Unknown(_));
-            if let Some(CommandResult::Conflict(keys)) = answer {
-                changed_keys.get_or_insert_with(Vec::new).extend_from_slice(keys);
-            } else if result == OperationResult::Rejected(Rejection::Locked) {
-                // The rejection names no key, so the first one stands for the partition.
-                blocked_keys.extend(participant.keys.first().map(|planned| planned.key.clone()));
-            } else {
-                failure = Some(not_applied(&result));
-            }
-        }
+        let Refusals { failure, changed_keys, blocked_keys } = self.record_results(round);
         if let Some(failure) = failure {
             return Err(failure);
         }
@@ -187,26 +182,63 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Records the answers of the participants that have granted their requests, and returns why the others have not.
+    fn record_results(&mut self, round: Round) -> Refusals {
+        let mut refusals = Refusals::default();
+        for (index, result) in round {
+            let answer = applied(&result);
+            let participant = &mut self.participants[index];
+            if let Some(CommandResult::Evaluated(evaluated)) = answer {
+                participant.evaluation = Some(evaluated.evaluation);
+                if !self.call.request.commit {
+                    // The transaction stays open, so its log keeps the position at which this partition was read.
+                    self.log.trailer.read_points.insert(participant.id, evaluated.point);
+                }
+                self.record_answer(index, evaluated.point.version, &evaluated.reads);
+                continue;
+            } else if matches!(result, OperationResult::Answered(AttemptResult::TxStatus(_))) {
+                // This read has only tested the decision partition for a quorum.
+                continue;
+            }
+            // A request that has failed for certain has locked nothing. But write intents are sent to
+            // partitions that already have locks from an earlier round.
+            participant.may_hold_locks =
+                self.stage == Stage::WritingIntents || matches!(result, OperationResult::Unknown(_));
+            if let Some(CommandResult::Conflict(keys)) = answer {
+                refusals.changed_keys.get_or_insert_with(Vec::new).extend_from_slice(keys);
+            } else if result == OperationResult::Rejected(Rejection::Locked) {
+                // The rejection names no key, so the first one stands for the partition.
+                refusals.blocked_keys.extend(participant.keys.first().map(|planned| planned.key.clone()));
+            } else {
+                refusals.failure = Some(not_applied(&result));
+            }
+        }
+        refusals
+    }
+
     /// Continues after a round in which all requested locks were granted.
     fn on_granted(&mut self) {
         // If a partition has refused a change, or found the values too large, the coordinator has to execute the steps itself.
         let is_incomplete =
             |participant: &Participant| participant.evaluation.is_some_and(|e| e != Evaluation::Complete);
         self.call.locks_decider |= self.participants.iter().any(is_incomplete);
+        let are_steps_executed = self.results.is_some();
+        // `versions` has one entry for each key that may be written.
+        let needs_no_decision = self.versions.is_empty() && !self.kind.always_concludes();
         if self.participants.iter().any(|participant| self.needs_locks(participant)) {
+            // These are the postponed participants, or the decision partition.
             let has_decider_answered = false;
             self.request_locks(has_decider_answered);
-        } else if self.results.is_none() && self.call.locks_decider {
-            // The steps are not executed yet. Every key is now locked, so the coordinator can read the values and execute them.
+        } else if !are_steps_executed && self.call.locks_decider {
+            // Every key is now locked, so the coordinator can read the values and execute the steps.
             let unread = self
                 .participants
                 .iter()
                 .flat_map(|participant| &participant.keys)
                 .filter(|planned| planned.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|planned| planned.key.clone()).collect());
-        } else if self.versions.is_empty() && self.call.locks_decider && !self.kind.always_concludes() {
-            // No key is written, because `versions` has one entry for each that may be. So there is no decision to log, and
-            // `confirm` only checks that the transaction has kept its locks.
+        } else if needs_no_decision && self.call.locks_decider {
+            // Nothing is written, so `confirm` only checks that the transaction has kept its locks.
             self.confirm();
         } else {
             self.decide();
@@ -219,31 +251,33 @@ impl Coordinator {
             self.log.replace_read(&key, state);
         }
         self.execute()?;
-        // Nothing will be written if a step has failed or the call only reads, except that a commit which must be applied at
-        // most once (`always_concludes`, see `once`) logs even a read-only success. The reads were consistent only if no lock
-        // was taken away meanwhile, which `confirm` checks.
-        let request = &self.call.request;
-        if self.log.failed.is_some() || !request.may_write() && !self.kind.always_concludes() {
+        // A call that only reads needs no decision. The exception is a commit that must be applied at most once, whose outcome is
+        // always logged (`always_concludes`, see `once`).
+        let needs_no_decision = !self.call.request.may_write() && !self.kind.always_concludes();
+        let has_failed_step = self.log.failed.is_some();
+        if has_failed_step || needs_no_decision {
+            // Nothing is written. The reads were consistent only if no lock was taken away meanwhile, which this checks.
             self.confirm();
             return Ok(());
         }
         self.write_intents()
     }
 
-    /// Leaves each participant with the writes that its partition does not have yet, and sends them.
-    fn write_intents(&mut self) -> Result<(), Failure> {
-        // The decision partition gets its writes with the conclusion, and so needs no intents.
+    /// Reduces each participant's `keys` to the writes that its partition does not have yet.
+    fn retain_unsent_writes(&mut self) {
         let decider = self.decider;
         for participant in &mut self.participants {
             let is_decider = participant.id == decider;
             let has_computed_updates = participant.evaluation == Some(Evaluation::Complete);
             participant.keys.retain_mut(|planned| {
-                // Whether the lock request has left the partition with all that it needs for this key.
+                // Whether the partition already has this key's intent, or needs none. A write's value came with the lock request,
+                // but the partition had to compute that of an update.
                 let has_intent = match planned.access {
                     Access::Read | Access::Write(_) | Access::Rewrite(_) => true,
                     Access::Update(_) => has_computed_updates,
                     Access::Reserve => false,
                 };
+                // The steps are executed now, so the log says what happens to the key.
                 planned.access = self.log.access(&planned.key);
                 planned.wants_value = false;
                 // The key is locked, so its version needs no second comparison.
@@ -251,7 +285,14 @@ impl Coordinator {
                 planned.access != Access::Read && (is_decider || !has_intent)
             });
         }
+    }
+
+    /// Sends the write intents that the partitions do not have yet.
+    fn write_intents(&mut self) -> Result<(), Failure> {
+        self.retain_unsent_writes();
         self.check_sizes()?;
+        // The decision partition gets its writes with the conclusion, and so needs no intents.
+        let decider = self.decider;
         let writers = self
             .participants
             .iter()
