@@ -155,7 +155,7 @@ struct WriteSet {
 }
 
 impl WriteSet {
-    /// `None` if a put overlaps another write.
+    /// What these operations may write, or `None` if a put overlaps another write.
     fn of_ops(ops: &[Op]) -> Option<WriteSet> {
         let mut all = WriteSet::default();
         for op in ops {
@@ -173,10 +173,7 @@ impl WriteSet {
                     either
                 }
             };
-            if !all.put_keys.is_disjoint(&next.put_keys)
-                || all.puts_into(&next.deleted_spans)
-                || next.puts_into(&all.deleted_spans)
-            {
+            if all.conflicts_with(&next) {
                 return None;
             }
             all.extend(next);
@@ -191,6 +188,13 @@ impl WriteSet {
     fn extend(&mut self, other: WriteSet) {
         self.put_keys.extend(other.put_keys);
         self.deleted_spans.extend(other.deleted_spans);
+    }
+
+    /// Whether one of the two sets puts a key that the other puts or deletes. Deletions may overlap each other.
+    fn conflicts_with(&self, other: &WriteSet) -> bool {
+        !self.put_keys.is_disjoint(&other.put_keys)
+            || self.puts_into(&other.deleted_spans)
+            || other.puts_into(&self.deleted_spans)
     }
 
     /// Whether it puts a key that lies in one of these ranges.
@@ -291,8 +295,8 @@ pub(super) struct PlannedOp<'a> {
     pub(super) nested: Option<TxnPlan<'a>>,
 }
 
-/// Which keys count towards `KEYS_MAX`. A logged entry must keep its effect in every release, so `CollectionEdit::Txn` keeps
-/// the original rule, `StoredKeys`, and the newer kinds of edits use `LiveKeys`.
+/// Which keys count towards `KEYS_MAX`. There are two rules, because a logged entry must have the same effect in every release:
+/// the oldest kind of entry, `CollectionEdit::Txn`, keeps the original `StoredKeys`, and the newer kinds use `LiveKeys`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScanLimit {
     /// Deleted keys count until they are *purged*, which is when a log entry drops their compacted tombstones. A descending
@@ -351,8 +355,8 @@ impl Collection {
         let mut check = TxnCheck { new_leases: pending.new_leases, ..TxnCheck::new(txn, limit) };
         let checked = self.check(&plan, &mut check);
         if check.has_too_many_stored && !self.purges.is_empty() {
-            // Purged keys that this replica has not freed yet were counted too. The result must be the same at every replica,
-            // so this frees them and checks again.
+            // Each replica frees purged keys in the background at its own pace, and the check has counted those that are left
+            // here. The result must be the same at every replica, so this finishes all background work and checks again.
             let mut steps = usize::MAX;
             self.settle(&mut steps, pending.observer);
             return self.txn(pending, txn, limit);
@@ -363,6 +367,7 @@ impl Collection {
         if result.is_err() {
             self.violate("a transaction failed after it had passed its check");
         }
+        // Some leases end with their last key, which this transaction may have deleted or given another lease.
         self.end_abandoned_leases(&mut pending);
         self.commit_revision(&pending);
         result
@@ -390,7 +395,8 @@ impl Collection {
 
     /// Chooses the branches, including nested ones, before any operation has run (invariant 1).
     fn plan<'a>(&self, txn: &'a Txn) -> TxnPlan<'a> {
-        // A note says how much of a large range the leader has compared before it proposed the entry.
+        // The leader compares a large range in steps before it proposes the entry. A comparison's *note* says how far it got, so
+        // that the replicas need not repeat that part.
         let succeeded = txn.noted_compares().all(|(compare, note)| self.holds(compare, note));
         let ops = if succeeded { &txn.success } else { &txn.failure };
         let plan_op = |op: &'a Op| {
@@ -423,6 +429,7 @@ impl Collection {
         Ok(())
     }
 
+    /// Checks that the key and the lease exist, as far as the put needs them.
     fn check_put(&self, put: &Put, new_leases: &[(LeaseId, u64)]) -> Result<(), StoreError> {
         // A put that keeps the value or the lease needs a key to take it from.
         let needs_key = put.value.is_none() || put.lease.is_none();
@@ -439,6 +446,7 @@ impl Collection {
         Ok(())
     }
 
+    /// Computes an update's new value, keeps it in `check` for the run, and counts it towards the limits.
     fn check_update(&self, update: &Update, check: &mut TxnCheck<'_>) -> Result<(), StoreError> {
         // A refusal names the update's position. Two updates may be equal, so it is found by its address.
         let txn = check.txn;
@@ -465,7 +473,13 @@ impl Collection {
         if range.projection == Projection::Count {
             return Ok(());
         }
-        // With `StoredKeys`, a descending range counts the bytes of all its keys, so its limit is ignored (0).
+        let bytes = self.range_result_bytes(range, check)?;
+        check.spend(0, bytes)
+    }
+
+    /// The bytes of the items that a range returns. Counting ends once the bytes that `check` has left are used up.
+    fn range_result_bytes(&self, range: &RangeQuery, check: &TxnCheck<'_>) -> Result<usize, StoreError> {
+        // With `StoredKeys`, a descending range counts the bytes of all its keys, so it gets the limit 0, which means none.
         let limit =
             if check.limit == ScanLimit::StoredKeys && range.order.is_descending { 0 } else { range.limit };
         let budget = PageBudget { keys_max: u64::MAX, ..check.left };
@@ -473,7 +487,7 @@ impl Collection {
         self.visit_page(&RangeQuery { limit, ..range.clone() }, budget, &mut |(key, version)| {
             bytes += version.item_bytes(key);
         })?;
-        check.spend(0, bytes)
+        Ok(bytes)
     }
 
     /// Runs a plan that has passed its check. `updates` has the values that the check has computed, in order.
@@ -504,6 +518,7 @@ impl Collection {
                     let count = self.delete_range(pending, span);
                     TxnOpResult::Deleted { count: ring::to_u64(count), previous }
                 }
+                // Neither `None` occurs: each nested transaction has a plan, and the check has computed each update.
                 Op::Txn(_) => match nested {
                     Some(plan) => TxnOpResult::Txn(self.run(plan, pending, updates)?),
                     None => continue,
@@ -539,15 +554,20 @@ impl Collection {
         TxnOpResult::Updated { mod_revision: pending.index, value: returned }
     }
 
-    /// Writes a key. Returns the previous item, if there is one and the put asks for it.
-    fn put(&mut self, pending: &mut PendingRevision<'_>, put: &Put) -> Option<CollectionItem> {
-        // The first put that names a new lease grants it, so a branch that does not run leaves no lease.
+    /// Grants the lease of a put, if it is one of the transaction's new leases and this is the first put that names it. So a
+    /// branch that does not run leaves no lease.
+    fn grant_lease_if_new(&mut self, pending: &mut PendingRevision<'_>, put: &Put) {
         if let Some(&(id, ttl_s)) = pending.new_leases.iter().find(|(id, _)| put.lease == Some(*id))
             && !self.leases.contains_key(&id)
         {
             self.leases.insert(id, Lease { ends_with_keys: true, ..Lease::new(pending.index, ttl_s, None) });
             pending.observer.on_lease_changed(id, None);
         }
+    }
+
+    /// Writes a key. Returns the previous item, if there is one and the put asks for it.
+    fn put(&mut self, pending: &mut PendingRevision<'_>, put: &Put) -> Option<CollectionItem> {
+        self.grant_lease_if_new(pending, put);
         let mut previous = None;
         self.write(pending, &put.key, |tombstone, live| {
             if put.include_previous {

@@ -66,7 +66,7 @@ pub(super) struct Leaf<F> {
     slots: Vec<Slot<F>>,
     packed: Vec<u8>,
     shared: Vec<Value>,
-    /// For each key with several versions, those after the oldest.
+    /// One list for each key with several versions, which has those after the oldest. `Slot::newer` says which list is whose.
     #[allow(clippy::box_collection, reason = "most leaves have none, and pay only for a pointer")]
     newer: Option<Box<Vec<Vec<Version<F>>>>>,
 }
@@ -81,12 +81,14 @@ impl<F> Stored<'_, F> {
 }
 
 impl LiveMemory {
-    /// The memory of one entry, and what the allocator's size classes add to it. Unused capacity and the allocator's free blocks
-    /// add a sixth to a small value.
+    /// The memory of one entry, and what the allocator's size classes add to it. For example, a short key with a value of 120
+    /// bytes counts its slot, its own bytes, the 120 and 20 extra. It has no allocation of its own, and so no rounding.
     fn of(slot_bytes: usize, key: &Key, value_bytes: usize) -> LiveMemory {
         let rounding = |bytes: usize| (block_capacity::<u8>(bytes) - bytes).min(ROUNDING_BYTES_MAX);
+        // Unused capacity and the allocator's free blocks add a sixth to a small value.
         let mut extra_bytes = value_bytes / 6;
         let mut rounding_bytes = 0;
+        // A short key is stored inside its slot, and a long one has its own allocation.
         if key.heap_bytes() > 0 {
             extra_bytes += LONG_KEY_BYTES;
             rounding_bytes += rounding(key.heap_bytes());
@@ -103,10 +105,10 @@ impl LiveMemory {
 impl<F: Copy + Default> Leaf<F> {
     /// Appends the entries of `source` at `positions`. Their oldest versions are copied, and their newer ones are moved.
     pub(super) fn append(&mut self, source: &mut Leaf<F>, positions: Range<usize>) {
-        let sizes =
+        let value_sizes =
             positions.clone().filter_map(|position| Some(source.entry(position).value?.as_bytes().len()));
         reserve(&mut self.slots, positions.len());
-        reserve(&mut self.packed, sizes.filter(|bytes| *bytes <= PACKED_BYTES_MAX).sum());
+        reserve(&mut self.packed, value_sizes.filter(|bytes| *bytes <= PACKED_BYTES_MAX).sum());
         for position in positions {
             let Stored { key, fields, value, .. } = source.entry(position);
             self.insert(self.len(), key, *fields, value);
@@ -174,11 +176,11 @@ impl<F: Copy + Default> Leaf<F> {
     }
 
     /// Keeps only the versions with these numbers, of which there is at least one. Version 0 is in the slot, and version `n` is
-    /// `newer[n - 1]`.
+    /// `newer[n - 1]`. For example, keeping `2..4` moves version 2 into the slot, and leaves only version 3 in `newer`.
     pub(super) fn retain_versions(&mut self, position: usize, kept: Range<usize>) {
         let mut newer = self.take_newer(position);
         newer.truncate(kept.end - 1);
-        // Unless version 0 is kept, the first kept version moves into the slot.
+        // This takes out the versions from 1 to `kept.start`, if there are any. The last of them is kept, and moves into the slot.
         if let Some(oldest) = newer.drain(..kept.start).next_back() {
             self.set_oldest(position, oldest);
         }
@@ -204,10 +206,12 @@ impl<F: Copy + Default> Leaf<F> {
         Some(&mut lists[usize::from(number)])
     }
 
+    /// Takes out a key's newer versions. Their list stays, empty, until `set_newer` fills or removes it.
     fn take_newer(&mut self, position: usize) -> Vec<Version<F>> {
         self.newer_mut(position).map(core::mem::take).unwrap_or_default()
     }
 
+    /// Replaces a key's newer versions, and adds or removes their list as needed.
     fn set_newer(&mut self, position: usize, versions: Vec<Version<F>>) {
         if versions.is_empty() {
             self.remove_newer(position);
@@ -222,6 +226,7 @@ impl<F: Copy + Default> Leaf<F> {
         }
     }
 
+    /// Removes a key's list of newer versions, if it has one.
     #[inline]
     fn remove_newer(&mut self, position: usize) {
         let Some(removed) = self.slots[position].newer.take() else { return };
@@ -311,6 +316,7 @@ impl<F: Copy + Default> Leaf<F> {
         Some((upper.slots[0].key.clone(), upper))
     }
 
+    /// Stores a value at the end of `packed` or `shared`, depending on its size, and returns its place.
     fn add_value(&mut self, value: Option<ValueRef<'_>>) -> ValuePlace {
         let Some(value) = value else { return ValuePlace::None };
         let to_u16 =
@@ -336,6 +342,7 @@ impl<F: Copy + Default> Leaf<F> {
             }
             ValuePlace::Shared(number) => _ = self.shared.remove(number.into()),
         }
+        // The values behind the gap in the same buffer have moved down, so their slots have to follow.
         for slot in &mut self.slots {
             match (&mut slot.value, removed) {
                 (ValuePlace::Packed { start, .. }, ValuePlace::Packed { start: gap, len })
@@ -375,7 +382,7 @@ fn scramble(key: &Key) -> usize {
 }
 
 /// The number of elements that fit into the block which an allocator takes for `len` of them. Allocators have four sizes for each
-/// doubling, such as 160, 192, 224 and 256 bytes.
+/// doubling, such as 160, 192, 224 and 256 bytes. So 17 elements of 8 bytes get a block of 160 bytes, which has room for 20.
 fn block_capacity<T>(len: usize) -> usize {
     let bytes = len * size_of::<T>();
     let size_step = (bytes.next_power_of_two() / 8).max(1);
