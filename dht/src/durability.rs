@@ -27,7 +27,7 @@ mod checkpoints;
 pub(crate) mod replay;
 
 use crate::context::Context;
-use crate::context::journal::WalPosition;
+use crate::context::journal::{Journal, WalPosition};
 use crate::replication::Replicas;
 use messages::api::Phase;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
@@ -84,8 +84,10 @@ impl WalWriter {
             || self.node_inputs != NodeInputs::of(ctx)
     }
 
-    /// The next batch, if one is due and none is in flight. `node` is the node's state if it has changed, and
-    /// `incoming` the start of the oldest snapshot that is being received.
+    /// The next batch, if one is due. The caller ensures that none is in flight. `node` is the node's state if it has changed,
+    /// and `incoming` the start of the oldest snapshot that is being received.
+    ///
+    /// The batch gets the changes of replicas first, then checkpoints, and last the node's state.
     pub(crate) fn poll(
         &mut self,
         ctx: &mut Context,
@@ -94,7 +96,6 @@ impl WalWriter {
         incoming: Option<WalPosition>,
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
-        let number = journal.head.batch;
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
         // A disk is exhausted when only its preallocated space is left. The node's state is then written only for a barrier, or
         // if its `essentials` have changed.
@@ -104,15 +105,7 @@ impl WalWriter {
             self.skip_node_record(ctx);
         }
         let journal = ctx.journal.as_mut()?;
-        // If a batch is written anyway, it includes the lazy replicas.
-        journal.is_lazy_due |= node.is_some() || !journal.records.is_empty();
-        if journal.is_lazy_due || !journal.dirty.is_empty() {
-            replicas.write_updates(journal);
-            self.last_change = number;
-            if !journal.records.is_empty() {
-                self.last_vote = number;
-            }
-        }
+        self.add_replica_changes(journal, replicas, node.is_some());
         let records_before_checkpoints = journal.records.len();
         // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no checkpoint
         // meanwhile, because the release that wrote its directory may be unable to read one.
@@ -121,22 +114,51 @@ impl WalWriter {
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
         }
         let journal = ctx.journal.as_mut()?;
+        let retain_from = self.first_needed_batch(journal, incoming);
         // Old files are deleted only when a batch carries a higher `retain_from`. So even an idle node writes an empty batch to
         // get rid of a damaged file, or of what an aborted snapshot transfer has pinned.
-        let is_pin_moved = self.incoming != incoming;
+        let retains_damaged_file = self.retain_from < self.intact_from;
+        let frees_damaged_file = retains_damaged_file && retain_from > self.retain_from;
+        let has_incoming_pin_moved = self.incoming != incoming;
         self.incoming = incoming;
-        let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
-        let first_pinned_batch = pins.map(|pin| pin.batch).fold(number, u64::min);
-        let retain_from = first_pinned_batch.max(self.retain_from);
-        let frees_damaged_file = self.retain_from < retain_from.min(self.intact_from);
-        let is_release_due = is_pin_moved || frees_damaged_file;
-        if journal.records.is_empty() && node.is_none() && journal.next.held.is_empty() && !is_release_due {
+        let has_content = !journal.records.is_empty() || node.is_some();
+        let is_awaited = !journal.next.held.is_empty();
+        let is_due = has_content || is_awaited || frees_damaged_file || has_incoming_pin_moved;
+        if !is_due {
             return None;
         }
         // A checkpoint has its replica's current state. If this batch has one, the lazy replicas are brought up to date too.
         journal.is_lazy_due = journal.records.len() > records_before_checkpoints;
         replicas.write_updates(journal);
         self.retain_from = retain_from;
+        self.add_node_record(ctx, node);
+        self.issue(ctx)
+    }
+
+    /// Adds the unwritten state of the dirty replicas to the batch, and that of the lazy ones if it is due.
+    fn add_replica_changes(&mut self, journal: &mut Journal, replicas: &mut Replicas, has_node_record: bool) {
+        // If a batch is written anyway, it includes the lazy replicas.
+        journal.is_lazy_due |= has_node_record || !journal.records.is_empty();
+        if journal.is_lazy_due || !journal.dirty.is_empty() {
+            replicas.write_updates(journal);
+            self.last_change = journal.head.batch;
+            if !journal.records.is_empty() {
+                self.last_vote = journal.head.batch;
+            }
+        }
+    }
+
+    /// The first batch that is still needed once the next one is synced: that of the oldest pin, or without any pin the next
+    /// batch itself. It never moves back.
+    fn first_needed_batch(&self, journal: &Journal, incoming: Option<WalPosition>) -> u64 {
+        let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
+        let first_pinned_batch = pins.map(|pin| pin.batch).fold(journal.head.batch, u64::min);
+        first_pinned_batch.max(self.retain_from)
+    }
+
+    /// Adds the node's state to the batch, if it has changed to `node` or has to be repeated.
+    fn add_node_record(&mut self, ctx: &mut Context, mut node: Option<NodeRecord>) {
+        let Some(journal) = &mut ctx.journal else { return };
         // Invariant 2: the batch with the node's state is about to become obsolete, so this one repeats that state.
         if node.is_none() && self.node_batch < self.retain_from {
             node = Some(self.node.clone());
@@ -144,10 +166,9 @@ impl WalWriter {
         if let Some(node) = node {
             journal.records.push(WalRecord::Node(Box::new(node.clone())));
             self.node = node;
-            self.node_batch = number;
+            self.node_batch = journal.head.batch;
             self.node_inputs = NodeInputs::of(ctx);
         }
-        self.issue(ctx)
     }
 
     /// Treats a change of the node's state as written, to save space.
@@ -201,10 +222,11 @@ impl WalWriter {
         journal.head.position = end_position;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
-            // This node reports the *mark* to its peers, which store it in a batch of their own. If such batches moved the mark
-            // too, two nodes would keep each other writing forever.
+            // A *mark* says how far the WAL has come since one start of the node. The node reports it to its peers, which store
+            // it in a batch of their own. If such batches moved the mark too, two nodes would keep each other writing forever.
             mark.batch = self.last_vote;
         }
+        // Each replica in the batch learns how far its log is durable now.
         for (id, point) in completion.points {
             replicas.on_synced(ctx, id, point);
         }
@@ -257,10 +279,11 @@ fn withhold_effects(ctx: &mut Context) {
     let mut latest_first = [Some(&mut journal.next), in_flight].into_iter().flatten();
     let Some(barrier) = latest_first.find(|completion| completion.has_barrier) else { return };
     for effect in core::mem::take(&mut ctx.effects) {
-        // A stalled disk must not block reports. Once too many effects wait for it, messages are dropped as if they were lost.
+        // Once too many effects wait for the disk, messages are dropped as if they were lost.
+        let is_dropped = is_backlogged && matches!(effect, Effect::Send { .. });
         if is_stalled && is_report(&effect) {
             journal.released.push_back(effect);
-        } else if !is_backlogged || !matches!(effect, Effect::Send { .. }) {
+        } else if !is_dropped {
             barrier.held.push(effect);
         }
     }

@@ -247,11 +247,13 @@ impl Replicas {
             // records.
             ctx.store_node();
         }
+        // A damaged replica whose log has decided entries beyond the snapshot has to apply those again.
         if self.damaged.get(&id).is_some_and(|log| snapshot.index < log.chosen()) {
             return self.repair_from_older(ctx, id, &snapshot, records, source);
-        } else if self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min)
-            || self.all.get(id).is_some_and(|replica| replica.is_stopped)
-        {
+        }
+        // Invariants 1 and 4.
+        let is_older_than_removal = self.removed_at.get(&id).is_some_and(|min| snapshot.index < *min);
+        if is_older_than_removal || self.all.get(id).is_some_and(|replica| replica.is_stopped) {
             return false;
         }
         let out = prepare_outbox(&mut self.out, ctx);
@@ -267,22 +269,11 @@ impl Replicas {
                 is_newer
             }
             None => {
-                let log = match self.damaged.remove(&id) {
-                    Some(mut log) => {
-                        log.install_snapshot(snapshot, out);
-                        self.recovering.insert(id);
-                        log
-                    }
-                    None => Replica::from_snapshot(snapshot),
-                };
-                self.leader_hints.remove(&id);
-                let mut replica = Partition::new(id, log, records);
-                replica.provenance = Provenance::CopyOf(source);
-                self.all.insert(id, replica);
-                self.schedule_election(ctx, id, ElectionDelay::Random);
+                self.create_from_snapshot(ctx, id, snapshot, records, source);
                 true
             }
         };
+        // The chunks are in the write-ahead log already. A checkpoint makes them the replica's stored state.
         if is_installed
             && let Some(stream) = stream
             && let Some(journal) = &mut ctx.journal
@@ -293,6 +284,31 @@ impl Replicas {
         }
         self.process_outputs(ctx, id);
         true
+    }
+
+    /// Creates a replica from the snapshot that `source` has sent. If a damaged replica has left its log, the new one continues
+    /// that log, and so keeps its votes.
+    fn create_from_snapshot(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        snapshot: LogSnapshot,
+        records: Records,
+        source: NodeId,
+    ) {
+        let log = match self.damaged.remove(&id) {
+            Some(mut log) => {
+                log.install_snapshot(snapshot, prepare_outbox(&mut self.out, ctx));
+                self.recovering.insert(id);
+                log
+            }
+            None => Replica::from_snapshot(snapshot),
+        };
+        self.leader_hints.remove(&id);
+        let mut replica = Partition::new(id, log, records);
+        replica.provenance = Provenance::CopyOf(source);
+        self.all.insert(id, replica);
+        self.schedule_election(ctx, id, ElectionDelay::Random);
     }
 
     /// Restarts a partition that has lost its quorum, with this node as only member. It keeps the local replica's data, if
@@ -308,6 +324,7 @@ impl Replicas {
         let mut records = Records::starting_at(start_index, version);
         if let Some(replica) = self.remove(ctx, id) {
             records = replica.records;
+            // The new replica starts without secondary indexes, for which the records have collected the written keys.
             records.report_replaced(false);
             // The lost members may have decided these entries, so they are kept.
             for (index, entry) in replica.log.undecided() {
@@ -330,6 +347,7 @@ impl Replicas {
         keys
     }
 
+    /// Takes a replica out of this node and fails its pending requests. It stays on disk.
     fn remove(&mut self, ctx: &mut Context, id: PartitionId) -> Option<Partition> {
         let mut replica = self.all.remove(id)?;
         self.leader_hints.remove(&id);
@@ -375,8 +393,8 @@ impl Replicas {
         }
     }
 
-    /// Handles an attempt that `admission` has not put into the backlog: rejects it, or passes it to the partition's leader
-    /// replica.
+    /// Handles an attempt that `admission` has not put into the backlog. Backups, handovers and finishes get special treatment
+    /// here, and all other attempts go on to `pass_to_leader`.
     fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         // A backup reads its frozen view of the records on the node that made it, which need not lead any more.
         if let PartitionOp::Backup(backup_op) = &op
@@ -389,7 +407,8 @@ impl Replicas {
         }
         // The finish of a committed transaction may be deferred. An operation that would meet its locks has the deferred
         // finishes proposed first.
-        if let PartitionOp::FinishTx(tx, true) = op
+        if let PartitionOp::FinishTx(tx, is_committed) = op
+            && is_committed
             && self.defer_finish(ctx, id, caller, tx)
         {
             return;
@@ -397,6 +416,12 @@ impl Replicas {
         if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
             self.change(id, |replica| replica.propose_finishes(ctx));
         }
+        self.pass_to_leader(ctx, id, caller, op);
+    }
+
+    /// Passes an attempt to the local replica, and queues the resulting entry or read for the next flush. Rejects the attempt
+    /// instead if this node does not lead the partition, or if admission control refuses the write.
+    fn pass_to_leader(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
         let Some(replica) = self.all.get_mut(id).filter(|replica| replica.log.is_leader()) else {
@@ -447,6 +472,7 @@ impl Replicas {
     /// The node to which a gateway is redirected when this one does not lead the partition.
     fn likely_leader(&self, ctx: &Context, id: PartitionId) -> Option<NodeRef> {
         let Some(replica) = self.all.get(id) else {
+            // Without a replica, a leader's own hint is best, then a gossiped claim to lead, and last a guess from the placement.
             let known = self.hinted_leader(ctx, id).or_else(|| ctx.claimant(id));
             return known.or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
         };
@@ -518,6 +544,7 @@ impl Replicas {
         id: PartitionId,
         message: paxos::PaxosMessage<Command>,
     ) {
+        // These two messages announce a change of leader, which the node prepares for before the log handles them.
         if matches!(message.body, paxos::PaxosBody::TransferLeadership) {
             self.begin_handover(ctx, id);
         } else if let paxos::PaxosBody::Prepare { ballot, .. } = message.body {
@@ -551,34 +578,26 @@ impl Replicas {
         if replica.records.violation().is_some() {
             return self.stop(ctx, id);
         }
-        // Expensive commands, such as patches, report the bytes that they have processed. Those count against the node's share
-        // of time for such work, and towards the time that a replay after a restart would take.
         if work_bytes > 0 {
-            ctx.totals.work_bytes += ring::to_u64(work_bytes);
-            self.backlog.charge(&ctx.config, ctx.now, work_bytes);
-            if let Some(journal) = &mut ctx.journal {
-                *journal.replay_work.entry(id).or_default() += work_bytes;
-            }
+            charge_work(ctx, &mut self.backlog, id, work_bytes);
         }
         if let Some(journal) = &mut ctx.journal {
             persistence::track(journal, replica);
         }
+        // A replica has recovered once it has caught up with a leader, or is no member and so has none to catch up with.
         if !self.recovering.is_empty() && (replica.log.is_current() || !replica.log.is_member(&ctx.process)) {
             self.recovering.remove(&id);
         }
         // Votes confirm leadership just as replies to a leadership check do.
         replica.answer_reads(ctx);
         replica.limit_log(&ctx.config, &self.usage);
-        if replica.log.is_leader() && !replica.log.is_serving() || replica.log.has_unneeded_entries() {
+        let awaits_first_entry = replica.log.is_leader() && !replica.log.is_serving();
+        if awaits_first_entry || replica.log.has_unneeded_entries() {
             // A new leader's first entry may need retransmission, and a long log is dropped in steps.
             self.ticking.insert(id);
             self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
-        // The node keeps track of whether a backup is being restored into the ring, and of whether the ring has any data.
-        ctx.restore_wait.observe(replica.records.restore_state(), || replica.records.is_in_use());
-        if !ctx.members.has_data() && replica.may_have_data() {
-            ctx.members.set_has_data(true);
-        }
+        note_ring_contents(ctx, replica);
         self.usage.recount(replica);
         self.flush_queue.enqueue(replica);
         if !replica.records.has_no_transaction_state() && replica.log.is_leader() {
@@ -614,26 +633,7 @@ impl Replicas {
     fn on_event(&mut self, ctx: &mut Context, id: PartitionId, event: ReplicaEvent) {
         let Some(replica) = self.all.get_mut(id) else { return };
         match event {
-            ReplicaEvent::Elected => {
-                ctx.totals.elections_won += 1;
-                replica.led_until = Some(Time(u64::MAX));
-                replica.start_expiry(ctx);
-                // A member whose data directory was repaired may have lost the end of the log. The versions skip ahead, so that
-                // none of the lost ones is used again.
-                if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes)
-                    && replica.records.version_at(replica.log.chosen()) < first
-                {
-                    replica.propose_internal(Command::RaiseVersions { first });
-                }
-                self.usage.recount(replica);
-                self.end_election(id);
-                self.schedule_tick(ctx, id);
-                if ctx.placement.has_durable() {
-                    // Their gateways may have restarted while there was no leader.
-                    self.close_dead_sessions(ctx, id);
-                }
-                self.notices.push(PartitionNotice::Changed(id));
-            }
+            ReplicaEvent::Elected => self.on_elected(ctx, id),
             ReplicaEvent::Follows(_) => {
                 self.end_election(id);
                 self.notices.push(PartitionNotice::Changed(id));
@@ -651,6 +651,30 @@ impl Replicas {
             ReplicaEvent::NeedsSnapshot(node) => self.notices.push(PartitionNotice::NeedsSnapshot(id, node)),
             ReplicaEvent::Removed(members) => self.on_removed(ctx, id, &members),
         }
+    }
+
+    /// Takes up a leader's duties, once the first entry of this node's term is decided.
+    fn on_elected(&mut self, ctx: &mut Context, id: PartitionId) {
+        let Some(replica) = self.all.get_mut(id) else { return };
+        ctx.totals.elections_won += 1;
+        // The term has no end yet.
+        replica.led_until = Some(Time(u64::MAX));
+        replica.start_expiry(ctx);
+        // A member whose data directory was repaired may have lost the end of the log. The versions skip ahead, so that
+        // none of the lost ones is used again.
+        if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes)
+            && replica.records.version_at(replica.log.chosen()) < first
+        {
+            replica.propose_internal(Command::RaiseVersions { first });
+        }
+        self.usage.recount(replica);
+        self.end_election(id);
+        self.schedule_tick(ctx, id);
+        if ctx.placement.has_durable() {
+            // The gateways of its client sessions may have restarted while there was no leader.
+            self.close_dead_sessions(ctx, id);
+        }
+        self.notices.push(PartitionNotice::Changed(id));
     }
 
     fn end_election(&mut self, id: PartitionId) {
@@ -769,6 +793,7 @@ impl Replicas {
         self.process_outputs(ctx, id);
     }
 
+    /// When `handle_timeout` has work to do next.
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         // A clock jump is only detected if a timer was due during it.
         let next_expiry = self.next_expiry.map(|at| {
@@ -803,6 +828,25 @@ impl Replicas {
     }
 }
 
+/// Accounts for the bytes that expensive commands, such as patches, have processed. Those count against the node's share of time
+/// for such work, and towards the time that a replay after a restart would take.
+fn charge_work(ctx: &mut Context, backlog: &mut Backlog, id: PartitionId, work_bytes: usize) {
+    ctx.totals.work_bytes += ring::to_u64(work_bytes);
+    backlog.charge(&ctx.config, ctx.now, work_bytes);
+    if let Some(journal) = &mut ctx.journal {
+        *journal.replay_work.entry(id).or_default() += work_bytes;
+    }
+}
+
+/// Lets the node learn from a replica whether a backup is being restored into the ring, and whether the ring has any data.
+#[inline]
+fn note_ring_contents(ctx: &mut Context, replica: &Partition) {
+    ctx.restore_wait.observe(replica.records.restore_state(), || replica.records.is_in_use());
+    if !ctx.members.has_data() && replica.may_have_data() {
+        ctx.members.set_has_data(true);
+    }
+}
+
 /// Whether every quorum has a member with which this replica is exchanging a large message. A new ballot would have to
 /// wait for that, and then repeat it.
 fn awaits_transit(ctx: &Context, replica: &Partition) -> bool {
@@ -813,7 +857,7 @@ fn awaits_transit(ctx: &Context, replica: &Partition) -> bool {
         && !replica.log.has_quorum(&ctx.process, |id| ctx.member(id).votes(Vote::Possibly) && !is_busy(id))
 }
 
-/// How many ticks of a leader the answer of a follower may take.
+/// How many ticks of a leader the answer of a follower may take: one and a half round trips, and longer on a full link.
 fn answer_ticks(ctx: &Context, id: NodeId) -> u32 {
     let delay =
         ctx.round_trip(id) * 3 / 2 + if ctx.is_link_full(id) { FULL_LINK_DELAY } else { Duration::ZERO };

@@ -52,7 +52,7 @@ const OTHER_MEMBERS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// No replica yet. Every read starts here, but only one that prefers a current answer stays, and asks the leader alone.
-    Leader,
+    BeforeReplicas,
     /// The local replica, and then the nodes that should have one.
     Replicas,
     /// Other members of the ring.
@@ -65,6 +65,7 @@ struct PendingRead {
     id: u64,
     request: RequestId,
     partition: PartitionId,
+    /// What the client wants to read.
     target: StaleTarget,
     /// The limit on the age, and whether the read prefers a current answer.
     staleness: Staleness,
@@ -74,7 +75,7 @@ struct PendingRead {
     /// The nodes that were asked and have not answered.
     awaited: Vec<NodeRef>,
     /// Whether a replica has answered that it is too old.
-    is_behind: bool,
+    has_found_too_old: bool,
     /// The lowest known age of the replicas that were too old.
     age_min: Option<Duration>,
     /// The gateway's id for the linearizable read.
@@ -124,6 +125,13 @@ fn candidates(node: &Components<'_>, partition: PartitionId) -> Vec<NodeRef> {
     all
 }
 
+/// Whether the local replica is so old that its partition seems to have no quorum (see `MISSED_CHECKS_MAX`).
+fn seems_without_quorum(node: &mut Components<'_>, partition: PartitionId) -> bool {
+    let ctx = &*node.ctx;
+    let age = node.replicas.get_mut(partition).and_then(|p| p.age(ctx, None));
+    age.is_some_and(|age| age > ctx.timeout(Timing::Freshness) * MISSED_CHECKS_MAX)
+}
+
 impl PendingRead {
     fn ask(&mut self, ctx: &mut Context, to: NodeRef) {
         let (read, partition, age_max) = (self.id, self.partition, self.staleness.age_max);
@@ -161,7 +169,7 @@ impl PendingRead {
         match answer {
             StaleAnswer::Data(data, age) => return Some(Reply::stale(data, age)),
             StaleAnswer::Behind(age) => {
-                self.is_behind = true;
+                self.has_found_too_old = true;
                 self.age_min = self.age_min.into_iter().chain(age).min();
             }
             StaleAnswer::NoReplica => {}
@@ -172,7 +180,7 @@ impl PendingRead {
     /// Asks the next source, and sets the time of the step after that. Returns the client's reply if the local replica has
     /// answered, and `None` if the read has to wait.
     fn advance(&mut self, node: &mut Components<'_>) -> Option<Reply> {
-        if self.stage == Stage::Leader {
+        if self.stage == Stage::BeforeReplicas {
             let (partition, age_max) = (self.partition, self.staleness.age_max);
             let local = replica::answer(node.ctx, node.replicas, partition, &self.target, age_max);
             if let Some(reply) = self.on_answer(local) {
@@ -182,42 +190,53 @@ impl PendingRead {
             (self.stage, self.untried) = (Stage::Replicas, candidates(node, partition));
         }
         self.untried.retain(|n| can_ask(node.ctx, n.id));
-        if self.is_behind || self.untried.is_empty() {
+        if self.has_found_too_old || self.untried.is_empty() {
             self.start_linearizable(node);
         }
         let ctx = &mut *node.ctx;
         self.wake_at = ctx.now + ctx.timeout(Timing::Reply);
         if let Some(next) = self.untried.pop() {
             self.ask(ctx, next);
+            // Hedging: the step after this one does not wait for the whole reply timeout.
             self.wake_at = ctx.now + HEDGE_DELAY + ctx.round_trip(next.id);
             return None;
         }
         self.awaited.retain(|n| can_ask(ctx, n.id));
-        // No candidate has a replica, not even one that is too old. The replicas may be on nodes outside the target placement.
-        if self.awaited.is_empty() && self.stage == Stage::Replicas && !self.is_behind {
-            self.stage = Stage::Others;
-            let asked = ctx.target_members(self.partition);
-            let members = ctx.members.iter().map(|m| m.info.node).filter(|n| can_ask(ctx, n.id));
-            let others: Vec<NodeRef> =
-                members.filter(|n| !asked.contains(n)).take(OTHER_MEMBERS_MAX).collect();
-            others.into_iter().for_each(|other| self.ask(ctx, other));
+        // Each candidate has answered or is down, and none has shown a replica, not even one that is too old.
+        let has_found_no_replica = self.awaited.is_empty() && !self.has_found_too_old;
+        if has_found_no_replica && self.stage == Stage::Replicas {
+            self.ask_other_members(ctx);
         }
         if self.awaited.is_empty() {
-            // Only the linearizable read is left. It gets very little time if no other node is live, and the full deadline only
-            // if the client prefers a current answer.
-            if ctx.live_members().all(|m| m.node.id == ctx.me.id) {
-                self.deadline = self.deadline.min(ctx.now + HEDGE_DELAY);
-            } else if !self.staleness.prefers_current {
-                self.deadline = self.deadline.min(self.wake_at);
-            }
+            self.shorten_deadline(ctx);
         }
         None
+    }
+
+    /// Asks some members outside the target placement, all at once, because the replicas may still be there.
+    fn ask_other_members(&mut self, ctx: &mut Context) {
+        self.stage = Stage::Others;
+        let asked = ctx.target_members(self.partition);
+        let members = ctx.members.iter().map(|m| m.info.node).filter(|n| can_ask(ctx, n.id));
+        let others: Vec<NodeRef> = members.filter(|n| !asked.contains(n)).take(OTHER_MEMBERS_MAX).collect();
+        others.into_iter().for_each(|other| self.ask(ctx, other));
+    }
+
+    /// Limits the wait when only the linearizable read is left. That read gets very little time if no other node is live.
+    /// Otherwise it has until the next wakeup, or until the full deadline if the client prefers a current answer.
+    fn shorten_deadline(&mut self, ctx: &Context) {
+        let is_alone = ctx.live_members().all(|m| m.node.id == ctx.me.id);
+        if is_alone {
+            self.deadline = self.deadline.min(ctx.now + HEDGE_DELAY);
+        } else if !self.staleness.prefers_current {
+            self.deadline = self.deadline.min(self.wake_at);
+        }
     }
 
     /// The error of a read that has run out of time. It is `TooStale` only if the age of the replicas was the obstacle.
     fn failure(&self, now: Time) -> Failure {
         match self.staleness.age_max {
-            Some(age_max) if self.is_behind && self.age_min.is_none_or(|age| age > age_max) => {
+            Some(age_max) if self.has_found_too_old && self.age_min.is_none_or(|age| age > age_max) => {
                 Failure::TooStale { age: self.age_min, age_max }
             }
             Some(_) | None => Failure::Unavailable { waited: now.since(self.began) },
@@ -243,28 +262,27 @@ impl StaleReads {
             partition,
             target,
             staleness,
-            stage: Stage::Leader,
+            stage: Stage::BeforeReplicas,
             untried: Vec::new(),
             awaited: Vec::new(),
-            is_behind: false,
+            has_found_too_old: false,
             age_min: None,
             linearizable: None,
             began: now,
             deadline: now + ctx.config.operation_deadline.saturating_sub(ctx.waited),
             wake_at: now + CURRENT_WAIT,
         };
-        let mut has_lost_quorum = || {
-            let age = node.replicas.get_mut(partition).and_then(|p| p.age(ctx, None));
-            age.is_some_and(|age| age > ctx.timeout(Timing::Freshness) * MISSED_CHECKS_MAX)
-        };
         let mut reply = None;
-        if staleness.prefers_current && !has_lost_quorum() {
+        if staleness.prefers_current && !seems_without_quorum(&mut node, partition) {
             read.start_linearizable(&mut node);
         } else {
             reply = read.advance(&mut node);
         }
-        let is_full = self.pending.len() >= node.ctx.config.operations_max;
-        self.keep_or_finish(&mut node, read, reply.or(is_full.then_some(Reply::Failed(Failure::Busy))));
+        // Only a read that has to wait counts towards the limit.
+        if reply.is_none() && self.pending.len() >= node.ctx.config.operations_max {
+            reply = Some(Reply::Failed(Failure::Busy));
+        }
+        self.keep_or_finish(&mut node, read, reply);
     }
 
     /// Removes a read and its wakeup. `keep_or_finish` puts it back if it has to go on.
@@ -321,7 +339,7 @@ impl StaleReads {
         while let Some((_, id)) = self.wakeups.first().copied().filter(|(at, _)| *at <= now) {
             let Some(mut read) = self.take(id) else { return };
             // A read that has asked only the leader still tries the local replica before it fails.
-            let reply = if now >= read.deadline && read.stage != Stage::Leader {
+            let reply = if now >= read.deadline && read.stage != Stage::BeforeReplicas {
                 Some(Reply::Failed(read.failure(now)))
             } else {
                 read.advance(&mut node)

@@ -43,6 +43,7 @@ const SLOW_SYNC_MARGIN: Duration = Duration::from_millis(50);
 /// a disk or a CPU also looks good when it has less to do.
 const FAR_HOLD: Backoff = Backoff::doubling(Duration::from_secs(1), 7);
 const SLOW_HOLD: Backoff = Backoff::doubling(Duration::from_secs(15), 7);
+/// How long a reported scheduling delay stays before a lower one replaces it.
 const DELAY_HOLD: Backoff = Backoff::doubling(Duration::from_secs(30), 0);
 /// The minimum time between two samples of the scheduling delay.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
@@ -77,7 +78,8 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    /// Whether other members could decide differently than by the `reported` figures.
+    /// Whether these figures are so far from the `reported` ones that other members might decide differently. That is so if the
+    /// node has gained its first key or lost its last, or if its free memory or its load as a leader has changed much.
     fn differ_much(self, reported: Figures) -> bool {
         let free = |f: Figures| f.load.data_bytes_max.saturating_sub(f.load.data_bytes);
         let memory_change = free(self).abs_diff(free(reported));
@@ -139,7 +141,8 @@ impl Monitor {
         };
     }
 
-    /// The delay to gossip. It is rounded to a power of two, because every change is sent to the whole ring.
+    /// The delay to gossip. It is rounded down to a power of two, such as 40 ms to 32, because every change is sent to the whole
+    /// ring.
     pub(super) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
         let delay_ms = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
         let delay_ms = if delay_ms < NORMAL_DELAY_MS { 0 } else { delay_ms.next_power_of_two() / 2 };
@@ -152,14 +155,13 @@ impl Monitor {
     }
 
     /// Chooses the figures to gossip, once a second. Every change reaches the whole ring, so in a large ring a small change
-    /// waits for some rounds.
+    /// waits for some rounds. For example, in a ring of 120 members it is reported at every tenth call.
     pub(super) fn figures(&mut self, ctx: &Context, measured: Figures) -> Figures {
         let MemberInfo { keys, bytes, load, .. } = *ctx.members.me();
         let reported = Figures { keys, bytes, load };
         self.figures_age += 1;
-        if self.figures_age * FIGURES_PER_SECOND < ctx.members.in_ring().count()
-            && !measured.differ_much(reported)
-        {
+        let is_recent = self.figures_age * FIGURES_PER_SECOND < ctx.members.in_ring().count();
+        if is_recent && !measured.differ_much(reported) {
             return reported;
         }
         self.figures_age = 0;
@@ -181,12 +183,13 @@ impl Monitor {
             self.stalled.impose(ctx.now);
         }
         let hold = Backoff::doubling(ctx.config.disk_stall_after * SLOW_DISK_HOLD_FACTOR, 0);
-        if ctx.peers.has_slow_disk != self.stalled.check(ctx.now, hold) {
-            ctx.peers.has_slow_disk = self.stalled.holds;
-            // A new revision is sent to every member directly, without waiting for gossip.
+        let is_stalled = self.stalled.check(ctx.now, hold);
+        if ctx.peers.has_slow_disk != is_stalled {
+            ctx.peers.has_slow_disk = is_stalled;
+            // Raising the revision has the change sent to every member directly, without waiting for gossip.
             ctx.peers.revision += 1;
             ctx.recheck_placement();
-            ctx.emit(Event::DiskStalled(self.stalled.holds));
+            ctx.emit(Event::DiskStalled(is_stalled));
         }
     }
 
@@ -205,19 +208,25 @@ impl Monitor {
         self.caught_up_after == Some(ctx.members.deaths_refuted())
     }
 
+    /// Whether this node's `distance` is a cause for the verdict *far*. For example, if the best placed other member reports
+    /// 30 ms, an idle node becomes far above 80 ms, and has no such cause any more at 70 ms.
+    fn measures_far(&self, ctx: &Context, distance: Option<Duration>) -> bool {
+        // A node that is far has to come clearly nearer to lose that verdict. Any other node gets an allowance for its
+        // scheduling delay, because a busy process delays both its pings and their acks.
+        let margin = if self.far.holds { FAR_MARGIN / 2 } else { FAR_MARGIN + self.delay * 4 };
+        distance.zip(shortest_distance(ctx)).is_some_and(|(own, best)| own > best * 2 + margin)
+    }
+
     /// Updates the verdicts, and publishes the fitness if it has changed. `has_replicas` says that no replica is still awaited.
     fn check_fitness(&mut self, ctx: &mut Context, has_replicas: bool) {
         let now = ctx.running_time;
         let passed = now.since(core::mem::replace(&mut self.checked_at, now));
-        let Some(before) = ctx.members.me().fitness() else { return };
+        let Some(reported) = ctx.members.me().fitness() else { return };
         // A first distance from only some of the members could be far off.
-        let is_too_early = before.distance_ms.is_none() && ctx.members.is_measuring();
+        let is_too_early = reported.distance_ms.is_none() && ctx.members.is_measuring();
         let distance = if is_too_early { None } else { distance(ctx) };
-        // A node that is far has to come clearly nearer to lose that verdict. Any other node gets an allowance for its
-        // scheduling delay, because a busy process delays both its pings and their acks.
-        let margin = if self.far.holds { FAR_MARGIN / 2 } else { FAR_MARGIN + self.delay * 4 };
-        let is_far = distance.zip(shortest_distance(ctx)).is_some_and(|(own, best)| own > best * 2 + margin);
-        // A new member must have its verdict before it is offered any leadership.
+        let is_far = self.measures_far(ctx, distance);
+        // A new member must have its verdict before it is offered any leadership, so it does not wait for `ONSET`.
         if is_far && self.caught_up_after.is_none() {
             self.far.impose(now);
         }
@@ -237,17 +246,12 @@ impl Monitor {
                 is_far: self.far.update(now, passed, is_far, FAR_HOLD),
             },
             is_caught_up,
-            distance_ms: distance.map(|d| steady_ms(before.distance_ms.unwrap_or(0), d)),
-            sync_ms: steady_ms(before.sync_ms, ctx.disk.usual_sync()),
+            distance_ms: distance.map(|d| steady_ms(reported.distance_ms.unwrap_or(0), d)),
+            sync_ms: steady_ms(reported.sync_ms, ctx.disk.usual_sync()),
             full_links: own_full_links(ctx),
         };
-        if fitness != *before {
-            ctx.members.update_me(ctx.now, |m| {
-                if let Some(leadership) = &mut m.leadership {
-                    Arc::make_mut(leadership).fitness = fitness;
-                }
-            });
-            ctx.refresh_placement();
+        if fitness != *reported {
+            publish_fitness(ctx, fitness);
         }
     }
 }
@@ -257,12 +261,18 @@ impl DhtNode {
     pub(super) fn report_fitness(&mut self) {
         let ctx = &self.ctx;
         if ctx.phase == Phase::Member && ctx.running_time.since(self.monitor.checked_at) >= CHECK_INTERVAL {
-            let has_replicas = self.monitor.is_caught_up(ctx)
-                || self.replicas.recovering_count() + self.snapshots.incoming_count() == 0
-                    && ctx.member(ctx.me.id).takes_replicas()
-                    && self.missing_replicas().awaited == 0;
+            // A node that has caught up stays so, even if it is given further replicas.
+            let has_replicas = self.monitor.is_caught_up(ctx) || self.holds_all_awaited_replicas();
             self.monitor.check_fitness(&mut self.ctx, has_replicas);
         }
+    }
+
+    /// Whether no replica is recovering, being received or missing. A node that cannot take replicas awaits none, but does not
+    /// count as having them.
+    fn holds_all_awaited_replicas(&self) -> bool {
+        self.replicas.recovering_count() + self.snapshots.incoming_count() == 0
+            && self.ctx.member(self.ctx.me.id).takes_replicas()
+            && self.missing_replicas().awaited == 0
     }
 
     /// Notes which replicas wait for progress, and since when they have made none.
@@ -315,6 +325,7 @@ impl DhtNode {
             let p = self.replicas.get(*id)?;
             let is_overdue =
                 self.ctx.running_time.since(standstill.since) >= self.ctx.config.operation_deadline;
+            // The replica may have made progress since `track_waiting_replicas` last ran.
             if is_overdue && p.log.chosen() == standstill.chosen && is_waiting(&self.ctx, p) {
                 Some(p)
             } else {
@@ -353,26 +364,38 @@ impl DhtNode {
     }
 }
 
+/// Puts a fitness into this node's gossiped entry, and lets the local choice of leaders follow it.
+fn publish_fitness(ctx: &mut Context, fitness: Fitness) {
+    ctx.members.update_me(ctx.now, |m| {
+        if let Some(leadership) = &mut m.leadership {
+            Arc::make_mut(leadership).fitness = fitness;
+        }
+    });
+    ctx.refresh_placement();
+}
+
 /// Whether a replica waits for progress: as the leader with undecided entries, or as a voting member that has no leader
 /// although a quorum could elect one.
 fn is_waiting(ctx: &Context, p: &Partition) -> bool {
     if p.log.is_leader() {
         return p.log.last() > p.log.chosen();
     }
-    // A replica that cannot vote does not hear from its leader, and its node serves through the others.
     p.log.leader().is_none()
         && p.log.is_member(&ctx.process)
         && !p.is_stopped
+        // A replica that cannot vote, or has no disk space for its next entries, does not hear from its leader. The partition
+        // may well have one, and this node then serves through the other members.
         && ctx.member(ctx.me.id).votes(Vote::Now)
-        // Nor does one whose disk has no space for its next entries.
         && !space::is_starved(ctx, p.id, &p.log)
         && ctx.has_quorum(&p.log, Vote::Now)
 }
 
+/// A number of partitions, as a health report stores it.
 fn count(n: usize) -> u32 {
     u32::try_from(n).expect("there are fewer partitions than that")
 }
 
+/// The ids of as many of these replicas as a health report lists.
 fn first_ids<'a>(replicas: impl Iterator<Item = &'a Partition>) -> Vec<PartitionId> {
     replicas.map(|p| p.id).take(Health::LISTED_MAX).collect()
 }
@@ -382,6 +405,7 @@ fn millis(ms: u16) -> Duration {
 }
 
 /// The figure to report for a measurement: the previous one, unless that is off by a quarter and by `NEGLIGIBLE` (invariant 2).
+/// For example, a reported 100 ms stays while the measurements are between 81 and 133 ms.
 fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
     if measured.abs_diff(millis(reported_ms)) < NEGLIGIBLE.max(measured / 4) {
         reported_ms
@@ -393,7 +417,7 @@ fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
 }
 
 /// The round trip within which this node reaches half of the nodes that hold replicas, itself included. Absent members
-/// count, so that a restart does not change it.
+/// count, so that a restart does not change it. For example, among five nodes it is the round trip to the second nearest peer.
 fn distance(ctx: &Context) -> Option<Duration> {
     let mut all: Vec<Duration> =
         ctx.hash_ring().iter().filter_map(|(_, n)| ctx.members.get(n.id)?.distance()).collect();
@@ -401,6 +425,7 @@ fn distance(ctx: &Context) -> Option<Duration> {
     all.get((all.len() / 2).saturating_sub(1)).copied()
 }
 
+/// The shortest `distance` that another live member with replicas reports.
 fn shortest_distance(ctx: &Context) -> Option<Duration> {
     let others = ctx.live_holders().filter(|m| m.node.id != ctx.me.id);
     others.filter_map(|m| m.fitness()?.distance_ms).min().map(millis)
@@ -409,8 +434,9 @@ fn shortest_distance(ctx: &Context) -> Option<Duration> {
 /// Whether this node keeps syncing, and a majority of the members is much faster at it.
 fn is_slow_to_sync(ctx: &Context) -> bool {
     let own = ctx.disk.usual_sync();
-    // Without a recent sync, the measurement is too old to judge by.
-    if own <= SLOW_SYNC_MARGIN || ctx.now.since(ctx.disk.synced_at()) > own + ONSET / 3 {
+    // A node that keeps syncing completes a sync about every `own`. After a longer pause, the measurement is too old to judge by.
+    let is_outdated = ctx.now.since(ctx.disk.synced_at()) > own + ONSET / 3;
+    if own <= SLOW_SYNC_MARGIN || is_outdated {
         return false;
     }
     let reports = ctx.live_holders().filter_map(MemberInfo::fitness);
@@ -418,8 +444,8 @@ fn is_slow_to_sync(ctx: &Context) -> bool {
     faster.count() * 2 > reports.count()
 }
 
-/// The members to which this node's link is full. A link to one that is down or catching up is expected to be, and a
-/// single large write would only have to be sent again to the next leader.
+/// The members to which this node's link is full. Two kinds of link are left out. One to a member that is down or catching up is
+/// expected to be full. If a single large write fills a link, a change of leader would only cause that write to be sent again.
 fn own_full_links(ctx: &Context) -> Vec<NodeId> {
     let is_full = |id: &NodeId| ctx.is_link_full(*id) && !ctx.is_link_busy_with_one(*id);
     let caught_up = ctx.live_members().map(|m| m.node.id).filter(|id| !ctx.member(*id).is_catching_up);

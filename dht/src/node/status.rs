@@ -44,7 +44,7 @@ impl FaultTolerance {
         // The configured number of replicas, unless the ring has fewer nodes that can hold one.
         let wanted = ctx.copies().min(ctx.hash_ring().len());
         // A durable member that is down, or whose disk is late with a sync.
-        let is_missed = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
+        let is_durable_without_vote = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
         let count = |accepts: fn(MemberCondition) -> bool| {
             members.iter().filter(|id| accepts(ctx.member(**id))).count()
         };
@@ -54,17 +54,59 @@ impl FaultTolerance {
         let voting = count(|m| m.votes(Vote::Eventually));
         let dead = count(|m| m.is_proved_dead);
         let quorum = members.len() / 2 + 1;
-        // Members that are proved dead need not vote, so the survivors can still reconfigure the partition.
+        // A member that is *proved dead* can never vote again, so the others need not wait for it. For example, if one of two
+        // members is proved dead, the survivor is no majority, but can still reconfigure the partition.
         let can_drop_dead = dead > 0 && dead < quorum && voting + dead == members.len();
         let is_available = voting >= quorum || can_drop_dead;
-        // Silent memory-only members leave the hash ring, and so lower `wanted`, even if their partitions cannot replace them.
-        // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
+        // `voting < wanted` alone would miss some cases: silent memory-only members leave the hash ring, and so lower `wanted`,
+        // even if their partitions cannot replace them.
+        let is_under_replicated =
+            voting < wanted || !is_available || members.iter().any(is_durable_without_vote);
         FaultTolerance {
-            under_replicated: usize::from(voting < wanted || !is_available || members.iter().any(is_missed)),
+            under_replicated: usize::from(is_under_replicated),
             without_quorum: usize::from(!is_available),
+            // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
             tolerated: healthy.saturating_sub(quorum),
             unclaimed: 0,
         }
+    }
+
+    /// The fault tolerance of all these partitions, judged by their members and leaders.
+    fn of_all(ctx: &Context, configurations: &[Configuration], has_all_claims: bool) -> FaultTolerance {
+        // Many partitions have the same members, so each set of members is judged once.
+        let mut by_members = BTreeMap::new();
+        let of_partitions = configurations.iter().map(|c| {
+            let tolerance =
+                *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
+            // A partition without a leader is unavailable even if enough members are up. Presumed members count as
+            // under-replicated if there is evidence against them: no claim although all have arrived, or no replica here
+            // although they include this node.
+            if c.is_unclaimed && tolerance.without_quorum == 0 {
+                FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
+            } else if c.is_presumed && (has_all_claims || c.members.contains(&ctx.me.id)) {
+                FaultTolerance { tolerated: 0, under_replicated: 1, ..tolerance }
+            } else {
+                tolerance
+            }
+        });
+        of_partitions.reduce(FaultTolerance::and).unwrap_or_default()
+    }
+
+    /// Makes the result of `of_all` more cautious while claims are missing. Two other sources then give the number of partitions
+    /// that are `short` of replicas: the health report that each leader gossips, and `estimate_absences`.
+    fn correct_for_missing_claims(&mut self, ctx: &Context, configurations: &[Configuration]) {
+        let mut short = 0;
+        for (_, report) in health::reports(ctx).filter(|(_, h)| h.partitions_short > 0) {
+            short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
+            self.tolerated = self.tolerated.min(report.short_tolerates.into());
+        }
+        if configurations.iter().any(|c| c.is_presumed)
+            && let Some(estimate) = estimate_absences(ctx, configurations)
+        {
+            short = short.max(estimate.partitions);
+            self.tolerated = self.tolerated.min(estimate.tolerated);
+        }
+        self.under_replicated = self.under_replicated.max(short);
     }
 
     /// The fault tolerance of both sets together.
@@ -93,7 +135,8 @@ struct AbsenceEstimate {
 ///
 /// For example, if the live members report 60 replicas too few and two members are absent, at least 30 partitions wait.
 fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<AbsenceEstimate> {
-    // Each member is counted by itself, so that a replica which it has yet to drop does not make up for another's.
+    // Each place in a configuration uses up one of the replicas that its member reports. Each member is counted by itself, so
+    // that a replica which it has yet to drop does not make up for one that another member lacks.
     let mut unmatched: BTreeMap<NodeId, u32> =
         ctx.members.in_ring().map(|m| (m.node.id, m.replicas)).collect();
     let mut missing_replicas: usize = 0;
@@ -104,6 +147,7 @@ fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<
         }
     }
     let fewest_members = configurations.iter().map(|c| c.members.len()).min()?;
+    // An absent member matters only if it accounts for at least one missing replica.
     let absent = ctx.members.absent().count().min(missing_replicas);
     if absent == 0 {
         return None;
@@ -113,6 +157,15 @@ fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<
         partitions: missing_replicas.div_ceil(absent).min(configurations.len()),
         tolerated: fewest_members.saturating_sub(absent + quorum),
     })
+}
+
+/// The number of dead members that the ring still misses. `alive` has the addresses of the members that are in the ring.
+fn count_lost(ctx: &Context, alive: &[SocketAddr]) -> usize {
+    // A memory-only member has been succeeded by a newer process at the same address.
+    let has_successor = |m: &&MemberInfo| !m.node.id.is_durable() && alive.contains(&m.node.addr);
+    // An absent member has been replaced in all its partitions.
+    let is_replaced = |m: &&MemberInfo| ctx.members.get(m.node.id).is_some_and(Member::is_replaced);
+    ctx.members.dead_infos().filter(|m| !has_successor(m) && !is_replaced(m)).count()
 }
 
 impl DhtNode {
@@ -127,43 +180,16 @@ impl DhtNode {
         let ctx = &self.ctx;
         // After a restart, this node lacks some members' claims until gossip has brought them.
         let has_all_claims = has_all_claims(ctx);
-        // Many partitions have the same members, so each set of members is judged once.
-        let mut by_members = BTreeMap::new();
-        let of_partitions = configurations.iter().map(|c| {
-            let tolerance =
-                *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
-            // A partition without a leader is unavailable even if enough members are up. Presumed members count as
-            // under-replicated if there is evidence against them: no claim although all have arrived, or no replica here
-            // although they include this node.
-            if c.is_unclaimed && tolerance.without_quorum == 0 {
-                FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
-            } else if c.is_presumed && (has_all_claims || c.members.contains(&ctx.me.id)) {
-                FaultTolerance { tolerated: 0, under_replicated: 1, ..tolerance }
-            } else {
-                tolerance
-            }
-        });
-        let mut tolerance = of_partitions.reduce(FaultTolerance::and).unwrap_or_default();
-        // While claims are missing, two other sources give the number of partitions that are `short` of replicas: the health
-        // report that each leader gossips, and `estimate_absences`.
-        let mut short = 0;
-        for (_, report) in health::reports(ctx).filter(|(_, h)| !has_all_claims && h.partitions_short > 0) {
-            short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
-            tolerance.tolerated = tolerance.tolerated.min(report.short_tolerates.into());
+        let mut tolerance = FaultTolerance::of_all(ctx, configurations, has_all_claims);
+        if !has_all_claims {
+            tolerance.correct_for_missing_claims(ctx, configurations);
         }
-        if !has_all_claims
-            && configurations.iter().any(|c| c.is_presumed)
-            && let Some(estimate) = estimate_absences(ctx, configurations)
-        {
-            short = short.max(estimate.partitions);
-            tolerance.tolerated = tolerance.tolerated.min(estimate.tolerated);
-        }
-        // A replica that has stopped after a violated invariant does not vote, although its node counts as healthy above.
+        // A replica that has stopped after a violated invariant does not vote, although its node has counted as healthy.
         let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
         if stopped > 0 {
             tolerance.tolerated = tolerance.tolerated.saturating_sub(1);
         }
-        tolerance.under_replicated = tolerance.under_replicated.max(short).max(stopped);
+        tolerance.under_replicated = tolerance.under_replicated.max(stopped);
         tolerance
     }
 
@@ -187,11 +213,7 @@ impl DhtNode {
     pub(crate) fn status(&self) -> NodeStatus {
         let ctx = &self.ctx;
         let alive: Vec<SocketAddr> = ctx.members.in_ring().map(|m| m.node.addr).collect();
-        // Do not count a dead member that a newer process at the same address has replaced.
-        let is_lost = |m: &&MemberInfo| m.node.id.is_durable() || !alive.contains(&m.node.addr);
-        // Nor an absent member that all partitions have replaced.
-        let is_replaced = |m: &&MemberInfo| ctx.members.get(m.node.id).is_some_and(Member::is_replaced);
-        let lost = ctx.members.dead_infos().filter(|m| is_lost(m) && !is_replaced(m)).count();
+        let lost = count_lost(ctx, &alive);
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
         let recovery_epochs = self.replicas.iter().map(|p| recovery_epoch(p.log.members().index));
         let configurations = self.configurations();
