@@ -11,8 +11,11 @@
 //!
 //! Leases are a special case. The sender lists them in its table, unless there are so many that `crate::snapshot` streams them
 //! like keys. The receiver installs each lease in its collection on arrival, so its table never has a lease, and invariant 1 is
-//! about the other items. `transaction` explains locks, decisions and commit IDs, and `sessions` explains sessions and their
-//! cached results.
+//! about the other items.
+//!
+//! A *collection* is a named key space with etcd's revisions and leases, and *plain keys* are those outside collections. A
+//! *session* caches the results of a node's writes, so that retries are not applied twice (`sessions`). `transaction` explains
+//! locks, decisions and commit IDs.
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
@@ -122,15 +125,20 @@ pub(crate) type Table = BTreeMap<ItemName, Item>;
 pub(crate) enum ItemName {
     Partition,
     Session(Index),
+    /// A cached result, by its session and the sequence number of its write.
     Result(Index, u64),
     Lock(Key),
+    /// A transaction's decision, by the coordinator's session and sequence number.
     Decision(Index, u64),
     Commit(CommitId),
     Ttl(Key),
+    /// How much has passed of the TTLs that were started up to this version.
     KeyAge(Index),
+    /// The `Key` is the collection's name, here and in the next two.
     Collection(Key),
     Lease(Key, LeaseId),
     Quota(Key),
+    /// The fields of `TxState` that exist once. Each entry of its maps and sets is an item of its own.
     Transactions,
     /// A transaction that holds locks on keys of this partition.
     Holder(TxId),
@@ -139,15 +147,15 @@ pub(crate) enum ItemName {
     ExpiredKey(Key),
     /// The names of client sessions that must not be opened again (`sessions::named`).
     SpentNames,
-    /// The ID of a commit that `records::once` applies at most once.
+    /// The ID of a commit that `records::once` applies at most once. It belongs to `TxState`, and has an `Item::Commit`.
     OnceCommit(CommitId),
     History,
     /// Events of the history's queue with this ID. They travel in parts like items, but neither side keeps them in its table.
     Events(u64),
 }
 
-/// The content of an item. Variants are encoded by position, so a lease or a quota with a newer option has a variant of its
-/// own: `LeaseForKeys` and `KeyQuota`.
+/// The content of an item. Older releases read this encoding, so a variant can gain no field, and new variants go last. That is
+/// why `LeaseForKeys` (a lease that ends with its last key) and `KeyQuota` (a quota that limits the number of keys) are separate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Partition { removed: Index, dropped: Index, versioning: Versioning, placement_override: Vec<NodeId> },
@@ -173,6 +181,7 @@ pub(crate) enum Item {
 }
 
 impl Item {
+    /// The item of a quota, in the oldest variant that can hold it, or `None` if the quota sets no limit.
     fn of_quota(quota: CollectionQuota) -> Option<Item> {
         if quota.keys.is_some() {
             return Some(Item::KeyQuota(quota));
@@ -194,12 +203,14 @@ impl Item {
     }
 }
 
+/// The encoded size of a decision's list of partitions, which only a commit has.
 fn decision_bytes(decision: &Decision) -> usize {
     if let Decision::Committed(participants) = decision { PARTITION_ID_BYTES * participants.len() } else { 0 }
 }
 
 /// An upper bound of the encoded size of a change.
 pub(crate) fn change_bytes((name, item): &ItemChange) -> usize {
+    // `ITEM_BYTES` covers all fields of a fixed size, so only the others are counted here.
     let of_name = match name {
         ItemName::Lock(key)
         | ItemName::Ttl(key)
@@ -283,6 +294,7 @@ impl Whole {
 
     /// Whether it has state that only parts can carry.
     pub(crate) fn needs_parts(&self) -> bool {
+        // These are the fields that the encoding of `CollectionMetadata` skips.
         let has_newer_options = |collection: &CollectionMetadata| {
             !collection.remaining_ms.is_empty()
                 || !collection.ending_with_keys.is_empty()
@@ -343,65 +355,61 @@ impl Whole {
         }
         let mut whole = Whole::default();
         let mut once_ids = Vec::new();
-        // The table is sorted by name, so a session or a collection is rebuilt before the items that belong to it.
         for named in table {
             match named {
-                (
-                    ItemName::Partition,
-                    Item::Partition { removed, dropped, versioning, placement_override },
-                ) => {
-                    whole.removed = removed;
-                    whole.collections_dropped = dropped;
-                    whole.versioning = versioning;
-                    whole.placement_override = placement_override;
-                }
-                (ItemName::Session(index), Item::Session { gateway, nonce, acked_up_to }) => {
-                    let session = ClientSession { gateway, nonce, acked_up_to, results: Vec::new() };
-                    whole.sessions.push((index, session));
-                }
-                (ItemName::Result(index, seq), Item::Result(result)) => {
-                    whole.session(index)?.results.push((seq, result));
-                }
-                (ItemName::SpentNames, Item::SpentNames(spent)) => whole.spent_names = Some(spent),
-                (ItemName::History, Item::History(outline)) => whole.history = Some(outline),
-                (ItemName::Lock(key), Item::Lock(lock)) => whole.locks.push((key, lock)),
-                (ItemName::Decision(session, seq), Item::Decision(d)) => {
-                    whole.decisions.push(((session, seq), d))
-                }
-                (ItemName::Commit(id), Item::Commit { index, was_committed }) => {
-                    whole.commits.push((id, (index, was_committed)));
-                }
+                // These are gathered, and converted together after the loop.
                 (ItemName::OnceCommit(id), Item::Commit { index, was_committed }) => {
                     once_ids.push((id, (index, was_committed)));
                 }
-                (ItemName::Ttl(key), Item::Ttl { version, ttl_ms }) => {
-                    whole.expiring.push((key, (version, ttl_ms)))
-                }
-                (ItemName::KeyAge(up_to), Item::KeyAge { age_ms }) => {
-                    whole.key_ages.push(KeyAge { up_to, age_ms })
-                }
-                (ItemName::Collection(name), Item::Collection { revision, compacted }) => {
-                    whole.collections.push(CollectionMetadata {
-                        name,
-                        revision,
-                        compacted,
-                        leases: Vec::new(),
-                        remaining_ms: BTreeMap::new(),
-                        ending_with_keys: BTreeSet::new(),
-                        quota: CollectionQuota::NONE,
-                    });
-                }
-                (ItemName::Quota(name), Item::Quota { quota_bytes }) => {
-                    whole.collection(&name)?.quota.bytes = Some(quota_bytes);
-                }
-                (ItemName::Quota(name), Item::KeyQuota(quota)) => whole.collection(&name)?.quota = quota,
-                other => whole.add_tx_item(other)?,
+                other => whole.add_item(other)?,
             }
         }
         if !once_ids.is_empty() {
             whole.tx_state.as_mut()?.once_ids = once_ids.into_iter().collect();
         }
         Some(whole)
+    }
+
+    /// Adds an item of the receiver's table, or returns `None` if it does not fit. Items must come in the order of their names,
+    /// so that a session or a collection is rebuilt before the items that belong to it.
+    fn add_item(&mut self, named: (ItemName, Item)) -> Option<()> {
+        match named {
+            (ItemName::Partition, Item::Partition { removed, dropped, versioning, placement_override }) => {
+                self.removed = removed;
+                self.collections_dropped = dropped;
+                self.versioning = versioning;
+                self.placement_override = placement_override;
+            }
+            (ItemName::Session(index), Item::Session { gateway, nonce, acked_up_to }) => {
+                let session = ClientSession { gateway, nonce, acked_up_to, results: Vec::new() };
+                self.sessions.push((index, session));
+            }
+            (ItemName::Result(index, seq), Item::Result(result)) => {
+                self.session(index)?.results.push((seq, result));
+            }
+            (ItemName::SpentNames, Item::SpentNames(spent)) => self.spent_names = Some(spent),
+            (ItemName::History, Item::History(outline)) => self.history = Some(outline),
+            (ItemName::Lock(key), Item::Lock(lock)) => self.locks.push((key, lock)),
+            (ItemName::Decision(session, seq), Item::Decision(d)) => self.decisions.push(((session, seq), d)),
+            (ItemName::Commit(id), Item::Commit { index, was_committed }) => {
+                self.commits.push((id, (index, was_committed)));
+            }
+            (ItemName::Ttl(key), Item::Ttl { version, ttl_ms }) => {
+                self.expiring.push((key, (version, ttl_ms)))
+            }
+            (ItemName::KeyAge(up_to), Item::KeyAge { age_ms }) => {
+                self.key_ages.push(KeyAge { up_to, age_ms })
+            }
+            (ItemName::Collection(name), Item::Collection { revision, compacted }) => {
+                self.collections.push(bare_collection(name, revision, compacted));
+            }
+            (ItemName::Quota(name), Item::Quota { quota_bytes }) => {
+                self.collection(&name)?.quota.bytes = Some(quota_bytes);
+            }
+            (ItemName::Quota(name), Item::KeyQuota(quota)) => self.collection(&name)?.quota = quota,
+            other => self.add_tx_item(other)?,
+        }
+        Some(())
     }
 
     /// Adds an item of `TxState`. Returns `None` for any other item, or if the name and the content are of different kinds.
@@ -433,6 +441,19 @@ impl Whole {
     }
 }
 
+/// The metadata of a collection without leases and without a quota.
+fn bare_collection(name: Key, revision: Index, compacted: Index) -> CollectionMetadata {
+    CollectionMetadata {
+        name,
+        revision,
+        compacted,
+        leases: Vec::new(),
+        remaining_ms: BTreeMap::new(),
+        ending_with_keys: BTreeSet::new(),
+        quota: CollectionQuota::NONE,
+    }
+}
+
 fn push_collection_items(items: &mut Vec<(ItemName, Item)>, collection: CollectionMetadata) {
     let CollectionMetadata { name, revision, compacted, quota, .. } = collection;
     if let Some(item) = Item::of_quota(quota) {
@@ -459,9 +480,17 @@ fn push_tx_items(items: &mut Vec<(ItemName, Item)>, tx_state: TxState) {
         items.extend(sharers.into_iter().map(|tx| (ItemName::SharedLock(key.clone(), tx), Item::SharedLock)));
     }
     items.extend(expired.into_iter().map(|key| (ItemName::ExpiredKey(key), Item::ExpiredKey)));
+    // The default ID is the lowest, so this visits all of them.
     for (id, (index, was_committed)) in once_ids.iter_from(CommitId::default()) {
         items.push((ItemName::OnceCommit(id), Item::Commit { index, was_committed }));
     }
+}
+
+/// The changes that turn the table `sent` into `current`: first the removals, then the new and the changed items.
+fn difference(sent: &Table, current: &Table) -> Vec<ItemChange> {
+    let removed = sent.keys().filter(|name| !current.contains_key(name)).map(|name| (name.clone(), None));
+    let changed = current.iter().filter(|(name, item)| sent.get(name) != Some(item));
+    removed.chain(changed.map(|(name, item)| (name.clone(), Some(item.clone())))).collect()
 }
 
 /// Sends metadata in parts.
@@ -481,8 +510,11 @@ impl PartSender {
         !self.unsent.is_empty()
     }
 
-    /// A part with only a collection's revision and compaction revision, which is sent while the collection's keys are still
-    /// being sent. The receiver needs the compaction revision to know which of the versions that follow have events.
+    /// A part with only a collection's revision and compaction revision, or `None` if none is to be sent now.
+    ///
+    /// Metadata normally follows all keys. But the receiver rebuilds the events for watchers from the versions of a collection's
+    /// keys, and needs the compaction revision to know which versions have events. So for a large collection, this part is sent
+    /// early, among its keys.
     pub(crate) fn announce(&mut self, metadata: CollectionMetadata) -> Option<Part> {
         let name = ItemName::Collection(metadata.name);
         // During a round, `table` is ahead of the receiver, and the round's parts must arrive first. A collection that is in
@@ -499,13 +531,8 @@ impl PartSender {
     /// Otherwise it returns `None` and starts a round, whose parts come from `next_part`.
     pub(crate) fn begin_round(&mut self, current: Whole, last_bytes_max: usize) -> Option<Part> {
         let sent = core::mem::replace(&mut self.table, current.into_table());
-        let removed =
-            sent.keys().filter(|name| !self.table.contains_key(name)).map(|name| (name.clone(), None));
-        let changed = self.table.iter().filter(|(name, item)| sent.get(name) != Some(item));
-        let changes: Vec<ItemChange> =
-            removed.chain(changed.map(|(name, item)| (name.clone(), Some(item.clone())))).collect();
-        // A round of several parts is outdated when it ends, so only one that fits into a chunk can be the
-        // last.
+        let changes = difference(&sent, &self.table);
+        // The state can change between two chunks. So invariant 1 holds only if the whole difference goes into this one.
         if changes.iter().map(change_bytes).sum::<usize>() <= last_bytes_max {
             return Some(Part { changes, is_last: true });
         }
@@ -528,9 +555,8 @@ impl PartSender {
     }
 }
 
-/// The encoding of a chunk's metadata. Its first two variants are frozen as those of an `Option<Whole>`. A partition that was
-/// restored, or whose versions were raised by an offset (`crate::restore`), needs one more field, and gets a third variant. One
-/// with a placement override gets a fourth, and a part is the fifth.
+/// The encoding of a chunk's metadata, for `serde(with)`. It was once an `Option<Whole>`, which older releases still expect. So
+/// the first two variants of `Encoded` encode like that `Option`, and the others are used only where those cannot hold the state.
 pub(crate) mod encoding {
     use super::{Form, NodeId, Part, SnapshotMetadata, Versioning, Whole};
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -539,7 +565,9 @@ pub(crate) mod encoding {
     enum Encoded<W, P> {
         None,
         Some(W),
+        /// For a partition that was restored, or whose versions were raised by an offset (`crate::restore`).
         WithVersioning(W, Versioning),
+        /// For a partition with a placement override.
         WithOverride(W, Versioning, Vec<NodeId>),
         Part(P),
     }

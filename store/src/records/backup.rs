@@ -43,6 +43,7 @@ const ABSENT_KEY_BYTES: usize = 24;
 /// The most concurrent backups.
 const PINS_MAX: usize = 8;
 
+/// A view of the partition as it was at `summary.index`. It holds what has changed since, and shares the rest with `Records`.
 #[derive(Debug)]
 pub(crate) struct Pin {
     id: PinId,
@@ -54,7 +55,7 @@ pub(crate) struct Pin {
     /// The pinned state of the quotas, the locked keys, and the keys and leases that have changed. `None` means absent.
     saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
     /// For a saved key and its version, the earlier version that had started its TTL. The backup needs that to find the TTL's
-    /// age.
+    /// age. For example, if version 10 sets a TTL on `a`, and version 15 overwrites `a` but keeps the TTL, `(a, 15)` maps to 10.
     ttl_starts: BTreeMap<(Key, Index), Index>,
     /// The collections that were replaced as a whole, as they were then.
     kept: BTreeMap<Key, Arc<Collection>>,
@@ -65,14 +66,14 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Whether this is the pin that a reader asks for. That of a link must have its locks resolved first.
+    /// Whether this is the pin that a reader asks for, and is ready. A link's pin is ready once its locks are resolved.
     fn is_readable(&self, id: PinId, index: Index) -> bool {
         self.id == id && self.summary.index == index && self.link.as_ref().is_none_or(|link| link.is_resolved)
     }
 
     /// Saves the pinned state of an entry. Only the first call counts, because later ones see changed states.
     fn save(&mut self, position: BackupPosition, entry: Option<BackupEntry>) {
-        // The entry has the size of the key, but a key that was absent has no entry.
+        // An entry's size includes its key. An absent key has no entry, so its bytes are counted from the position.
         let key_bytes = if let BackupPosition::Key(key) = &position { key.heap_bytes() } else { 0 };
         self.saved.entry(position).or_insert_with(|| {
             self.saved_bytes += SAVED_KEY_BYTES + entry.as_ref().map_or(key_bytes, BackupEntry::size_bytes);
@@ -80,9 +81,11 @@ impl Pin {
         });
     }
 
-    /// Records which version had started a key's TTL, if a later write has kept that TTL and the pin can contain that write.
+    /// Records that the write of `key` at `version` has kept the TTL of the version `started`, if the backup needs that.
     fn save_ttl_start(&mut self, key: &Key, version: Index, started: Index) {
-        if started >= version || version > self.summary.version_max {
+        let has_own_ttl = started >= version;
+        let is_after_pin = version > self.summary.version_max;
+        if has_own_ttl || is_after_pin {
             return;
         }
         let is_new = self.ttl_starts.insert((key.clone(), version), started).is_none();
@@ -92,7 +95,8 @@ impl Pin {
     }
 
     /// Whether the pin reads this collection from the current state, and so has to save its keys and leases before they change.
-    fn follows(&self, name: &Key) -> bool {
+    /// A pin leaves out the internal collections.
+    fn reads_current_state(&self, name: &Key) -> bool {
         self.is_of_backup && is_of_clients(name) && !self.kept.contains_key(name)
     }
 
@@ -104,15 +108,17 @@ impl Pin {
         revision: Index,
         before: Option<VersionRef<'_>>,
     ) {
-        // A large deletion stores its tombstones over time. If it took effect before the pin, it is part of the pinned state.
-        if self.follows(name) && revision > self.summary.version_max {
+        // A change can arrive here with a revision from before the pin, because a large deletion marks its keys gradually. Such
+        // a deletion is part of the pinned state, so the key's former state is not saved.
+        if self.reads_current_state(name) && revision > self.summary.version_max {
             let (position, entry) = item_entry(name, key, before.map(|version| version.item(key)));
             self.save(position, entry);
         }
     }
 
+    /// Saves the state of a lease that is about to change.
     pub(super) fn save_lease(&mut self, name: &Key, id: LeaseId, before: Option<&Lease>) {
-        if self.follows(name) {
+        if self.reads_current_state(name) {
             let (position, entry) = lease_entry(name, id, before);
             self.save(position, entry);
         }
@@ -120,7 +126,7 @@ impl Pin {
 
     /// Keeps a collection that is replaced as a whole. The pin reads that copy from then on.
     pub(super) fn keep_collection(&mut self, name: &Key, former: &Arc<Collection>) {
-        if self.follows(name) {
+        if self.reads_current_state(name) {
             self.saved_bytes += former.memory_bytes() + former.overhead_bytes();
             self.kept.insert(name.clone(), Arc::clone(former));
         }
@@ -134,13 +140,15 @@ impl Pin {
         }
     }
 
+    /// Hands the pin's contents to `garbage`, which frees them gradually.
     pub(super) fn discard(self, garbage: &mut Garbage) {
         garbage.add(self.saved.into_iter());
         garbage.add(self.ttl_starts.into_iter());
         self.kept.into_values().filter_map(Arc::into_inner).for_each(|unused| unused.discard(garbage));
     }
 
-    /// The entry of a saved key, with the write of a committed transaction that had locked it.
+    /// The entry that a page has for a saved position, or `None` if it is absent. That is the saved state, unless one of the
+    /// `committed` transactions had locked the key. Then it is the lock's *intent*, the write that the transaction makes.
     fn resolve(&self, position: &BackupPosition, committed: &[TxId]) -> Option<BackupEntry> {
         if let BackupPosition::Key(key) = position
             && let Some(lock) = self.locks.get(key).filter(|lock| committed.contains(&lock.tx))
@@ -149,6 +157,7 @@ impl Pin {
                 (Intent::PutKeepingTtl(_), Some(Some(BackupEntry::Key { ttl_ms, .. }))) => *ttl_ms,
                 (intent, _) => intent.ttl_ms(),
             };
+            // A deletion has no value, and so no entry.
             let value = lock.intent.value()?.clone();
             return Some(BackupEntry::Key { key: key.clone(), value, version: lock.version, ttl_ms });
         }
@@ -165,10 +174,19 @@ impl Records {
             // A late request of an earlier round must not replace the pin of a later one.
             return if pin.id == id { Some(pin.summary.clone()) } else { None };
         }
+        // This drops the backup's pin of an earlier round, if any.
         self.unpin(id.backup);
         if !self.has_room_for_backup() {
             return None;
         }
+        let pin = self.new_backup_pin(id, index);
+        let summary = pin.summary.clone();
+        self.pins.push(pin);
+        Some(summary)
+    }
+
+    /// Builds a pin that covers the collections as well as the plain keys. Their quotas are saved at once.
+    fn new_backup_pin(&self, id: PinId, index: Index) -> Pin {
         let mut pin = Pin { is_of_backup: true, ..self.pin_plain_keys(id, index) };
         let quotas = self.collections.iter().filter(|(_, c)| c.quota().is_set()).count();
         pin.summary.entries =
@@ -178,9 +196,7 @@ impl Records {
                 pin.save(BackupPosition::Quota(name.clone()), Some(entry));
             }
         }
-        let summary = pin.summary.clone();
-        self.pins.push(pin);
-        Some(summary)
+        pin
     }
 
     /// Whether another backup can pin these records.
@@ -188,7 +204,8 @@ impl Records {
         self.pins.iter().filter(|pin| pin.is_of_backup).count() < PINS_MAX
     }
 
-    /// Builds a pin with the locks that have a write intent, and the current state of their keys.
+    /// Builds a pin of the plain keys only, as a client's snapshot needs it. It copies the locks that hold a write (`Intent::Keep`
+    /// holds none), and saves their keys at once, so that `Pin::resolve` sees each of them.
     fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
         let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
         let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
@@ -222,7 +239,7 @@ impl Records {
         Pin { locks, ..pin }
     }
 
-    /// Drops the pin of a backup or a cut.
+    /// Drops the pin with this `PinId::backup`, whether a backup or a client's snapshot reads it.
     pub fn unpin(&mut self, backup: u64) {
         self.pins
             .extract_if(.., |pin| pin.id.backup == backup)
@@ -261,6 +278,7 @@ impl Records {
         let mut current = self.current_entries(pin, after).peekable();
         let mut entries = Vec::new();
         let mut bytes = 0;
+        // Merges two sorted sequences: the saved positions and the current entries. For equal positions, the saved one is taken.
         loop {
             let comes_first =
                 |position: &&BackupPosition| current.peek().is_none_or(|(next, _)| *position <= next);
@@ -281,15 +299,16 @@ impl Records {
         }
     }
 
-    /// The current leases and keys after a position, in order. They are a pin's state wherever it has saved none. A deleted key
-    /// that still has a history is listed without an entry.
+    /// The current leases and keys after a position, in order. Those that the pin has not saved are unchanged since it was made.
+    /// A collection's key that has stored versions, but did not exist at the pin, is listed without an entry.
     fn current_entries<'a>(
         &'a self,
         pin: &'a Pin,
         after: Option<&'a BackupPosition>,
     ) -> impl Iterator<Item = (BackupPosition, Option<BackupEntry>)> {
         let all = Some(Bound::Unbounded);
-        // Pages have the leases first, then the plain keys, then the keys of collections. `None` skips a kind that is done.
+        // Pages have the leases first, then the plain keys, then the keys of collections, and last the quotas, which are all
+        // saved. Each kind gets the collection or key at which it starts, or `None` if earlier pages have completed it.
         let (leases_from, keys_from, items_from) = match after {
             None => (all, all, all),
             Some(BackupPosition::Lease(name, _)) => (Some(Bound::Included(name)), all, all),
@@ -298,26 +317,13 @@ impl Records {
             Some(BackupPosition::Quota(_)) => (None, None, None),
         };
         let leases = self.pinned_collections(pin, leases_from).flat_map(move |(name, collection)| {
-            // Only the collection in which the last page ended is read from its middle.
-            let after = if let Some(BackupPosition::Lease(first, id)) = after
-                && first == name
-            {
-                Some(*id)
-            } else {
-                None
-            };
+            let after = last_lease_read(after, name);
             collection.leases_after(after).map(|(id, lease)| lease_entry(name, id, Some(lease)))
         });
         let records = keys_from.into_iter().flat_map(|from| self.records_from(from));
         let keys = records.map(|(key, record)| (BackupPosition::Key(key.clone()), self.entry(key, record)));
         let items = self.pinned_collections(pin, items_from).flat_map(move |(name, collection)| {
-            let after = if let Some(BackupPosition::Item(first, key)) = after
-                && first == name
-            {
-                Some(key)
-            } else {
-                None
-            };
+            let after = last_item_read(after, name);
             collection
                 .items_after(after, pin.summary.version_max)
                 .map(|(key, item)| item_entry(name, key, item))
@@ -325,7 +331,8 @@ impl Records {
         leases.chain(keys).chain(items)
     }
 
-    /// The collections of clients from a name on. Those that a pin has kept take the place of the current ones.
+    /// The collections of clients from `start` on, or none if it is `None`. Those that the pin has kept take the place of the
+    /// current ones.
     fn pinned_collections<'a>(
         &'a self,
         pin: &'a Pin,
@@ -350,6 +357,7 @@ impl Records {
         kept.into_iter().chain(current).min_by_key(|(name, _)| *name)
     }
 
+    /// The entry of a plain key with this record, and with the key's current TTL.
     fn entry(&self, key: &Key, record: RecordRef<'_>) -> Option<BackupEntry> {
         let ttl_ms = self.expiring.get(key).map(|(_, ttl_ms)| *ttl_ms);
         Some(BackupEntry::Key {
@@ -390,6 +398,18 @@ impl Records {
         };
         started.unwrap_or(version)
     }
+}
+
+/// The last lease of the collection `name` that was read, if the previous page has ended at `after`, among its leases.
+fn last_lease_read(after: Option<&BackupPosition>, name: &Key) -> Option<LeaseId> {
+    let Some(BackupPosition::Lease(collection, id)) = after else { return None };
+    if collection == name { Some(*id) } else { None }
+}
+
+/// Like `last_lease_read`, for the collection's keys.
+fn last_item_read<'a>(after: Option<&'a BackupPosition>, name: &Key) -> Option<&'a Key> {
+    let Some(BackupPosition::Item(collection, key)) = after else { return None };
+    if collection == name { Some(key) } else { None }
 }
 
 fn item_entry(name: &Key, key: &Key, item: Option<CollectionItem>) -> (BackupPosition, Option<BackupEntry>) {
