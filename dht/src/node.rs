@@ -289,33 +289,39 @@ impl DhtNode {
         self.ctx.trace = trace;
     }
 
-    /// Bytes of records, retained log, pending writes and incoming snapshots.
+    /// Bytes of records, retained log, pending writes and incoming snapshots. [`MemoryUsage`] explains each sum.
     pub fn memory_usage(&self) -> MemoryUsage {
+        let history_bytes = self.replicas.reclaimable_bytes();
         MemoryUsage {
+            // The *health room* is set aside so that a full node can still record which registered services are healthy.
             live_bytes: self.replicas.live_bytes() + self.replicas.health_room_bytes,
-            reclaimable_bytes: self.replicas.reclaimable_bytes()
+            // The history and retained log, the indexes, and the frozen views that clients' snapshots and backups read.
+            reclaimable_bytes: history_bytes
                 + self.replicas.index_bytes()
                 + self.replicas.cut_bytes()
                 + self.replicas.pinned_bytes(),
-            history_bytes: self.replicas.reclaimable_bytes(),
-            in_flight_bytes: self.gateway.bytes() + self.in_flight_bytes(),
+            history_bytes,
+            in_flight_bytes: self.gateway.bytes() + self.replication_buffer_bytes(),
             transaction_bytes: self.ctx.memory.transaction_bytes,
         }
     }
 
-    fn in_flight_bytes(&self) -> usize {
+    /// Bytes of the snapshots in transit, and of what waits at the replicas. The gateway counts its operations itself.
+    fn replication_buffer_bytes(&self) -> usize {
         self.snapshots.buffered_bytes() + self.snapshot_sender.ahead_bytes() + self.replicas.waiting_bytes()
     }
 
     /// Whether to accept this message from a sender in `ring`. From outside, only *cross-ring* messages pass, such as a request
     /// to join.
     pub fn accepts(&self, ring: Option<RingId>, message: &Message) -> bool {
-        message.is_cross_ring() || ring.is_some() && ring == self.ctx.ring
+        message.is_cross_ring() || (ring.is_some() && ring == self.ctx.ring)
     }
 
+    /// The first step of handling an input. The last is usually `drain_queues`, which delivers what the components have queued
+    /// for each other.
     fn begin_input(&mut self, now: Time) {
         self.advance_clock(now);
-        self.ctx.memory.set_in_flight_bytes(self.in_flight_bytes());
+        self.ctx.memory.set_in_flight_bytes(self.replication_buffer_bytes());
         self.needs_flush = true;
     }
 
@@ -331,7 +337,8 @@ impl DhtNode {
         // stalls.
         let credit = self.stalls.credit(now, passed, is_late);
         self.ctx.running_time = self.ctx.running_time + credit;
-        self.joining.on_stall(&self.ctx, passed.saturating_sub(credit));
+        let stalled = passed.saturating_sub(credit);
+        self.joining.on_stall(&self.ctx, stalled);
         self.ctx.now = now.max(self.ctx.now);
         if is_late {
             self.tx.on_stall(&mut self.ctx, &mut self.gateway, passed);
@@ -346,7 +353,7 @@ impl DhtNode {
         self.drain_queues();
     }
 
-    /// Handles what the transport reports about the link to a peer. The next flush uses any room that it has gained.
+    /// Handles what the transport reports about the link to a peer. If the link has gained room, the next flush fills it.
     pub fn handle_link(&mut self, now: Time, peer: NodeRef, event: LinkEvent) {
         self.begin_input(now);
         self.ctx.on_link_event(peer.id, event);
@@ -366,8 +373,9 @@ impl DhtNode {
         // A cross-ring message does not show that its sender is still in this ring.
         if self.ctx.ring.is_some() && !message.is_cross_ring() {
             if self.should_drop(from, &message) {
-                return;
+                return self.on_dropped_message(from, &message);
             }
+            // An answer also shows that this node's messages reach the sender.
             if message.is_answer() {
                 self.ctx.members.record_answer(self.ctx.now, from.id);
             } else {
@@ -382,21 +390,26 @@ impl DhtNode {
         self.dispatch(from, message);
     }
 
-    /// Returns true if a message from this ring is to be dropped. The sender is greeted if it has to learn why.
-    fn should_drop(&mut self, from: NodeRef, message: &Message) -> bool {
-        let ctx = &mut self.ctx;
-        // Messages are dropped in three cases. In the last two, greetings still pass, because they resolve the doubt.
-        // 1. The sender is *retired*: it was removed, or has left for good.
-        // 2. This node is durable, and the sender has yet to confirm that this node's data is current (`is_ungreeted`).
-        // 3. The sender is durable and at an unexpected address, so it may be a second process with its id (`is_displaced`).
-        let needs_greeting = || ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from);
-        let is_greeting = matches!(message, Message::Greeting(_));
-        let is_dropped = ctx.peers.retired.contains(&from.id) || (needs_greeting() && !is_greeting);
-        if is_dropped && ctx.phase != Phase::Left {
-            greetings::greet_unless_recent(ctx, from);
-            self.joining.on_dropped(ctx, from, message);
+    /// Whether a message from this ring is to be dropped, because its sender is no longer a member or has yet to be verified.
+    fn should_drop(&self, from: NodeRef, message: &Message) -> bool {
+        let ctx = &self.ctx;
+        // A *retired* node was removed, or has left for good.
+        if ctx.peers.retired.contains(&from.id) {
+            return true;
         }
-        is_dropped
+        // An exchange of greetings resolves each of these doubts, so greetings still pass:
+        // 1. This node is durable, and the sender has yet to confirm that this node's data is current (`is_ungreeted`).
+        // 2. The sender is durable and at an unexpected address, so it may be a second process with its id (`is_displaced`).
+        let needs_greeting = ctx.is_ungreeted(from.id) || greetings::is_displaced(ctx, from);
+        needs_greeting && !matches!(message, Message::Greeting(_))
+    }
+
+    /// Greets the sender of a dropped message, which tells it that it is retired or starts to resolve the doubt.
+    fn on_dropped_message(&mut self, from: NodeRef, message: &Message) {
+        if self.ctx.phase != Phase::Left {
+            greetings::greet_unless_recent(&mut self.ctx, from);
+            self.joining.on_dropped(&mut self.ctx, from, message);
+        }
     }
 
     /// Records the protocol version that a handshake with `peer` has negotiated.
@@ -415,14 +428,16 @@ impl DhtNode {
         } else {
             self.route_request(id, request);
         }
-        // The time that a request has waited before it reached the core counts for that request only.
+        // `waited` is how long this request had queued in the server. It must not count for the next request.
         self.ctx.waited = Duration::ZERO;
         self.drain_queues();
     }
 
+    /// Answers a request at once, or starts it in the component that will reply to `id`.
     fn route_request(&mut self, id: RequestId, request: Request) {
         let ctx = &mut self.ctx;
         match request {
+            // From the server process, about joining. The *seeds* are the addresses at which it looks for a ring.
             Request::Start { seeds, skip_probation, replication_factor } => {
                 ctx.reply(id, Reply::Ok);
                 self.joining.start(ctx, &mut self.replicas, seeds, skip_probation, replication_factor);
@@ -435,6 +450,8 @@ impl DhtNode {
                 self.joining.has_unresolved_seeds = is_unresolved;
                 ctx.reply(id, Reply::Ok);
             }
+
+            // Reads and writes of data, and the settings that they use.
             Request::Get { key } => {
                 let invalid = limits::check(&ctx.config, &key, None);
                 let partition = ctx.partition(&key);
@@ -461,6 +478,8 @@ impl DhtNode {
             Request::ReadStale { target, staleness } => self.begin_stale_read(id, *target, staleness),
             Request::Transact(request) => self.begin_transaction(id, *request),
             Request::Point(request) => self.begin_point(id, *request),
+
+            // Reports and checks for operators.
             Request::Status => {
                 let status = Box::new(self.status());
                 self.ctx.reply(id, Reply::Status(status));
@@ -492,17 +511,13 @@ impl DhtNode {
             }
             Request::LookUp(partition) => self.routing.trace(ctx, id, partition),
             Request::Scan { from, to, after } => {
-                let (held, has_more) = self.scan(from, to, after.as_ref());
-                self.ctx.reply(id, Reply::Scanned { keys: held, has_more });
+                let (keys, has_more) = self.scan(from, to, after.as_ref());
+                self.ctx.reply(id, Reply::Scanned { keys, has_more });
             }
+
+            // Commands that change the ring or this node's part in it, and backups.
             Request::ForceRecovery { is_dry_run } => self.recovery.begin(ctx, id, is_dry_run),
-            Request::Dissolve { ring } => {
-                let keys = self.member_views().iter().map(|m| m.info.keys).sum();
-                let other = self.joining.foreign_ring(&self.ctx);
-                if leaving::on_dissolve_request(&mut self.ctx, id, ring, other, keys) {
-                    self.end_ring();
-                }
-            }
+            Request::Dissolve { ring } => self.dissolve(id, ring),
             Request::Leave if ctx.phase == Phase::Held => {
                 ctx.reply(id, Reply::Failed(Failure::NotReady { phase: Phase::Held }));
             }
@@ -515,17 +530,29 @@ impl DhtNode {
         }
     }
 
+    /// Ends a split brain: discards this node's ring, which the operator has `named`, in favour of another ring with data. Without
+    /// a name it is a dry run.
+    fn dissolve(&mut self, id: RequestId, named: Option<RingId>) {
+        let key_copies = self.member_views().iter().map(|m| m.info.keys).sum();
+        let other_ring = self.joining.foreign_ring(&self.ctx);
+        let is_dissolved = leaving::on_dissolve_request(&mut self.ctx, id, named, other_ring, key_copies);
+        if is_dissolved {
+            self.end_ring();
+        }
+    }
+
     /// Handles the transport's hint that the connection to `peer` broke or could not be established.
     pub fn handle_connection_lost(&mut self, now: Time, peer: NodeRef) {
         self.begin_input(now);
-        // A durable member may have moved while messages for its former address were still queued.
-        if self.ctx.members.get(peer.id).is_none_or(|m| m.info.node.addr == peer.addr) {
+        // A durable member can restart at another address. A failure to reach its former address says nothing about it.
+        let is_current_address = self.ctx.members.get(peer.id).is_none_or(|m| m.info.node.addr == peer.addr);
+        if is_current_address {
             self.ctx.members.connection_lost(self.ctx.now, peer.id);
         }
         self.drain_queues();
     }
 
-    /// Handles the transport's report on what it has found at an address.
+    /// Handles the transport's report on what it has found at an address, such as no process or a node of another ring.
     pub fn handle_address(&mut self, now: Time, addr: SocketAddr, report: AddressReport) {
         self.begin_input(now);
         self.joining.on_address(&mut self.ctx, addr, report);
@@ -538,8 +565,8 @@ impl DhtNode {
 
     /// Handles the timeout that [`DhtNode::next_timeout`] asked for.
     pub fn handle_timeout(&mut self, now: Time) {
-        // A node whose timers fire late may give up its leaderships. But sending snapshots delays any node, so that does not
-        // count, or a join would make the old nodes give up all of theirs.
+        // The monitor measures how late timers fire, and a node that is often late may give up its leaderships. Nothing is
+        // measured while snapshots are sent, which delays any node. Otherwise all nodes that feed a new member would step down.
         if self.snapshot_sender.count() == 0
             && let Some(due) = self.next_timeout()
         {
@@ -597,12 +624,8 @@ impl DhtNode {
     /// When [`DhtNode::handle_timeout`] is to be called next.
     pub fn next_timeout(&self) -> Option<Time> {
         let ctx = &self.ctx;
-        // Work that one component has queued for another is left over, and continues at once (invariant 1).
-        if !ctx.loopback.is_empty()
-            || !ctx.local_results.is_empty()
-            || !self.gateway.completed.is_empty()
-            || !self.gateway.follower_reads.is_empty()
-        {
+        // Such work continues at once (invariant 1).
+        if self.has_leftover_work() {
             return Some(ctx.now);
         }
         // The node has not been started yet.
@@ -613,6 +636,14 @@ impl DhtNode {
             return self.timers().filter(|(timer, _)| timer.runs_after_leaving()).map(|(_, at)| at).min();
         }
         self.timers().map(|(_, at)| at).min()
+    }
+
+    /// Whether work that one component has queued for another is left over, as when `drain_queues` has used up its budget.
+    fn has_leftover_work(&self) -> bool {
+        !self.ctx.loopback.is_empty()
+            || !self.ctx.local_results.is_empty()
+            || !self.gateway.completed.is_empty()
+            || !self.gateway.follower_reads.is_empty()
     }
 
     /// For tests: falsely suspects the member that `random` selects. This may cause elections, but must have
@@ -668,7 +699,8 @@ impl DhtNode {
         self.tx.poll_report()
     }
 
-    /// The failure for client operations while this node is not serving.
+    /// The failure for client operations while this node is not serving. Most requests check `admission_failure`, which also
+    /// limits the number of pending operations.
     fn not_ready(&self) -> Option<Failure> {
         // A leaving node that has handed everything over already sends its clients to other nodes.
         let phase = if self.leaving.is_drained(&self.ctx) { Phase::Left } else { self.ctx.phase };
@@ -686,8 +718,10 @@ impl DhtNode {
         self.tx.begin(&mut self.ctx, &self.replicas, &mut self.gateway, id, request);
     }
 
-    /// Starts to read a *point*: a position in the log of the partition that will decide a client's commit. With it, that
-    /// partition can apply the commit at most once.
+    /// Starts to read a *point*: the current position in the log of the partition that will decide a client's commit.
+    ///
+    /// That partition recognises a repeated commit by its id, but forgets old ids. A commit with the point 500 can only be
+    /// recorded after 500. So if only the ids up to 400 are forgotten, a missing id proves that the commit is new.
     fn begin_point(&mut self, id: RequestId, request: PointRequest) {
         if let Some(failure) = self.admission_failure().or_else(|| points::check(&self.ctx, &request)) {
             return self.ctx.reply(id, Reply::Failed(failure));
@@ -697,12 +731,15 @@ impl DhtNode {
         self.gateway.begin(&mut self.ctx, Waiter::Point(id, partition, started_us), partition, operation);
     }
 
+    /// Starts a write to a collection. Most edits are transactions (`Txn`) in the style of etcd, within that one collection.
     fn begin_edit(&mut self, id: RequestId, collection: Key, mut edit: CollectionEdit) {
         if let Some(txn) = edit.txn_mut() {
+            // Its updates get this node's limit on values, and the newest form that the feature level allows.
             limits::adapt_txn(&self.ctx, txn);
         }
         let invalid = limits::check_edit(&self.ctx.config, &collection, Some(&edit))
             .or_else(|| limits::check_feature_level(self.ctx.peers.feature_level, &edit));
+        // A transaction whose ranges read its own writes many times could have a huge result.
         if invalid.is_none() && edit.txn().is_some_and(Txn::reads_back_too_much) {
             return self.ctx.reply(id, Reply::Edited(Box::new(Err(StoreError::TooLarge))));
         }
@@ -720,12 +757,14 @@ impl DhtNode {
         self.begin_operation(id, invalid, partition, GatewayOp::Execute(Action::Edit { collection, edit }));
     }
 
+    /// Starts a write to a plain key, in the newest form that the feature level allows.
     fn begin_change(&mut self, id: RequestId, key: Key, change: Change) {
         let ctx = &mut self.ctx;
         let change = limits::adapt_change(ctx, change);
         let invalid = limits::check(&ctx.config, &key, Some(&change))
             .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
         let partition = ctx.partition(&key);
+        // The limit travels in the log entry, because replicas with different settings must agree on the result.
         let value_bytes_max = u64::try_from(ctx.config.value_bytes_max).unwrap_or(u64::MAX);
         self.begin_operation(
             id,
@@ -735,12 +774,14 @@ impl DhtNode {
         );
     }
 
+    /// Starts a linearizable read of a collection.
     fn begin_query(&mut self, id: RequestId, collection: Key, query: Query) {
         let invalid = limits::check_query(&self.ctx, &collection, &query);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
-        // In a *follower read*, the leader only names a log index, and the local replica supplies the keys. That fails during a
-        // restore, when the ring's internal collection of users and definitions has to stay readable.
+        // In a *follower read*, the leader only names a log index, and the local replica supplies the keys. A replica refuses
+        // that during a restore. The ring's internal collection of users and definitions has to stay readable even then, so it
+        // is always read at the leader.
         let is_follower_read = !collection.is_ring_collection()
             && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
         let operation = if is_follower_read {
@@ -779,6 +820,7 @@ impl DhtNode {
         }
     }
 
+    /// Starts a read of plain keys in one partition.
     fn begin_key_query(&mut self, id: RequestId, query: Box<KeyQuery>) {
         if let Some(failure) = self.not_ready() {
             return self.ctx.reply(id, Reply::Failed(failure));
@@ -796,6 +838,7 @@ impl DhtNode {
         }
     }
 
+    /// Lists keys from this node's own replicas, which may be behind, without asking another node.
     fn sweep_locally(&mut self, id: RequestId, request: &LocalSweep) {
         let reply = match self.not_ready().or_else(|| limits::check_sweep(&self.ctx, &request.query.target)) {
             None => sweep::local::read(&mut self.ctx, &mut self.replicas, request),
@@ -804,6 +847,7 @@ impl DhtNode {
         self.ctx.reply(id, reply);
     }
 
+    /// Starts a request about a client's snapshot (a cut), which is unrelated to the snapshots that move replicas.
     fn begin_snapshot_step(&mut self, id: RequestId, request: ClientSnapshotRequest) {
         match self.not_ready() {
             None => self.cuts.on_request(&mut self.ctx, id, request),
@@ -828,7 +872,7 @@ impl DhtNode {
                 (ctx.partition(&query.key), limits::check(&ctx.config, &query.key, None))
             }
             HistoryRead::Summary(partition) if ctx.partitions.contains(*partition) => (*partition, None),
-            // The caller has counted the partitions of a ring that this node is no longer in.
+            // There is no such partition. The caller has got its number from a ring that this node has since left.
             HistoryRead::Summary(partition) => (*partition, Some(Failure::NotReady { phase: ctx.phase })),
         };
         if invalid.is_none() && !ctx.ring_has(Capability::History) {

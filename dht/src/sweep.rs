@@ -47,6 +47,8 @@ use store::collection::{KeyRange, PageBudget, RangeEnd};
 const PAGE_MAX: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
 /// The keys that some partitions may return beyond their expected share of a page.
 const KEYS_MARGIN: u64 = 32;
+/// The same for the bytes.
+const BYTES_MARGIN: u64 = 8 << 10;
 /// The wait before a node that had no room for a request is asked again.
 const BACKOFF: Duration = Duration::from_millis(50);
 
@@ -54,19 +56,27 @@ fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
+/// Whether the node is not known to be down.
+fn may_be_up(ctx: &Context, node: NodeId) -> bool {
+    ctx.member(node).votes(Vote::Possibly)
+}
+
 /// The part of a page's budget for a node that reads `part` of `whole` partitions or keys: 5/4 of its proportional share, and a
 /// margin. Keys are not spread evenly, and the merged page has to end where the first node has run out of budget.
+///
+/// For example, of a page of 1,000 keys, a node that reads 16 of 64 partitions may return 250 * 5/4 + 32 = 344.
 fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> PageBudget {
     let share =
         |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
+    // A page also has to fit into a message, of which it may take a quarter.
     let bytes_max = PAGE_MAX.bytes_max.min(to_u64(ctx.config.payload_bytes_max() / 4));
     PageBudget {
         keys_max: share(budget.keys_max.min(PAGE_MAX.keys_max), KEYS_MARGIN),
-        bytes_max: share(budget.bytes_max.min(bytes_max), 8 << 10),
+        bytes_max: share(budget.bytes_max.min(bytes_max), BYTES_MARGIN),
     }
 }
 
-/// The keys that a target covers.
+/// The keys that a target covers. A listing continues behind `after`, the last key of its previous page.
 fn span_of(target: &SweepTarget) -> KeyRange {
     match target {
         SweepTarget::Listing { prefix, after } => {
@@ -124,9 +134,9 @@ impl PageDraft {
 #[derive(Debug)]
 struct Asked {
     node: NodeRef,
-    /// The number of its replies so far. A reply repeats the number of its request, so a duplicate is ignored.
-    part: u32,
-    /// Whether it has yet to reply. If not, its last reply said that it has more partitions to read.
+    /// The number of its replies so far. A request carries it as its `part`, and the reply repeats it, so a duplicate is ignored.
+    replies: u32,
+    /// Whether it has yet to reply. If not, its last reply was *unfinished*: it has more partitions to read if it is asked again.
     is_in_flight: bool,
     /// When its request times out, or when it is asked for more partitions.
     wake_at: Time,
@@ -135,7 +145,9 @@ struct Asked {
 /// A sweep that waits for replies.
 #[derive(Debug)]
 struct PendingSweep {
+    /// Identifies it in the messages to other nodes.
     id: u64,
+    /// The client's request.
     request: RequestId,
     query: SweepQuery,
     /// The partitions that no reply has covered yet.
@@ -149,19 +161,24 @@ struct PendingSweep {
 }
 
 impl PendingSweep {
-    /// Asks a node to read those of `partitions` that it can. `part` is the number of its replies so far.
-    fn ask(&mut self, ctx: &mut Context, node: NodeRef, part: u32, partitions: PartitionSet) {
+    /// Asks a node to read those of `partitions` that it can. `replies` is the number of its replies so far.
+    fn ask(&mut self, ctx: &mut Context, node: NodeRef, replies: u32, partitions: PartitionSet) {
         let mut query = self.query.clone();
         if let SweepTarget::Keys(keys) = &mut query.target {
+            // The node gets only the named keys in these partitions, and their share of the budget.
             let whole = keys.len();
             keys.retain(|key| partitions.contains(ctx.partition(key)));
             query.budget = share_of(ctx, query.budget, keys.len(), whole);
         }
-        let (promise_count, end) = (ctx.process.promise_count(node.id), self.draft.merge.end().cloned());
-        let request = SweepRequest { sweep: self.id, part, promise_count, partitions, query, end };
+        // This count rises whenever this node promises a Paxos ballot that supersedes one of the receiver's. An unchanged count
+        // shows the receiver that this node still follows it, which helps to confirm its leadership for the read.
+        let promise_count = ctx.process.promise_count(node.id);
+        // The replies so far may already have ended the page, and the node need not read beyond that key.
+        let end = self.draft.merge.end().cloned();
+        let request = SweepRequest { sweep: self.id, part: replies, promise_count, partitions, query, end };
         ctx.send(node, Message::Sweep(Box::new(request)));
         let wake_at = ctx.now + ctx.timeout(Timing::Reply);
-        self.asked.insert(node.id, Asked { node, part, is_in_flight: true, wake_at });
+        self.asked.insert(node.id, Asked { node, replies, is_in_flight: true, wake_at });
     }
 
     fn is_count(&self) -> bool {
@@ -175,16 +192,14 @@ impl PendingSweep {
         if self.is_count() && !ctx.ring_has(Capability::CountingSweeps) {
             return;
         }
-        // A node that is known to be down (it fails `Vote::Possibly`) is skipped, except for a snapshot: no other node has its
-        // pins.
-        let is_useful =
-            |node: &NodeRef| self.query.snapshot.is_some() || ctx.member(node.id).votes(Vote::Possibly);
+        // For a snapshot, even a node that seems to be down is asked, because no other node has its pins.
+        let is_useful = |node: &NodeRef| self.query.snapshot.is_some() || may_be_up(ctx, node.id);
         for node in ctx.members.in_ring().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {
             self.ask(ctx, node, 0, self.missing.clone());
         }
     }
 
-    /// Repeats or gives up the requests that are due.
+    /// Decides for each node that is due whether to wait longer, to ask it again, or to give it up by leaving it out of `asked`.
     fn retry(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         for (id, asked) in self.asked.extract_if(.., |_, asked| asked.wake_at <= now).collect::<Vec<_>>() {
@@ -192,16 +207,38 @@ impl PendingSweep {
             let was_unfinished = !asked.is_in_flight;
             let may_have_pins =
                 self.query.snapshot.is_some() && self.has_asked_all && ctx.member(id).is_live();
-            if asked.is_in_flight && is_in_transit && ctx.member(id).votes(Vote::Possibly) {
+            if asked.is_in_flight && is_in_transit && may_be_up(ctx, id) {
                 // A request or a reply that is still being transmitted gets more time.
                 self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
             } else if was_unfinished || may_have_pins {
-                // No other node can stand in for one that has a snapshot's pins. Any other silent node is given up.
-                self.ask(ctx, asked.node, asked.part, self.missing.clone());
+                // A silent node is asked again only if it may have a snapshot's pins, because no other node can stand in for it.
+                self.ask(ctx, asked.node, asked.replies, self.missing.clone());
             }
         }
     }
 
+    /// Merges the reply to the latest request to `from`, and notes whether to ask that node again.
+    fn add_reply(&mut self, ctx: &Context, from: NodeRef, reply: SweepReply) {
+        let has_progress = !reply.partitions.is_empty();
+        // Two successive leaders may both have read a partition. A reply has only one count for all its partitions, so it is
+        // ignored as a whole if any of them was counted already (invariant 4).
+        let is_double_count = self.is_count() && reply.partitions.iter().any(|id| !self.missing.contains(id));
+        if has_progress && !is_double_count {
+            self.progress_at = ctx.now;
+            self.missing.subtract(&reply.partitions);
+            self.draft.plan.add(reply.page.plan);
+            self.draft.add(reply.page.found, reply.page.next);
+        }
+        if reply.is_unfinished {
+            let replies = reply.part.saturating_add(1);
+            let wake_at = if has_progress { ctx.now } else { ctx.now + BACKOFF };
+            self.asked.insert(from.id, Asked { node: from, replies, is_in_flight: false, wake_at });
+        } else {
+            self.asked.remove(&from.id);
+        }
+    }
+
+    /// When the sweep fails, unless further partitions arrive before.
     fn deadline(&self, ctx: &Context) -> Time {
         self.progress_at + ctx.config.operation_deadline
     }
@@ -212,21 +249,42 @@ impl PendingSweep {
 
     /// The reply to the client when the sweep has ended, with or without all partitions.
     fn into_reply(self, ctx: &Context) -> Reply {
-        // A node that has replied before, or is replying now, is reachable and only slow.
-        let is_busy = |asked: &Asked| asked.part > 0 || ctx.links.is_reply_arriving(asked.node.id);
+        let has_no_node_left = self.asked.is_empty();
         // A sweep of the current state may leave partitions to its caller (invariant 3), but one of a snapshot may not
         // (invariant 2).
-        if self.missing.is_empty() || self.asked.is_empty() && self.query.snapshot.is_none() {
+        let may_leave_missing = self.query.snapshot.is_none();
+        if self.missing.is_empty() || (has_no_node_left && may_leave_missing) {
             let partitions = to_usize(ctx.partitions.count().into());
-            Reply::Swept(Box::new(Swept { page: self.draft.finish(), missing: self.missing, partitions }))
-        } else if self.asked.is_empty() {
-            Reply::ClientSnapshot(ClientSnapshotReply::Lost)
-        } else if self.asked.values().any(is_busy) {
+            let swept = Swept { page: self.draft.finish(), missing: self.missing, partitions };
+            return Reply::Swept(Box::new(swept));
+        }
+        if has_no_node_left {
+            // No node that answers has the pins of the missing partitions.
+            return Reply::ClientSnapshot(ClientSnapshotReply::Lost);
+        }
+        // The deadline has passed. A node that has replied before, or is replying now, is reachable and only slow.
+        let is_slow = |asked: &Asked| asked.replies > 0 || ctx.links.is_reply_arriving(asked.node.id);
+        if self.asked.values().any(is_slow) {
             Reply::Failed(Failure::Busy)
         } else {
             Reply::Failed(Failure::Unavailable { waited: ctx.now.since(self.progress_at) })
         }
     }
+}
+
+/// Groups partitions by the node that probably leads them: the last known `leader`, or else the member that would lead best.
+fn group_by_leader(
+    ctx: &Context,
+    partitions: &PartitionSet,
+    leader: impl Fn(PartitionId) -> Option<NodeRef>,
+) -> BTreeMap<NodeRef, PartitionSet> {
+    let mut by_leader = BTreeMap::<NodeRef, PartitionSet>::new();
+    for id in partitions.iter() {
+        let node = leader(id).or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
+        // `resolve` gives the node its current address.
+        by_leader.entry(ctx.resolve(node.unwrap_or(ctx.me))).or_default().insert(id);
+    }
+    by_leader
 }
 
 /// The sweeps for which this node is the gateway.
@@ -247,19 +305,18 @@ impl Sweeps {
         if self.pending.len() >= scan::SWEEPS_MAX {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
-        // The share of the whole only caps the client's budget at the limits of a page.
+        // A share of 1 in 1 is the client's whole budget, capped at the limits of a page.
         query.budget = share_of(ctx, query.budget, 1, 1);
-        let (mut by_leader, mut end) = (BTreeMap::<NodeRef, PartitionSet>::new(), None);
-        let missing = if let SweepTarget::Keys(keys) = &mut query.target {
-            end = lookup::keep_first(keys, query.budget);
+        let (missing, by_leader, end) = if let SweepTarget::Keys(keys) = &mut query.target {
+            // Named keys need only their own partitions, whose likely leaders are asked first. The page ends at the first key
+            // whose name does not fit.
+            let end = lookup::keep_first(keys, query.budget);
             let partitions: PartitionSet = keys.iter().map(|key| ctx.partition(key)).collect();
-            for id in partitions.iter() {
-                let node = leader(id).or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
-                by_leader.entry(ctx.resolve(node.unwrap_or(ctx.me))).or_default().insert(id);
-            }
-            partitions
+            let by_leader = group_by_leader(ctx, &partitions, leader);
+            (partitions, by_leader, end)
         } else {
-            ctx.partitions.all().collect()
+            // Any other target needs all partitions, and `proceed` asks all members.
+            (ctx.partitions.all().collect(), BTreeMap::new(), None)
         };
         let mut sweep = PendingSweep {
             id: ctx.next_id(),
@@ -293,24 +350,9 @@ impl Sweeps {
     /// Merges a node's reply, unless it is a duplicate or comes too late.
     pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeRef, reply: SweepReply) {
         let Some(mut sweep) = self.pending.remove(&reply.sweep) else { return };
-        if sweep.asked.get(&from.id).is_some_and(|asked| asked.part == reply.part) {
-            let (has_progress, part) = (!reply.partitions.is_empty(), reply.part.saturating_add(1));
-            // Two successive leaders may both have read a partition. A reply has only one count for all its partitions, so it
-            // is ignored as a whole if any of them was counted already (invariant 4).
-            let is_double_count =
-                sweep.is_count() && reply.partitions.iter().any(|id| !sweep.missing.contains(id));
-            if has_progress && !is_double_count {
-                sweep.progress_at = ctx.now;
-                sweep.missing.subtract(&reply.partitions);
-                sweep.draft.plan.add(reply.page.plan);
-                sweep.draft.add(reply.page.found, reply.page.next);
-            }
-            if reply.is_unfinished {
-                let wake_at = if has_progress { ctx.now } else { ctx.now + BACKOFF };
-                sweep.asked.insert(from.id, Asked { node: from, part, is_in_flight: false, wake_at });
-            } else {
-                sweep.asked.remove(&from.id);
-            }
+        let is_awaited = sweep.asked.get(&from.id).is_some_and(|asked| asked.replies == reply.part);
+        if is_awaited {
+            sweep.add_reply(ctx, from, reply);
         }
         self.proceed(ctx, sweep);
     }

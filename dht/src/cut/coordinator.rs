@@ -3,7 +3,8 @@
 //! A *cut* is the states that all partitions had at one instant. In its first phase, each leader begins a *hold*, during which
 //! new writes wait, and *pins* its partitions, which freezes a view of each. In the second phase, the leaders confirm that
 //! those partitions have not changed. A *reader* is one client's request for a snapshot. A *link* is a full or an incremental
-//! backup in a chain of backups.
+//! backup in a chain of backups. A *gateway* is the node that has received such a request, and repeats it here until it is
+//! answered.
 //!
 //! Invariants:
 //! 1. A snapshot or a link gets only a cut whose second phase began after its request had arrived.
@@ -31,16 +32,20 @@ use store::TxId;
 /// The shortest limit on a hold. The second phase usually ends the hold much earlier.
 const HOLD_MIN: Duration = Duration::from_millis(80);
 
+/// A request for a snapshot that waits for a cut.
 #[derive(Debug)]
 struct Reader {
     gateway: NodeRef,
     terms: ClientSnapshotTerms,
+    /// When the gateway last repeated it.
     asked_at: Time,
 }
 
+/// A request for a link that waits for a cut.
 #[derive(Debug)]
 struct LinkRequest {
     gateway: NodeRef,
+    /// The gateway's id for the request.
     number: u64,
     asked_at: Time,
 }
@@ -53,24 +58,32 @@ enum CutPhase {
     Confirm(Vec<u64>),
 }
 
+/// The cut that is being taken.
 #[derive(Debug)]
 struct CutAttempt {
+    /// Its random id.
     cut: u64,
     phase: CutPhase,
     /// If the cut is for the first of the waiting links, the pins that are confirmed so far.
     link: Option<ChainCut>,
-    /// The nodes that have yet to reply in this phase, and the partitions that no reply has named.
+    /// The nodes that have yet to reply in this phase.
     awaited: BTreeMap<NodeId, NodeRef>,
+    /// The partitions that no reply in this phase has named.
     missing: PartitionSet,
     began: Time,
-    /// The longest that the nodes can have held back writes.
+    /// The longest that the nodes can have held back writes: at first the limit on their holds, and in the second phase at most
+    /// the duration of the first.
     hold: Duration,
+    /// When the current phase fails.
     deadline: Time,
 }
 
+/// The requests that wait for a cut, and the cut in progress. `handle_timeout` starts each cut.
 #[derive(Debug, Default)]
 pub(super) struct CutCoordinator {
+    /// By the id that their gateways have chosen.
     readers: BTreeMap<u64, Reader>,
+    /// The oldest first.
     links: VecDeque<LinkRequest>,
     attempt: Option<CutAttempt>,
     /// The latest snapshots, for a repeated request that has crossed its reply.
@@ -79,13 +92,15 @@ pub(super) struct CutCoordinator {
     opened_link: Option<(u64, ChainCut)>,
     /// No cut begins before this time, so that holds do not starve writes.
     paused_until: Time,
+    /// Why the last cut has failed, or `Pause` if it has not. Gateways get it as the reason why their requests wait.
     obstacle: CutObstacle,
     /// How long it last took to pin every partition, but at most that cut's limit on holds.
     pin_time: Duration,
 }
 
 impl CutCoordinator {
-    /// Queues a request for a snapshot, or answers its repetition. `has_share` says whether its user may have another cut.
+    /// Queues a request for a snapshot, or answers its repetition. Each user may keep only a share of the open cuts, and
+    /// `has_share` says whether this request's user may have another.
     pub(super) fn on_open(
         &mut self,
         ctx: &mut Context,
@@ -108,6 +123,7 @@ impl CutCoordinator {
         }
     }
 
+    /// Queues a request for a link, or answers its repetition.
     pub(super) fn on_open_link(&mut self, ctx: &mut Context, gateway: NodeRef, number: u64) {
         if let Some(known) = self.links.iter_mut().find(|link| link.number == number) {
             known.asked_at = ctx.now;
@@ -124,15 +140,18 @@ impl CutCoordinator {
     /// The limit on the holds of the next cut.
     ///
     /// If a leader fails during the cut, writes wait this long, and the following pause is `PAUSE_FACTOR` times as long. So one
-    /// stall must not raise the limit much: it follows the shortest recent round trips, and about doubles after a cut that outlasts it.
+    /// stall must not raise the limit much. For example, if pinning took 5 ms, the limit is 80 + 2 * 5 = 90 ms. If it then takes a
+    /// second, `pin_time` counts only those 90 ms, and the next limit is 260 ms.
     fn hold_limit(&self, ctx: &Context) -> Duration {
+        // A member's *distance* is its shortest recent round trip, which a single stall does not raise.
         let farthest = ctx.members.in_ring().filter_map(|m| ctx.members.get(m.node.id)?.distance()).max();
         // A node that has just started has too few samples for any distance.
         let round_trip = farthest.unwrap_or_else(|| ctx.round_trip_max());
         (HOLD_MIN + 2 * self.pin_time.max(round_trip)).min(HOLD_MAX)
     }
 
-    fn pin(&mut self, ctx: &mut Context) {
+    /// Starts a cut: asks the leaders to begin their holds and to pin their partitions.
+    fn begin_pin_phase(&mut self, ctx: &mut Context) {
         let cut = ctx.rng.next_u64();
         let hold = self.hold_limit(ctx);
         // Every member that is not known to be down may lead a partition.
@@ -141,8 +160,9 @@ impl CutCoordinator {
         let link = (!self.links.is_empty()).then(|| ChainCut { pin: link_pin(cut), nodes: Vec::new() });
         // Moving a partition adds to its log even during a hold. After a cut has failed because of a change, a link therefore
         // asks the leaders to postpone their moves.
+        let postpones_moves = self.obstacle == CutObstacle::Changed;
         let message = match link {
-            Some(_) => CutMessage::PinLink(cut, hold, self.obstacle == CutObstacle::Changed),
+            Some(_) => CutMessage::PinLink(cut, hold, postpones_moves),
             None => CutMessage::Pin(cut, hold),
         };
         awaited.values().for_each(|node| send(ctx, *node, message.clone()));
@@ -158,6 +178,7 @@ impl CutCoordinator {
         });
     }
 
+    /// Handles a node's reply in the first phase, which ends when every partition is pinned or every node has replied.
     pub(super) fn on_pinned(&mut self, ctx: &mut Context, from: NodeRef, cut: u64, pins: CutPins) {
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.cut == cut) else { return };
         let CutPhase::Pin(pinned) = &mut attempt.phase else { return };
@@ -167,13 +188,14 @@ impl CutCoordinator {
         }
         if attempt.missing.is_empty() {
             let pinned = core::mem::take(pinned);
-            self.confirm(ctx, pinned);
+            self.begin_confirm_phase(ctx, pinned);
         } else if attempt.awaited.is_empty() {
             self.fail(ctx, CutObstacle::NoLeader);
         }
     }
 
-    fn confirm(&mut self, ctx: &mut Context, pinned: Vec<(NodeRef, CutPins)>) {
+    /// Fixes which readers share the cut (invariant 1), and asks the nodes with pins to confirm them and to end their holds.
+    fn begin_confirm_phase(&mut self, ctx: &mut Context, pinned: Vec<(NodeRef, CutPins)>) {
         let Some(attempt) = &mut self.attempt else { return };
         // Every partition is pinned, so the nodes that have not replied are not needed.
         for late in core::mem::take(&mut attempt.awaited).into_values() {
@@ -181,24 +203,23 @@ impl CutCoordinator {
         }
         attempt.hold = attempt.hold.min(ctx.now.since(attempt.began));
         self.pin_time = attempt.hold;
-        // The nodes take part in a link's cut even if they have no room for further snapshots.
+        // A node without room for further snapshots refuses a cut for snapshots (`TooMany`), but not a link's cut. So after such
+        // a refusal, no reader may get around that limit by sharing a link's cut.
         let admits_readers = attempt.link.is_none() || self.obstacle != CutObstacle::TooMany;
         let readers = admits_readers.then_some(&self.readers).into_iter().flatten();
         let readers: Vec<_> = readers.map(|(id, reader)| (*id, reader.terms)).collect();
         attempt.phase = CutPhase::Confirm(readers.iter().map(|(id, _)| *id).collect());
-        (attempt.missing, attempt.deadline) =
-            (ctx.partitions.all().collect(), ctx.now + ctx.timeout(Timing::Reply));
-        // A transaction with a lock in the cut counts as committed only if the cut also has its commit decision. Each node
-        // learns which of its locks belong to such transactions, and reads the new values from those locks.
-        let mut undecided: BTreeSet<TxId> =
-            pinned.iter().flat_map(|(_, pins)| &pins.locked_by).copied().collect();
-        for tx in pinned.iter().flat_map(|(_, pins)| &pins.commits) {
-            undecided.remove(tx);
-        }
+        attempt.missing = ctx.partitions.all().collect();
+        attempt.deadline = ctx.now + ctx.timeout(Timing::Reply);
+        let undecided = undecided_transactions(&pinned);
         for (node, pins) in pinned {
             let confirmation = CutConfirmation {
+                // Tells the reported pins from any that a duplicate of `Pin` has made later (invariant 3).
                 nonce: pins.nonce,
+                // Rises whenever this node promises a Paxos ballot that supersedes one of the receiver's. An unchanged count
+                // shows the receiver that this node still follows it, which helps to confirm its leadership.
                 promise_count: ctx.process.promise_count(node.id),
+                // The node reads the new values of these transactions from their locks.
                 committed: pins.locked_by.into_iter().filter(|tx| !undecided.contains(tx)).collect(),
                 readers: readers.clone(),
             };
@@ -207,6 +228,7 @@ impl CutCoordinator {
         }
     }
 
+    /// Like `on_confirmed`, for a link's cut. It also records which node has which pins, so that the backup can read them.
     pub(super) fn on_link_confirmed(
         &mut self,
         ctx: &mut Context,
@@ -227,6 +249,8 @@ impl CutCoordinator {
         self.on_confirmed(ctx, from, cut, &partitions, pause);
     }
 
+    /// Handles a node's reply in the second phase. `partitions` are those that it still leads and that have not changed. The node
+    /// takes part in no further cut for the time `pause`.
     pub(super) fn on_confirmed(
         &mut self,
         ctx: &mut Context,
@@ -235,49 +259,61 @@ impl CutCoordinator {
         partitions: &PartitionSet,
         pause: Duration,
     ) {
-        self.pause(ctx, pause);
+        self.extend_pause(ctx, pause);
         let Some(attempt) = self.attempt.as_mut().filter(|attempt| attempt.cut == cut) else { return };
-        let CutPhase::Confirm(readers) = &attempt.phase else { return };
+        let CutPhase::Confirm(_) = &attempt.phase else { return };
         attempt.awaited.remove(&from.id);
         attempt.missing.subtract(partitions);
         if attempt.missing.is_empty() {
-            for (reader, Reader { gateway, .. }) in
-                readers.iter().filter_map(|id| self.readers.remove_entry(id))
-            {
-                self.opened.truncate(READERS_MAX - 1);
-                self.opened.push_front(ClientSnapshotId { cut, reader });
-                send(ctx, gateway, CutMessage::Opened(ClientSnapshotId { cut, reader }));
-            }
-            if let Some(link) = attempt.link.take()
-                && let Some(LinkRequest { gateway, number, .. }) = self.links.pop_front()
-            {
-                send(ctx, gateway, CutMessage::LinkOpened(number, link.clone()));
-                self.opened_link = Some((number, link));
-            }
-            (self.attempt, self.obstacle) = (None, CutObstacle::Pause);
+            self.succeed(ctx);
         } else if attempt.awaited.is_empty() {
             self.fail(ctx, CutObstacle::Changed);
         }
     }
 
+    /// Ends the attempt after every partition is confirmed, and gives the cut to its readers and its link.
+    fn succeed(&mut self, ctx: &mut Context) {
+        let Some(CutAttempt { cut, phase: CutPhase::Confirm(readers), link, .. }) = self.attempt.take()
+        else {
+            return;
+        };
+        for (reader, Reader { gateway, .. }) in readers.iter().filter_map(|id| self.readers.remove_entry(id))
+        {
+            self.opened.truncate(READERS_MAX - 1);
+            self.opened.push_front(ClientSnapshotId { cut, reader });
+            send(ctx, gateway, CutMessage::Opened(ClientSnapshotId { cut, reader }));
+        }
+        if let Some(link) = link
+            && let Some(LinkRequest { gateway, number, .. }) = self.links.pop_front()
+        {
+            send(ctx, gateway, CutMessage::LinkOpened(number, link.clone()));
+            self.opened_link = Some((number, link));
+        }
+        self.obstacle = CutObstacle::Pause;
+    }
+
+    /// Handles a node's refusal to take part in this cut, or in any other for the time `pause`.
     pub(super) fn on_refused(&mut self, ctx: &mut Context, cut: u64, obstacle: CutObstacle, pause: Duration) {
-        self.pause(ctx, pause);
+        self.extend_pause(ctx, pause);
         if self.attempt.as_ref().is_some_and(|attempt| attempt.cut == cut) {
             self.fail(ctx, obstacle);
         }
     }
 
-    fn pause(&mut self, ctx: &Context, pause: Duration) {
+    /// Begins no cut for the time `pause`, which is capped at the pause that follows the longest hold.
+    fn extend_pause(&mut self, ctx: &Context, pause: Duration) {
         self.paused_until = self.paused_until.max(ctx.now + pause.min(HOLD_MAX * PAUSE_FACTOR));
     }
 
-    /// Ends the attempt, and waits until the nodes' pauses are over. The jitter separates two coordinators.
+    /// Aborts the attempt at all nodes, and pauses before the next one. The requests keep waiting.
     fn fail(&mut self, ctx: &mut Context, obstacle: CutObstacle) {
         let Some(attempt) = self.attempt.take() else { return };
         ring_members(ctx).into_iter().for_each(|node| send(ctx, node, CutMessage::Abort(attempt.cut)));
         let held = ctx.now.since(attempt.began).min(attempt.hold);
+        // Each node pauses for `PAUSE_FACTOR` times its hold, and would refuse an earlier cut. The jitter keeps two nodes that
+        // both act as the coordinator from colliding again.
         let pause = held * PAUSE_FACTOR + ctx.jitter(2 * PAUSE_MIN + held);
-        self.pause(ctx, pause);
+        self.extend_pause(ctx, pause);
         self.obstacle = obstacle;
         // A node has no room for the link's pins. Every cut would be for that link and fail, so the link leaves the queue.
         // The snapshots then get their cuts until the link's gateway asks again.
@@ -289,26 +325,39 @@ impl CutCoordinator {
         }
     }
 
+    /// Fails an attempt that has reached its deadline, or starts a cut when the pause is over.
     pub(super) fn handle_timeout(&mut self, ctx: &mut Context) {
         if self.next_timeout().is_none_or(|at| at > ctx.now) {
             return;
-        } else if self.attempt.is_some() {
+        }
+        if self.attempt.is_some() {
             return self.fail(ctx, CutObstacle::NoLeader);
         }
         // A gateway that has stopped asking would never release its snapshot.
         self.readers.retain(|_, reader| ctx.now.since(reader.asked_at) <= 2 * REPEAT_INTERVAL);
         self.links.retain(|link| ctx.now.since(link.asked_at) <= 2 * REPEAT_INTERVAL);
-        if self.is_awaited() {
-            self.pin(ctx);
+        if self.has_waiting_requests() {
+            self.begin_pin_phase(ctx);
         }
     }
 
-    fn is_awaited(&self) -> bool {
+    fn has_waiting_requests(&self) -> bool {
         !self.readers.is_empty() || !self.links.is_empty()
     }
 
     pub(super) fn next_timeout(&self) -> Option<Time> {
-        let next_cut = self.is_awaited().then_some(self.paused_until);
+        let next_cut = self.has_waiting_requests().then_some(self.paused_until);
         self.attempt.as_ref().map(|attempt| attempt.deadline).or(next_cut)
     }
+}
+
+/// The transactions that have a lock in the cut, but whose commit decision is in none of its partitions. Their writes are not
+/// part of the cut. Every other transaction with a lock in the cut counts as committed.
+fn undecided_transactions(pinned: &[(NodeRef, CutPins)]) -> BTreeSet<TxId> {
+    let mut undecided: BTreeSet<TxId> =
+        pinned.iter().flat_map(|(_, pins)| &pins.locked_by).copied().collect();
+    for tx in pinned.iter().flat_map(|(_, pins)| &pins.commits) {
+        undecided.remove(tx);
+    }
+    undecided
 }

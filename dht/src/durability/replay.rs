@@ -85,7 +85,7 @@ pub struct ReplaySummary {
     pub keys: usize,
     /// The memory that they take.
     pub bytes: usize,
-    /// The bytes that applying their commands has processed, beyond the commands themselves.
+    /// A measure of the replay's work: the bytes that applying the commands has processed, beyond the commands themselves.
     pub work_bytes: usize,
 }
 
@@ -103,14 +103,15 @@ pub(crate) struct ReplayedReplica {
 }
 
 impl ReplayedReplica {
+    /// Applies the log's decided entries to the replica's data.
     fn apply_decided(&mut self) {
         if self.is_damaged {
             // It has no data to apply them to. Its log moves on, so that its votes stay valid.
             while self.partition.log.next_decided().is_some() {}
         } else {
             // Entries are retained without a limit on their number while sending them is cheaper than sending a snapshot.
-            let is_cheaper = self.partition.is_log_cheaper();
-            self.partition.log.set_retains_all(is_cheaper);
+            let is_log_cheaper = self.partition.is_log_cheaper();
+            self.partition.log.set_retains_all(is_log_cheaper);
             self.work_bytes += self.partition.replay_decided();
         }
     }
@@ -121,8 +122,9 @@ impl ReplayedReplica {
 struct ReplayedStream {
     stream: Stream,
     receiver: IncomingSnapshot,
-    /// The records, once the last chunk has been read.
+    /// The replica's data, once the last chunk has been read. (`Records` are keys and values, not records of the WAL.)
     complete: Option<Records>,
+    /// The size of its chunks so far.
     bytes: usize,
 }
 
@@ -133,6 +135,7 @@ pub struct Replay {
     pub(crate) predecessor: Option<NodeId>,
     pub(crate) node: Option<NodeRecord>,
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
+    /// A partition can have one open stream of each kind: of its own replica, and of one that another node was sending.
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
     /// The number and the end of the last batch.
     pub(crate) last: WalPosition,
@@ -165,8 +168,9 @@ impl Replay {
     /// [`RestoreError::Inconsistent`] if a record does not continue its partition's log.
     pub fn apply(&mut self, batch: WriteBatch, end_position: u64) -> Result<(), RestoreError> {
         // A batch starts where the last one has ended. The start of the first is unknown, so its end stands for it.
-        let position = if self.last.batch == 0 { end_position } else { self.last.position };
-        let start = WalPosition { batch: batch.number, position };
+        let is_first_batch = self.last.batch == 0;
+        let start_position = if is_first_batch { end_position } else { self.last.position };
+        let start = WalPosition { batch: batch.number, position: start_position };
         for record in batch.records {
             match record {
                 WalRecord::Node(node) => self.node = Some(*node),
@@ -184,7 +188,9 @@ impl Replay {
         }
         self.last = WalPosition { batch: batch.number, position: end_position };
         self.retain_from = batch.retain_from;
-        if position / MEASURE_INTERVAL_BYTES != end_position / MEASURE_INTERVAL_BYTES {
+        let crosses_interval =
+            start_position / MEASURE_INTERVAL_BYTES != end_position / MEASURE_INTERVAL_BYTES;
+        if crosses_interval {
             self.limit_logs();
         }
         Ok(())
@@ -193,25 +199,32 @@ impl Replay {
     /// Halves the longest retained logs if together they exceed their share of the memory. Without this, a replay could need
     /// more memory than the running node did, because the WAL also has the entries that the node had already dropped.
     fn limit_logs(&mut self) {
-        let partitions = || self.replicas.values().map(|replica| &replica.partition);
-        let streams = self.streams.values().map(|open| open.bytes);
-        let data_bytes: usize = partitions().map(|partition| partition.records.bytes()).chain(streams).sum();
-        let bytes_max = self.config.as_ref().map_or(SURPLUS_LOG_BYTES_MAX, |config| {
-            config.log_bytes_max.min(config.memory_bytes_max.saturating_sub(data_bytes) / 2)
-        });
-        if partitions().map(Partition::log_bytes).sum::<usize>() <= bytes_max {
+        let bytes_max = self.log_bytes_max();
+        let log_bytes: usize = self.replicas.values().map(|replica| replica.partition.log_bytes()).sum();
+        if log_bytes <= bytes_max {
             return;
         }
         // Only applied entries can be truncated.
         self.apply_deferred();
-        let share_bytes = bytes_max / self.replicas.len();
+        let average_bytes_max = bytes_max / self.replicas.len();
         for ReplayedReplica { partition, .. } in self.replicas.values_mut() {
-            if partition.log_bytes() > share_bytes {
+            if partition.log_bytes() > average_bytes_max {
                 partition.log.truncate_log(partition.log.retained_entries() / 2);
             }
         }
     }
 
+    /// The limit on all retained logs together: the configured one, but at most half of the memory that the data leaves free.
+    fn log_bytes_max(&self) -> usize {
+        // An offline command has no settings.
+        let Some(config) = &self.config else { return SURPLUS_LOG_BYTES_MAX };
+        let replicas = self.replicas.values().map(|replica| replica.partition.records.bytes());
+        let streams = self.streams.values().map(|open| open.bytes);
+        let data_bytes: usize = replicas.chain(streams).sum();
+        config.log_bytes_max.min(config.memory_bytes_max.saturating_sub(data_bytes) / 2)
+    }
+
+    /// Adds a chunk to its stream. `stream.start` is the start of the chunk's batch, and is kept only for the first chunk.
     fn apply_chunk(&mut self, stream: Stream, chunk: SnapshotChunk) {
         let key = (stream.partition, StreamKind::of(stream.id));
         // A new stream replaces one of its kind that was never completed.
@@ -236,8 +249,10 @@ impl Replay {
             .filter(|open| open.stream.id == stream.id);
         let (records, pin, is_damaged) = match replayed {
             // The WAL is needed from the first chunk on.
-            Some(ReplayedStream { complete: Some(records), stream, .. }) => (records, stream.start, false),
-            // Chunks are missing, so only the votes are left.
+            Some(ReplayedStream { complete: Some(records), stream: first_chunk, .. }) => {
+                (records, first_chunk.start, false)
+            }
+            // Chunks are missing, so only the votes are left. The WAL is needed from the checkpoint's own batch on.
             Some(_) | None => (Records::default(), stream.start, true),
         };
         let partition = Partition::new(stream.partition, Replica::from_snapshot(snapshot), records);
@@ -255,8 +270,10 @@ impl Replay {
         };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
         let bytes = entries().map(|entry| size_of_val(entry) + entry.size_bytes()).sum::<usize>();
+        // Collecting a put only means leaving it unapplied in the log, until `apply_deferred` or the replica's next other entry.
         let is_collected = !replica.is_damaged && entries().all(is_plain_put);
-        replica.is_truncated = !replica.partition.log.replay(update);
+        let continues_log = replica.partition.log.replay(update);
+        replica.is_truncated = !continues_log;
         if replica.is_truncated && !self.has_gaps {
             return Err(RestoreError::Inconsistent);
         }
@@ -330,40 +347,49 @@ impl Replay {
             .map(|(id, replica)| (*id, &replica.partition.log))
     }
 
-    /// The batches of a new WAL with this state, which the node's peers accept even if they remember a later one.
-    /// The node no longer counts itself as removed. There are none if the node's own state is missing.
+    /// For offline recovery: the batches of a new WAL with this state. The first has the node's own state, and each further one
+    /// has a replica. There are none if the node's own state is missing.
+    ///
+    /// The node's peers accept that WAL even if they remember a later one, and the node no longer counts itself as removed.
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
         self.apply_deferred();
-        let node = self.node.map(|mut node| {
-            // A node numbers its starts (boots), and its peers refuse a directory that is older than the last boot that they
-            // remember. So the number skips far ahead.
-            let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
-            node.boots = vec![BootMark { boot, token: 0, batch: 0 }];
-            node.is_outdated = false;
-            let id = node.id;
-            node.retired.retain(|retired| *retired != id);
-            vec![WalRecord::Node(Box::new(node))]
-        });
-        // Without the node's own state, no replica is written either.
+        let node = self.node.map(|node| vec![WalRecord::Node(Box::new(recovered_node(node)))]);
         if node.is_none() {
             self.replicas.clear();
         }
-        let replicas = (1..).zip(self.replicas.into_values()).map(|(unique, replica)| {
-            let ReplayedReplica { mut partition, is_damaged, .. } = replica;
-            // A journal encodes WAL records for a running node. Here a temporary one yields one batch for each replica.
-            let mut journal = Journal::default();
-            let stream = journal.open_stream(partition.id, StreamKind::Local, unique);
-            if is_damaged {
-                // No stream has the ID 0, so this checkpoint has no chunks, and the replica stays damaged.
-                journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log);
-            } else {
-                journal.write_replica(stream, &mut partition.log, &mut partition.records);
-            }
-            journal.records
-        });
+        let replicas = (1..)
+            .zip(self.replicas.into_values())
+            .map(|(stream_number, replica)| encode_replica(replica, stream_number));
         let batches = (1..).zip(node.into_iter().chain(replicas));
         batches.map(|(number, records)| WriteBatch { number, retain_from: 1, records })
     }
+}
+
+/// The node's own state, changed so that it no longer counts as an old copy or as removed.
+fn recovered_node(mut node: NodeRecord) -> NodeRecord {
+    // A node numbers its starts (boots), and its peers refuse a directory that is older than the last boot that they remember. So
+    // the number skips far ahead.
+    let boot = node.boots.last().map_or(0, |mark| mark.boot) + RECOVERY_BOOTS;
+    node.boots = vec![BootMark { boot, token: 0, batch: 0 }];
+    node.is_outdated = false;
+    let id = node.id;
+    node.retired.retain(|retired| *retired != id);
+    node
+}
+
+/// The WAL records from which a replay rebuilds this replica. `stream_number` must be unique in the new WAL, and not 0.
+fn encode_replica(replica: ReplayedReplica, stream_number: u64) -> Vec<WalRecord> {
+    let ReplayedReplica { mut partition, is_damaged, .. } = replica;
+    // A journal collects the WAL records of a running node. Here a temporary one serves as the encoder.
+    let mut journal = Journal::default();
+    let stream = journal.open_stream(partition.id, StreamKind::Local, stream_number);
+    if is_damaged {
+        // No stream has the ID 0, so this checkpoint has no chunks, and the replica stays damaged.
+        journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log);
+    } else {
+        journal.write_replica(stream, &mut partition.log, &mut partition.records);
+    }
+    journal.records
 }
 
 fn is_plain_put(entry: &Entry<Command>) -> bool {

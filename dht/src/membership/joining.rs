@@ -125,17 +125,21 @@ fn probation_period(ctx: &Context) -> Duration {
 
 /// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
 pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
+    // An admitted node confirms its join by raising its *incarnation*, the version of its gossiped entry, above 1. One that never
+    // did, and is silent, has joined another ring and does not count.
+    let is_alone =
+        || ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.member(m.info.node.id).is_live());
+    // A log that has other founders as members and has decided an entry shows that one of them took part.
+    let has_no_shared_history =
+        || replicas.iter().all(|p| p.log.members().nodes.len() == 1 || p.log.chosen() == 0);
     matches!(ctx.phase, Phase::Probation | Phase::Member)
-        // An admitted node confirms its join by raising its incarnation above 1. One that never did, and is silent, has joined
-        // another ring and does not count.
-        && ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.member(m.info.node.id).is_live())
+        && is_alone()
         && knows_no_data(ctx, replicas)
-        // None of the co-founders ever took part.
-        && replicas.iter().all(|p| p.log.members().nodes.len() == 1 || p.log.chosen() == 0)
+        && has_no_shared_history()
 }
 
 impl Joining {
-    /// Starts to bootstrap or to join.
+    /// Starts to bootstrap or to join. `replication_factor` is the one that this node requires of a ring that it joins, if any.
     pub(crate) fn start(
         &mut self,
         ctx: &mut Context,
@@ -144,12 +148,12 @@ impl Joining {
         skip_probation: bool,
         replication_factor: Option<u8>,
     ) {
-        if matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none() {
-            // The node has recovered its membership from its data directory. It never sends `Join`, and never bootstraps. It only
-            // announces itself to the join addresses. (`Held` is a member that does not serve yet: see `become_member`.)
-            self.set_seeds(ctx, seeds.clone());
-            self.seeds.iter().for_each(|addr| greetings::greet_address(ctx, *addr));
-            self.next_probe = Some(ctx.now);
+        // Only a node that has read its membership from its data directory is a member before its first start. (`Held` is a
+        // member that does not serve yet: see `become_member`.)
+        let is_recovered_member =
+            matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none();
+        if is_recovered_member {
+            self.resume_membership(ctx, seeds.clone());
         }
         if ctx.phase != Phase::Idle {
             return;
@@ -157,6 +161,7 @@ impl Joining {
         let may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
         self.set_seeds(ctx, seeds);
         self.replication_factor = replication_factor;
+        // These hold for a ring that this node creates. Joining another ring replaces them.
         ctx.set_feature_level(ctx.config.feature_level_max());
         ctx.enter_layout(ctx.default_layout(), ctx.default_layout());
         if skip_probation {
@@ -169,6 +174,13 @@ impl Joining {
         }
         self.next_probe = Some(ctx.now);
         self.probe_if_due(ctx, replicas);
+    }
+
+    /// Starts a node that is a member already. It neither joins nor bootstraps, and only announces itself to the join addresses.
+    fn resume_membership(&mut self, ctx: &mut Context, seeds: Vec<SocketAddr>) {
+        self.set_seeds(ctx, seeds);
+        self.seeds.iter().for_each(|addr| greetings::greet_address(ctx, *addr));
+        self.next_probe = Some(ctx.now);
     }
 
     fn begin_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
@@ -208,6 +220,7 @@ impl Joining {
         }
     }
 
+    /// Makes this node a member of the ring that it has created or entered, and reports that to the server.
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
         // A node with a data directory stores its membership before it sends anything further.
         ctx.barrier();
@@ -222,10 +235,12 @@ impl Joining {
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
     fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        // `others` have asked to join too, but have stopped asking, or have a ring of their own and a lower id. They are invited.
-        let (waiting, others) = self.bootstrap.take_pending_joins(ctx);
-        if !waiting.is_empty() {
-            self.bootstrap.create_ring(ctx, replicas, waiting);
+        // A node that has asked to join becomes a co-founder, unless it has stopped asking, or has a ring of its own and a lower
+        // id. Those `others` are invited with a rejoin probe instead.
+        let (co_founders, others) = self.bootstrap.take_pending_joins(ctx);
+        if !co_founders.is_empty() {
+            // This replaces the ring that this node had alone during its probation.
+            self.bootstrap.create_ring(ctx, replicas, co_founders);
         }
         self.become_member(ctx, true);
         let members = u32::try_from(ctx.members.in_ring().count()).unwrap_or(u32::MAX);
@@ -234,6 +249,7 @@ impl Joining {
         }
     }
 
+    /// Invites `to` into this node's ring, which has this many `members`.
     fn send_rejoin_probe(&self, ctx: &mut Context, to: NodeRef, members: u32) {
         if let Some(info) = self.bootstrap.ring_info(ctx) {
             ctx.send(to, Message::RejoinProbe { info, members });
@@ -289,24 +305,18 @@ impl Joining {
         grant: JoinGrant,
         terms: JoinTerms,
     ) -> bool {
-        let JoinTerms { feature_level, founder_profiles, founding_layout, first_version } = terms;
-        let JoinGrant { info, position, members, founders } = grant;
+        let info = &grant.info;
         // An obsolete ring is an empty one that a rebootstrap has replaced.
-        if self.bootstrap.is_obsolete(&info) {
-            return false;
-        } else if self.bootstrap.was_founder_of(info.ring) {
-            // This process was a founder of that ring. If it has abandoned the ring since, it has forgotten its Paxos promises
-            // there.
-            let has_asked = ctx.phase == Phase::Joining || self.join_pending_until > ctx.now;
-            if ctx.ring != Some(info.ring) && has_asked && knows_no_data(ctx, replicas) {
-                // This node must not vote there under its old id, so the process restarts it with a new one.
-                ctx.boots.has_left = true;
-                ctx.halt(Event::RestartRequired { at: by });
-            }
+        if self.bootstrap.is_obsolete(info) {
             return false;
         }
+        if self.bootstrap.was_founder_of(info.ring) {
+            self.on_accepted_as_former_founder(ctx, replicas, by, info.ring);
+            return false;
+        }
+        // In any other phase than `Joining`, this node has to give up a ring of its own first (invariant 2).
         if ctx.phase != Phase::Joining {
-            if !self.gives_way_to(ctx, replicas, &info) {
+            if !self.gives_way_to(ctx, replicas, info) {
                 return false;
             }
             self.abandon_ring(ctx, replicas);
@@ -314,23 +324,58 @@ impl Joining {
         let Some(partitions) =
             Space::new(info.replication_factor).and_then(|s| Partitions::new(s, info.partitions))
         else {
+            // The grant's settings are invalid.
             return false;
         };
-        // The position comes from a peer, and may lie outside the ring's space.
-        let (slot, offset) = partitions.space().split(position);
-        let position = partitions.space().position(slot, offset);
-        if !ctx.config.feature_level_max().includes(feature_level) {
-            ctx.halt(Event::FeatureLevelUnsupported { level: feature_level });
+        if !ctx.config.feature_level_max().includes(terms.feature_level) {
+            ctx.halt(Event::FeatureLevelUnsupported { level: terms.feature_level });
             return false;
         }
+        self.enter_granted_ring(ctx, replicas, partitions, grant, terms);
+        true
+    }
+
+    /// Handles an admission to a ring of which this process was a founder. If it is still in that ring, there is nothing to do.
+    ///
+    /// If it has abandoned the ring, it has forgotten its Paxos promises there, and must not vote there under its old id. To
+    /// return, it halts, and the server restarts it with a new id.
+    fn on_accepted_as_former_founder(
+        &self,
+        ctx: &mut Context,
+        replicas: &Replicas,
+        by: SocketAddr,
+        ring: RingId,
+    ) {
+        let has_asked = ctx.phase == Phase::Joining || self.join_pending_until > ctx.now;
+        if ctx.ring != Some(ring) && has_asked && knows_no_data(ctx, replicas) {
+            // This retires the id in the node's data directory, if it has one.
+            ctx.boots.has_left = true;
+            ctx.halt(Event::RestartRequired { at: by });
+        }
+    }
+
+    /// Adopts the settings and the member table of the ring that has admitted this node, and becomes a member.
+    fn enter_granted_ring(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        partitions: Partitions,
+        grant: JoinGrant,
+        terms: JoinTerms,
+    ) {
+        let JoinTerms { feature_level, founder_profiles, founding_layout, first_version } = terms;
+        let JoinGrant { info, position, members, founders } = grant;
+        // This node's position on the hash ring comes from a peer, and may be out of range. Splitting and rejoining it clamps it.
+        let (slot, offset) = partitions.space().split(position);
+        let position = partitions.space().position(slot, offset);
         ctx.set_feature_level(feature_level);
         ctx.partitions = partitions;
         // A grant has no layout below feature level 5, where `Scattered` is the only placement rule.
         let founding =
             founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
         // The layout may have changed since the founding, and the members gossip the latest that they know.
-        let highest = members.iter().filter_map(|m| m.layout).fold(founding, Layout::max);
-        ctx.enter_layout(founding, highest);
+        let latest = members.iter().filter_map(|m| m.layout).fold(founding, Layout::max);
+        ctx.enter_layout(founding, latest);
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = first_version;
         let now = ctx.now;
@@ -346,8 +391,8 @@ impl Joining {
         self.join_pending_until = now;
         self.bootstrap.add_replaced(&info.replaced);
         self.become_member(ctx, false);
+        // If this node is among the founders, it creates its initial replicas here.
         self.bootstrap.enter_ring(ctx, replicas, founders, founder_profiles);
-        true
     }
 
     /// Whether this node abandons the ring that it is in for one that has admitted it.
@@ -368,7 +413,7 @@ impl Joining {
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.join_pending_until = ctx.now;
         self.record_refusal(ctx, from.addr, refusal);
-        // A ring with data still exists there, so this node must not start a second one yet.
+        // The sender is leaving a ring that may still have data, so this node must not start a second one yet.
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         }
@@ -386,34 +431,42 @@ impl Joining {
         }
     }
 
+    /// Asks the node at `addr`, whose id is unknown, to admit this node.
     fn send_join(&mut self, ctx: &mut Context, addr: SocketAddr) {
         let info = ctx.members.me().clone();
         let (replication_factor, has_ring) = (self.replication_factor, ctx.ring.is_some());
         ctx.send(NodeRef { id: NodeId::ANY, addr }, Message::Join { info, replication_factor, has_ring });
     }
 
-    /// Sends due probes and join requests, and runs a rebootstrap that is due, if `is_idle` (no client operation is pending).
-    /// Returns whether a rebootstrap has replaced this node's ring.
+    /// Runs a rebootstrap that is due, and sends due probes and join requests. Returns whether a rebootstrap has replaced this
+    /// node's ring. `is_idle` means that no client operation is pending.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         is_idle: bool,
     ) -> bool {
-        let mut has_new_ring = false;
-        let is_due = self.bootstrap.take_rebootstrap_due(ctx.now);
-        // A write may have been acknowledged since the bootstrap was scheduled.
-        if is_due && may_abandon_ring(ctx, replicas) {
-            let (waiting, _) = self.bootstrap.take_pending_joins(ctx);
-            // A new ring would fail the pending operations. The waiting nodes ask again.
-            self.keeps_ring = !is_idle;
-            has_new_ring = is_idle && !waiting.is_empty();
-            if has_new_ring {
-                self.rebootstrap(ctx, replicas, waiting);
-            }
-        }
+        let has_new_ring = self.rebootstrap_if_due(ctx, replicas, is_idle);
         self.probe_if_due(ctx, replicas);
         has_new_ring
+    }
+
+    /// Runs the scheduled rebootstrap, with the nodes that wait to join as co-founders. Returns whether it did.
+    fn rebootstrap_if_due(&mut self, ctx: &mut Context, replicas: &mut Replicas, is_idle: bool) -> bool {
+        let is_due = self.bootstrap.take_rebootstrap_due(ctx.now);
+        // A write may have been acknowledged since the rebootstrap was scheduled.
+        if !is_due || !may_abandon_ring(ctx, replicas) {
+            return false;
+        }
+        let (co_founders, _) = self.bootstrap.take_pending_joins(ctx);
+        // A new ring would fail the pending operations. So a busy node keeps its ring, and admits the next node that asks again
+        // (invariant 4).
+        self.keeps_ring = !is_idle;
+        if self.keeps_ring || co_founders.is_empty() {
+            return false;
+        }
+        self.rebootstrap(ctx, replicas, co_founders);
+        true
     }
 
     /// Runs the periodic round: a node that is not a member yet asks its join addresses or ends its probation, and a member sends
@@ -424,17 +477,18 @@ impl Joining {
             return;
         }
         if ctx.phase == Phase::Probation && ctx.config.waits_for_seeds {
+            // This starts the probation over while a join address may be in a ring.
             self.wait_for_seeds(ctx);
         }
         let mut next = now + ctx.config.rejoin_probe_interval;
-        let until = self.probation_until.max(self.defer_until);
-        if ctx.phase == Phase::Probation && until > now {
-            next = next.min(until);
+        let probation_end = self.probation_until.max(self.defer_until);
+        if ctx.phase == Phase::Probation && probation_end > now {
+            next = next.min(probation_end);
         }
         self.next_probe = Some(next);
         self.is_probing_idle = false;
         match ctx.phase {
-            Phase::Probation if until <= now => self.end_probation(ctx, replicas),
+            Phase::Probation if probation_end <= now => self.end_probation(ctx, replicas),
             Phase::Joining | Phase::Probation => {
                 for addr in self.seeds.clone() {
                     self.send_join(ctx, addr);

@@ -5,8 +5,8 @@
 //! is *parked* while there are none. `answer_watch` normally replies at once. But a *large* revision has too many events to
 //! read in one step, so `continue_large_watch` reads them in slices between the node's other inputs.
 //!
-//! Whenever events cannot be delivered, the reply is `Compacted`. The watcher then reads all keys again, and watches from
-//! there.
+//! Whenever events cannot be delivered, the reply is `Compacted(n)`: nothing before revision `n` is available. The watcher then
+//! reads all keys again, and watches from there.
 //!
 //! Invariant: a reply has whole revisions, and fits into a peer message.
 
@@ -17,7 +17,7 @@ use messages::collections::{Query, QueryData, QueryResult};
 use messages::message::{AttemptResult, Rejection};
 use paxos::Index;
 use ring::Time;
-use store::collection::LargeRevision;
+use store::collection::{LargeRevision, RevisionEvents};
 use store::recovery::{RECOVERY_ID_SHIFT, recovery_id};
 use store::{Key, StoreError};
 
@@ -26,30 +26,45 @@ use store::{Key, StoreError};
 const LARGE_WATCHES_MAX: usize = 64;
 /// The approximate size limit of one batch of changes.
 const CHANGES_BYTES_MAX: usize = 1 << 20;
-/// A larger revision is sent without previous values. The receiver reads them in pages if it needs them.
+/// A revision of more bytes is sent without previous values. The receiver reads them in pages if it needs them.
 const WITH_PREVIOUS_BYTES_MAX: usize = 32 << 20;
 
 /// A watch query that waits for its collection to change.
 #[derive(Debug)]
 pub(super) struct ParkedWatch {
+    /// The node that has sent the query, with the ids by which it recognises the reply.
     pub(super) caller: AttemptCaller,
     collection: Key,
     after: Index,
     include_previous: bool,
     /// The last log index that a follower may have known as decided when the query arrived. The watch is not woken before this
     /// node has decided that index too, so that the reply is no older than what a client may have read at a follower.
-    sent: Index,
+    wait_for_index: Index,
     deadline: Time,
 }
 
-/// The points before which a watcher's revision needs special treatment. Revisions are *versions*: log indexes plus an offset.
+/// The revisions at which the partition's history has started or restarted. Revisions are *versions*: log indexes plus an offset.
 #[derive(Clone, Copy, Debug)]
 struct Origins {
-    /// The version after which the ring has started, which need not be 0.
+    /// The version after which the *ring* (the cluster) has started, which need not be 0.
     ring: Index,
     /// The version at which the last forced recovery has continued, if there was one. Such a recovery restarts a partition that
     /// has lost its quorum, and may lose writes.
     recovery: Option<Index>,
+}
+
+impl Origins {
+    /// The version of the forced recovery, if that may have lost writes which a watcher at revision `after` has seen.
+    ///
+    /// For example, the watcher has seen revision 100, but the surviving replica had only 90, and has continued at a far higher
+    /// version. Without this check, the watcher would never learn that the writes from 91 to 100 are undone.
+    fn recovery_unseen_by(self, after: Index, collection: &store::Collection) -> Option<Index> {
+        let recovery = self.recovery?;
+        // A watcher at the ring's start has seen nothing that could be lost.
+        let has_seen_writes = after > self.ring.max(1);
+        let agrees_with_collection = after == collection.revision();
+        if has_seen_writes && after < recovery && !agrees_with_collection { Some(recovery) } else { None }
+    }
 }
 
 /// A watch query whose next revision is being read.
@@ -57,8 +72,8 @@ struct Origins {
 pub(super) struct LargeWatch {
     pub(super) caller: AttemptCaller,
     pub(super) collection: Key,
-    /// Whether its watcher has kept up: the revision was the collection's latest, or a large deletion was still being stored.
-    is_current: bool,
+    /// Whether, when the query arrived, the revision was the collection's latest, or a large deletion was still being stored.
+    has_kept_up: bool,
     include_previous: bool,
     revision: LargeRevision,
 }
@@ -74,8 +89,8 @@ impl Partition {
         include_previous: bool,
     ) {
         let deadline = ctx.now + ctx.config.watch_poll_timeout;
-        let sent = self.log.highest_sent();
-        let watch = ParkedWatch { caller, collection, after, include_previous, sent, deadline };
+        let wait_for_index = self.log.highest_sent();
+        let watch = ParkedWatch { caller, collection, after, include_previous, wait_for_index, deadline };
         self.pending.watches.push(watch);
     }
 
@@ -97,14 +112,14 @@ impl Partition {
             return respond(ctx, caller, &collection, data);
         };
         let watches = &mut self.pending.large_watches;
-        // A retry takes over the work of its earlier attempt.
+        // A caller repeats a query that takes long. The repetition takes over the events that were read so far.
         if let Some(earlier) = watches.iter_mut().find(|watch| watch.caller.is_same_operation(caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
-            let is_current = collection.is_deleting() || collection.revision() == revision.read.revision;
+            let has_kept_up = collection.is_deleting() || collection.revision() == revision.read.revision;
             watches.push_back(LargeWatch {
                 caller,
-                is_current,
+                has_kept_up,
                 collection: name,
                 include_previous,
                 revision,
@@ -121,26 +136,27 @@ impl Partition {
 
     /// Whether compactions of a collection wait, because a watcher that has kept up is still getting a large revision.
     pub(crate) fn delays_compaction(&self, name: &Key) -> bool {
-        self.pending.large_watches.iter().any(|watch| watch.is_current && watch.collection == *name)
+        self.pending.large_watches.iter().any(|watch| watch.has_kept_up && watch.collection == *name)
     }
 
-    /// Reads further events for the first watch of a large revision, one for each of `steps`, and answers it when it is
-    /// complete.
+    /// Reads further events for the first watch of a large revision, and answers it when it is complete. Each event uses up one
+    /// of `steps`, the budget of this slice.
     pub(super) fn continue_large_watch(&mut self, ctx: &mut Context, steps: &mut usize) {
         let Some(mut watch) = self.pending.large_watches.pop_front() else { return };
         let collection = self.records.collections().get(&watch.collection);
         let is_complete = collection.read_events(&mut watch.revision, watch.include_previous, steps);
         let up_to = watch.revision.read.revision;
         let bytes = watch.revision.size_bytes;
-        let bytes_max = revision_bytes_max(&ctx.config);
+        // The size is checked after every slice and before completeness, so that an oversized revision is noticed early.
+        let must_omit_previous = watch.include_previous && bytes > with_previous_bytes_max(&ctx.config);
+        let exceeds_message = bytes > revision_bytes_max(&ctx.config);
         match is_complete {
             Err(error) => respond(ctx, watch.caller, &collection, Err(error)),
-            // The revision is too large with its previous values, so it is read again without them.
-            Ok(_) if watch.include_previous && bytes > WITH_PREVIOUS_BYTES_MAX.min(bytes_max) => {
+            // Starts the same revision over, without previous values.
+            Ok(_) if must_omit_previous => {
                 self.answer_watch(ctx, watch.caller, watch.collection, up_to - 1, false);
             }
-            // The revision fits into no message. Watchers respond to a compaction by listing again.
-            Ok(_) if bytes > bytes_max => {
+            Ok(_) if exceeds_message => {
                 respond(ctx, watch.caller, &collection, Err(StoreError::Compacted(up_to + 1)))
             }
             // The steps are used up, and events remain.
@@ -150,7 +166,7 @@ impl Partition {
                 return respond(ctx, watch.caller, &collection, Ok(data));
             }
         }
-        // The events were not sent, and are too many to free in one step.
+        // The first three cases discard the events. They are too many to free in one step, so `garbage` frees them gradually.
         ctx.garbage.add(watch.revision.read.events.into_iter());
     }
 
@@ -161,7 +177,7 @@ impl Partition {
         }
         let (collections, chosen) = (self.records.collections(), self.log.chosen());
         let has_changes = |watch: &mut ParkedWatch| {
-            watch.sent <= chosen
+            watch.wait_for_index <= chosen
                 // A restore closes a collection while it replaces the keys.
                 && !self.records.is_closed(&watch.collection)
                 && collections.get(&watch.collection).revision() > watch.after
@@ -186,7 +202,8 @@ impl Partition {
         self.pending.watches.iter().map(|watch| watch.deadline).min()
     }
 
-    /// Answers the parked watches that have timed out. A reply without changes needs a leadership check like any other read.
+    /// Turns the parked watches that have timed out into ordinary reads. A deposed leader sees no changes either, so a quorum
+    /// has to confirm this leader before it replies that there are none.
     pub(super) fn time_out_watches(&mut self, now: Time) {
         let late: Vec<ParkedWatch> =
             self.pending.watches.extract_if(.., |watch| watch.deadline <= now).collect();
@@ -197,6 +214,7 @@ impl Partition {
     }
 }
 
+/// Replies to a watch query, and adds the collection's current revision.
 fn respond(
     ctx: &mut Context,
     caller: AttemptCaller,
@@ -218,7 +236,12 @@ fn revision_bytes_max(config: &Config) -> usize {
     config.message_bytes_max / 32 * 31 - batch_bytes_max(config)
 }
 
-/// The first changes after revision `after`.
+/// The size of the largest revision that is sent with previous values.
+fn with_previous_bytes_max(config: &Config) -> usize {
+    WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max(config))
+}
+
+/// One batch of the changes after revision `after`. It ends before a large revision, and so is empty if that comes first.
 fn changes(
     config: &Config,
     collection: &store::Collection,
@@ -226,36 +249,36 @@ fn changes(
     mut after: Index,
     include_previous: bool,
 ) -> Result<QueryData, StoreError> {
-    if after <= 1 && collection.compacted() == origins.ring {
-        // The watcher asks for everything. The whole history is there, although the ring's revisions did not start at 1.
+    // In a ring that has started at version 500, a new collection counts as compacted at 500, although no event was lost. So a
+    // watcher that asks for everything starts there.
+    let asks_for_everything = after <= 1;
+    if asks_for_everything && collection.compacted() == origins.ring {
         after = after.max(origins.ring);
     }
-    // A watcher at the ring's start has seen nothing that could be lost. One at the collection's present revision agrees with
-    // it.
-    let has_seen_writes = after > origins.ring.max(1);
-    if let Some(recovery) = origins.recovery
-        && has_seen_writes
-        && after < recovery
-        && after != collection.revision()
-    {
-        // The watcher may have seen writes that the recovery has lost. They are unknown, so the history counts as compacted for it.
+    if let Some(recovery) = origins.recovery_unseen_by(after, collection) {
+        // Which writes were lost is unknown, so the history counts as compacted for this watcher.
         return Err(StoreError::Compacted(recovery + 1));
     }
-    let revision_bytes_max = revision_bytes_max(config);
     let mut revisions = collection.changes(after, include_previous, batch_bytes_max(config))?;
-    // Only the last revision can be large, since it ends the batch.
-    if let Some(last) = revisions
-        .last_mut()
-        .filter(|revision| revision.size_bytes() > WITH_PREVIOUS_BYTES_MAX.min(revision_bytes_max))
+    fit_into_message(config, &mut revisions)?;
+    let up_to = revisions.last().map_or(collection.revision(), |last| last.revision);
+    Ok(QueryData::Changes { revisions, up_to: up_to.max(after) })
+}
+
+/// Shrinks a batch that may not fit into a message. Only its last revision can be too big, since such a revision ends the batch.
+///
+/// That revision first loses its previous values. If it is still too big, it is removed. The watcher then gets the earlier
+/// revisions, or `Compacted` if there are none.
+fn fit_into_message(config: &Config, revisions: &mut Vec<RevisionEvents>) -> Result<(), StoreError> {
+    if let Some(last) = revisions.last_mut()
+        && last.size_bytes() > with_previous_bytes_max(config)
     {
         last.events.iter_mut().for_each(|event| event.previous = None);
     }
-    if let Some(oversized) = revisions.pop_if(|revision| revision.size_bytes() > revision_bytes_max)
+    if let Some(oversized) = revisions.pop_if(|revision| revision.size_bytes() > revision_bytes_max(config))
         && revisions.is_empty()
     {
-        // It cannot be delivered. Watchers respond to a compaction by listing again.
         return Err(StoreError::Compacted(oversized.revision + 1));
     }
-    let up_to = revisions.last().map_or(collection.revision(), |last| last.revision);
-    Ok(QueryData::Changes { revisions, up_to: up_to.max(after) })
+    Ok(())
 }
