@@ -107,7 +107,7 @@ impl Value {
         Value::tagged(BYTES, bytes)
     }
 
-    /// Allocates once: going through a `Vec` would hold a second copy of a large value.
+    /// A value of a type tag and its content. It allocates once: going through a `Vec` would hold a second copy of a large value.
     fn tagged(kind: u8, content: &[u8]) -> Value {
         let mut encoding: Arc<[u8]> = core::iter::repeat_n(kind, 1 + content.len()).collect();
         Arc::make_mut(&mut encoding)[1..].copy_from_slice(content);
@@ -158,7 +158,7 @@ impl Value {
         }
     }
 
-    /// Builds a list from encoded items as [`Value::items`] returns them.
+    /// Builds a list from encoded items as [`Value::items`] returns them. `size_hint` is their expected size in bytes.
     pub(crate) fn list<'a>(items: impl Iterator<Item = &'a [u8]>, size_hint: usize) -> Value {
         let mut out = Vec::with_capacity(size_hint + 1);
         out.push(LIST);
@@ -329,23 +329,16 @@ pub(crate) fn take_slice<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], ValueError
     Ok(head)
 }
 
-/// Validates as decoding does, but without allocating, because every replica checks every value it receives.
+/// Validates as decoding does, but without allocating, because every replica checks every value it receives. `depth` is the
+/// number of lists and objects around the value.
 fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     if depth > DEPTH_MAX {
         return Err(ValueError::TooDeep);
     }
     let (&kind, mut rest) = bytes.split_first().ok_or(ValueError::Malformed)?;
-    // For a short string, the call of `from_utf8` costs more than the check.
-    let is_text = |b: &[u8]| b.is_ascii() || core::str::from_utf8(b).is_ok();
     let is_valid = match kind {
         NULL | FALSE | TRUE => rest.is_empty(),
-        // Only the shortest encoding is canonical: a leading 0 or 0xff must be needed for the sign.
-        INT => match *rest {
-            [] => false,
-            [0, next, ..] => next >= 0x80,
-            [0xff, next, ..] => next < 0x80,
-            [..] => true,
-        },
+        INT => is_shortest_int(rest),
         STRING => is_text(rest),
         LIST => {
             while !rest.is_empty() {
@@ -354,16 +347,7 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
             true
         }
         OBJECT => {
-            let mut last: Option<&[u8]> = None;
-            while !rest.is_empty() {
-                let name = take_slice(&mut rest)?;
-                // Ascending names also exclude duplicates.
-                if !is_text(name) || last.is_some_and(|l| l >= name) {
-                    return Err(ValueError::Malformed);
-                }
-                check(take_slice(&mut rest)?, depth + 1)?;
-                last = Some(name);
-            }
+            check_members(rest, depth)?;
             true
         }
         BYTES => true,
@@ -373,6 +357,41 @@ fn check(bytes: &[u8], depth: usize) -> Result<(), ValueError> {
     if is_valid { Ok(()) } else { Err(ValueError::Malformed) }
 }
 
+/// Validates the members of an object that is itself at `depth`.
+#[inline]
+fn check_members(mut rest: &[u8], depth: usize) -> Result<(), ValueError> {
+    let mut previous_name: Option<&[u8]> = None;
+    while !rest.is_empty() {
+        let name = take_slice(&mut rest)?;
+        // Ascending names also exclude duplicates.
+        if !is_text(name) || previous_name.is_some_and(|previous| previous >= name) {
+            return Err(ValueError::Malformed);
+        }
+        check(take_slice(&mut rest)?, depth + 1)?;
+        previous_name = Some(name);
+    }
+    Ok(())
+}
+
+/// Whether bytes are the shortest form of an integer in big-endian two's complement: a leading 0 or 0xff must be needed for the
+/// sign. For example, 128 is `00 80`, because `80` alone is -128. But 127 is `7f`, and not `00 7f`.
+#[inline]
+fn is_shortest_int(bytes: &[u8]) -> bool {
+    match *bytes {
+        [] => false,
+        [0, next, ..] => next >= 0x80,
+        [0xff, next, ..] => next < 0x80,
+        [..] => true,
+    }
+}
+
+#[inline]
+fn is_text(bytes: &[u8]) -> bool {
+    // For a short string, the call of `from_utf8` costs more than the check.
+    bytes.is_ascii() || core::str::from_utf8(bytes).is_ok()
+}
+
+/// Decodes a value that is nested in `depth` lists and objects. Any encoding but the canonical one is an error.
 fn decode_at_depth(bytes: &[u8], depth: usize) -> Result<Data, ValueError> {
     if depth > DEPTH_MAX {
         return Err(ValueError::TooDeep);

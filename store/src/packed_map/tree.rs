@@ -16,7 +16,7 @@
 //! `len` of the first child, plus `g` in its own leaf.
 //!
 //! An edit changes one leaf. On the way back up, each parent splits a child that is full, merges one that is too small with its
-//! neighbour, and corrects its own summary.
+//! neighbour, and corrects its own summary. *Lower* and *upper* refer to the order of the keys, and never to the depth.
 //!
 //! Invariants:
 //! 1. Child `i` has the keys from `bounds[i - 1]` on that are below `bounds[i]`. All leaves have the same depth.
@@ -129,7 +129,7 @@ impl<F: Fields> Tree<F> {
         }
     }
 
-    /// The number of entries that lie before a range with this start.
+    /// The number of entries that lie before a range with this start. For an included key, that is its rank.
     pub(super) fn count_before(&self, start: Bound<&Key>) -> usize {
         let (Bound::Included(key) | Bound::Excluded(key)) = start else { return 0 };
         match &self.node {
