@@ -104,7 +104,7 @@ pub(crate) struct Gateway {
     answers: RecentAnswers,
     /// The transactions' decisions that have yet to be acknowledged.
     decisions: UnackedDecisions,
-    /// The queues that limit the large writes in flight to each partition.
+    /// Each partition's *window*, which limits the large writes in flight to it, and the queue of those that do not fit.
     windows: Windows,
 
     // The timers.
@@ -173,24 +173,9 @@ impl Gateway {
         partition: PartitionId,
         operation: GatewayOp,
     ) -> u64 {
-        // A query of a collection may be a long poll, unless it is a transaction.
-        let may_poll = matches!(&operation, GatewayOp::Query(_, query) if !matches!(query, Query::Txn(_)));
-        let poll_timeout = if may_poll { ctx.config.watch_poll_timeout } else { Duration::ZERO };
-        // `ctx.waited` is the part of its deadline that the request has spent before it got here.
-        let timeout = ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout;
-        // Slots are reused. The generation keeps a late reply from reaching the next operation in its slot.
-        self.generation = self.generation.checked_add(1).unwrap_or(1);
-        let slot_index = self.free.pop().unwrap_or_else(|| {
-            self.pending.push(None);
-            self.pending.len() - 1
-        });
-        let op_id = ctx.boots.current().boot << BOOT_BITS_SHIFT
-            | u64::from(self.generation) << SLOT_BITS
-            | ring::to_u64(slot_index);
-        assert!(
-            slot_index < 1 << SLOT_BITS,
-            "admission keeps the pending operations within the bits of a slot"
-        );
+        let timeout = operation_timeout(ctx, &operation);
+        let op_id = self.allocate_id(ctx);
+        let slot_index = Gateway::slot_of(op_id);
         let size = operation.size_bytes();
         self.bytes += size;
         let pending = PendingOperation {
@@ -227,13 +212,48 @@ impl Gateway {
         }
         if may_send {
             self.send_attempt(ctx, op_id);
-        } else if let Some(pending) = self.get(op_id) {
-            // The end of an earlier write wakes it. Otherwise it ends at its deadline, as overload.
-            pending.is_overloaded = true;
-            pending.wake_at = ctx.now + timeout;
-            self.wakeups.insert((ctx.now + timeout, op_id));
+        } else {
+            self.wait_for_window(op_id);
         }
         op_id
+    }
+
+    /// Takes an empty slot of `pending`, and returns a new operation id that names it.
+    #[inline]
+    fn allocate_id(&mut self, ctx: &Context) -> u64 {
+        // Slots are reused. The generation keeps a late reply from reaching the next operation in its slot.
+        self.generation = self.generation.checked_add(1).unwrap_or(1);
+        let slot_index = self.free.pop().unwrap_or_else(|| {
+            self.pending.push(None);
+            self.pending.len() - 1
+        });
+        let op_id = ctx.boots.current().boot << BOOT_BITS_SHIFT
+            | u64::from(self.generation) << SLOT_BITS
+            | ring::to_u64(slot_index);
+        assert!(
+            slot_index < 1 << SLOT_BITS,
+            "admission keeps the pending operations within the bits of a slot"
+        );
+        op_id
+    }
+
+    /// Lets a new large write sleep until `leave_window` wakes it. If its deadline comes first, it ends as overload.
+    fn wait_for_window(&mut self, op_id: u64) {
+        let Some(pending) = self.get(op_id) else { return };
+        let deadline = pending.deadline();
+        pending.is_overloaded = true;
+        pending.wake_at = deadline;
+        self.wakeups.insert((deadline, op_id));
+    }
+
+    /// Takes a large write that has ended out of its partition's window, and wakes the queued writes that now fit.
+    fn leave_window(&mut self, ctx: &Context, partition: PartitionId, slot_index: usize) {
+        for next_slot in self.windows.leave(partition, slot_index, ctx.config.undecided_bytes_max) {
+            if let Some(next) = &mut self.pending[next_slot] {
+                next.wake_at = ctx.now;
+                self.wakeups.insert((ctx.now, next.id));
+            }
+        }
     }
 
     /// Sends the next attempt, or waits for the client session to open.
@@ -241,12 +261,9 @@ impl Gateway {
         let Some(mut op) = self.partition_op(ctx, op_id) else { return };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(pending) = self.get(op_id) else { return };
-        let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
         // An early attempt is sent right behind the opening of its session, without waiting for the result (see `opening`).
-        if pending.early_attempts > pending.attempt
-            && !pending.awaits_opening
-            && (is_silent(&target) || ctx.target_members(pending.partition).iter().any(is_silent))
-        {
+        let is_early = pending.early_attempts > pending.attempt && !pending.awaits_opening;
+        if is_early && is_any_silent(ctx, target, pending.partition) {
             // The partition may have no quorum, and a write that was sent there would end with an unknown
             // outcome. As long as only the opening was sent, the write is certainly not applied.
             pending.awaits_opening = true;
@@ -264,22 +281,11 @@ impl Gateway {
         pending.sent_at = ctx.now;
         pending.wake_at = (ctx.now + pending.attempt_timeout(ctx)).min(pending.deadline());
         let PendingOperation { partition, attempt, wake_at, trace, .. } = *pending;
-        // This count shows the leader that this node has voted for no successor, which can save a read its leadership check.
+        // The count rises whenever this node votes for a successor of `target`. If it is unchanged, the leader knows that this
+        // node still follows it, which can save a read the round trip that confirms the leadership.
         let promise_count = ctx.process.promise_count(target.id);
-        let waits_for_locks = !matches!(
-            pending.operation,
-            GatewayOp::Read(_)
-                | GatewayOp::TxRead { waits_for_locks: false, .. }
-                | GatewayOp::FinishTx { is_deferrable: true, .. }
-        );
-        // The queue must stay in order. Behind the distant timeout of a long poll, every ordinary one would
-        // have to go into `wakeups`, and would wake the node even after its operation has ended.
-        let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
-        if is_ordinary && self.timeouts.back().is_none_or(|(latest, _)| *latest <= wake_at) {
-            self.timeouts.push_back((wake_at, op_id));
-        } else {
-            self.wakeups.insert((wake_at, op_id));
-        }
+        let waits_for_locks = waits_for_locks(&pending.operation);
+        self.set_attempt_timer(ctx, op_id, wake_at);
         ctx.send_traced(
             trace,
             target,
@@ -287,8 +293,21 @@ impl Gateway {
         );
     }
 
-    /// What the next attempt of an operation carries. `None` if it has ended, or now waits for its session or for
-    /// acknowledgements.
+    /// Sets the timer at which an attempt counts as unanswered.
+    #[inline]
+    fn set_attempt_timer(&mut self, ctx: &Context, op_id: u64, wake_at: Time) {
+        // `timeouts` must stay in order. Behind the distant timeout of a long poll, every ordinary one would
+        // have to go into `wakeups`, and would wake the node even after its operation has ended.
+        let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
+        if is_ordinary && self.timeouts.back().is_none_or(|(latest, _)| *latest <= wake_at) {
+            self.timeouts.push_back((wake_at, op_id));
+        } else {
+            self.wakeups.insert((wake_at, op_id));
+        }
+    }
+
+    /// Builds what the next attempt of an operation carries, and gives a write its sequence number. Returns `None` if the
+    /// operation has ended, or now waits for its session or for acknowledgements.
     #[inline]
     fn partition_op(&mut self, ctx: &mut Context, op_id: u64) -> Option<PartitionOp> {
         let pending = self.get(op_id)?;
@@ -318,6 +337,7 @@ impl Gateway {
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
                 let opening = *opening;
+                // By this record, `on_local_result` finds the operation to which a log entry belongs.
                 if let Waiter::Session(opened) = pending.waiter {
                     self.sessions.get(opened).opened_by = Some(Opener { nonce: opening.nonce(), op_id });
                 }
@@ -337,6 +357,7 @@ impl Gateway {
                 PartitionOp::Execute(self.seq_for_attempt(ctx, session, op_id)?, action)
             }
             GatewayOp::ExecuteWithSeq(seq, action) => {
+                // A commit decision, whose sequence number was reserved earlier as its transaction's id.
                 let (seq, action) = (*seq, action.clone());
                 let session = self.sessions.find(session, seq.session);
                 session.assign(seq, op_id);
@@ -346,9 +367,8 @@ impl Gateway {
         })
     }
 
-    /// The node for the next attempt: the cached leader if there is one, or else a target member, which should know the leader.
-    /// Without a cached leader, a first attempt goes to the member that is best suited to lead (the lowest `leader_key`), and
-    /// retries take the members in turn.
+    /// The node for the next attempt. A retry goes to the cached leader if that is live. Otherwise retries take the target
+    /// members in turn, since each of them should know the leader.
     fn pick_target(&mut self, ctx: &mut Context, op_id: u64) -> Option<NodeRef> {
         let pending = self.get(op_id)?;
         if let GatewayOp::Backup(Some(node), _) = pending.operation {
@@ -356,27 +376,18 @@ impl Gateway {
         }
         let PendingOperation { partition, target: last_target, redirects, began, .. } = *pending;
         let distrusts_hints = core::mem::take(&mut pending.distrusts_hints);
-        let mut cached = if distrusts_hints { None } else { self.sessions.leader(partition) };
-        // A live cached leader is used, except that a first attempt reconsiders another node that is outranked, which means
-        // that some member is better suited to lead.
-        if let Some(leader) = cached {
-            let condition = ctx.member(leader.id);
-            if !condition.is_live() {
-                cached = None;
-            } else if last_target.is_some() || leader.id == ctx.me.id || condition.outranked.is_none() {
-                return cached;
-            }
+        let cached = if distrusts_hints { None } else { self.sessions.leader(partition) };
+        let live_leader = cached.filter(|leader| ctx.member(leader.id).is_live());
+        let Some(last_target) = last_target else { return first_target(ctx, partition, live_leader) };
+        if live_leader.is_some() {
+            return live_leader;
         }
+        // The hints have led nowhere, or the operation is older than an attempt may take. The member table may then be wrong
+        // about the target members, so `nodes_to_ask` looks for a further node.
         let is_struggling = distrusts_hints || ctx.now.since(began) >= ctx.config.attempt_timeout;
-        // If the target members have not served it for so long, the member table may be wrong about them.
-        let mut candidates = ctx.nodes_to_ask(partition, last_target.is_some() && is_struggling);
-        let Some(last_target) = last_target else {
-            // An outranked leader has probably handed over, and would be slow to say so.
-            let best = ctx.best_leader(partition, &candidates);
-            return cached.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key());
-        };
+        let mut candidates = ctx.nodes_to_ask(partition, is_struggling);
         if !is_struggling {
-            // The leader is most likely one of the members that are best suited to lead.
+            // The leader is most likely one of the members that are best suited to lead (the lowest `leader_key`).
             let best = candidates.iter().map(|node| ctx.member(node.id).leader_key()).min();
             candidates.retain(|node| Some(ctx.member(node.id).leader_key()) == best);
         }
@@ -415,8 +426,8 @@ impl Gateway {
         let Some(pending) = self.get(op_id) else { return };
         let partition = pending.partition;
         match result {
-            // A transaction's read may reserve its key against younger transactions. For such a read, this is no refusal: the
-            // leader has queued it until the older ones are done, which begins its transaction's turn.
+            // A transaction's read may *reserve* its key against younger transactions. For such a read, `Locked` is no refusal.
+            // It says that the leader has queued the read, and will answer it when the older transactions are done.
             AttemptResult::Rejected(Rejection::Locked) if pending.operation.reserves() => {
                 self.sessions.set_leader(partition, Some(from));
                 self.on_queued(ctx, op_id);
@@ -490,7 +501,7 @@ impl Gateway {
             }
             Rejection::Busy | Rejection::Overloaded => self.back_off(ctx, op_id),
             Rejection::Full | Rejection::Locked | Rejection::QuotaExceeded => {
-                // As leader this node has counted the refusal already.
+                // This node counts the refusals for lack of memory. If it is the leader, it has counted this one already.
                 if rejection == Rejection::Full && from.id != ctx.me.id {
                     ctx.memory.record_refusal(ctx.now);
                 }
@@ -504,8 +515,8 @@ impl Gateway {
         }
     }
 
-    /// Handles the notice that a read waits for its transaction's turn at a key. The read is not repeated, and ends well before
-    /// its client gives up.
+    /// Handles the notice that the leader has queued a read behind older transactions that want its key. The read is not
+    /// repeated, and ends well before its client gives up.
     fn on_queued(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(pending) = self.get(op_id) else { return };
         if !pending.is_queued {
@@ -555,15 +566,16 @@ impl Gateway {
         }
     }
 
-    /// Serves a query from the local replica, or sends it to the leader if the replica is behind `index`.
+    /// Continues a *follower read*, for which the leader has returned only its decided `index`. Serves the query from the local
+    /// replica, or sends it to the leader if the replica is behind that index.
     pub(crate) fn follower_read(&mut self, ctx: &mut Context, replicas: &Replicas, op_id: u64, index: Index) {
         let Some(pending) = self.get(op_id) else { return };
         let GatewayOp::FollowerRead(collection, query) = &pending.operation else { return };
-        let has_all = |replica: &&Partition| {
+        let is_current = |replica: &&Partition| {
             replica.log.is_member(&ctx.process) && replica.log.chosen() >= index && !replica.is_stopped
         };
-        let current = replicas.get(pending.partition).filter(has_all);
-        match current.and_then(|replica| replica.page(collection, query)) {
+        let replica = replicas.get(pending.partition).filter(is_current);
+        match replica.and_then(|replica| replica.page(collection, query)) {
             Some(result) => {
                 self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Queried(Box::new(result))))
             }
@@ -611,12 +623,7 @@ impl Gateway {
         self.count -= 1;
         self.bytes -= pending.size;
         if ctx.config.is_large(pending.size) {
-            for next in self.windows.leave(pending.partition, slot_index, ctx.config.undecided_bytes_max) {
-                if let Some(next) = &mut self.pending[next] {
-                    next.wake_at = ctx.now;
-                    self.wakeups.insert((ctx.now, next.id));
-                }
-            }
+            self.leave_window(ctx, pending.partition, slot_index);
         }
         #[cfg(feature = "test-hooks")]
         if !ctx.config.caches_leaders {
@@ -648,8 +655,8 @@ impl Gateway {
         }
         let has_timed_out = !result.waited().is_zero();
         if has_timed_out && matches!(ended.waiter, Waiter::Coordinator(..)) {
-            // Later transactions check these sessions first, so they wait for this partition before they lock keys in healthy
-            // ones.
+            // The partition may be unavailable. Later transactions have to open a doubted session again before they begin, so
+            // they wait for this partition before they lock keys in healthy ones.
             self.sessions.get(SessionKey::ordinary(ended.partition)).doubt();
             self.sessions.get(SessionKey::decisions(ended.partition)).doubt();
         }
@@ -676,7 +683,8 @@ impl Gateway {
         self.end_now(ctx, self.pending.iter().flatten().map(|pending| pending.id).collect());
     }
 
-    /// Ends the commits that have an id, so that no further attempt of them is sent.
+    /// Ends the commits that only a client's commit id protects from being applied twice, so that no further attempt of them
+    /// is sent. Partitions forget those ids, so such a commit must not arrive late.
     pub(crate) fn end_commits_with_ids(&mut self, ctx: &mut Context) {
         let commits = self.pending.iter().flatten().filter(|pending| pending.operation.is_commit_with_id());
         self.end_now(ctx, commits.map(|pending| pending.id).collect());
@@ -691,9 +699,11 @@ impl Gateway {
         }
     }
 
+    /// Marks all sessions for a check before their next use, if others may have considered this node dead. The signs are that
+    /// it has refuted its death, or that a member has returned from a long absence, since this node may have been the absent one.
+    ///
     /// Leaders close the sessions of a node that they consider dead for long. A write in a closed session has an unknown
-    /// outcome if one of its attempts gets no reply, so the sessions are checked before their next use: after this node has
-    /// refuted its death, and after a member has returned from a long absence, since this node may have been the absent one.
+    /// outcome if one of its attempts gets no reply, and the check avoids that.
     pub(crate) fn doubt_sessions_after_outage(&mut self, ctx: &Context, has_member_returned: bool) {
         let refuted = ctx.members.deaths_refuted();
         let has_refuted_death = self.deaths_refuted != refuted;
@@ -768,7 +778,7 @@ impl Gateway {
                 self.wakeups.insert((at, op_id));
                 return;
             }
-            // The target of the last attempt has not responded.
+            // The target of the last attempt has not responded, so the failure detector is asked to check it.
             let partition = pending.partition;
             if let Some(target) = pending.target {
                 ctx.members.probe(now, target.id);
@@ -783,4 +793,47 @@ impl Gateway {
         let wakeup = self.wakeups.first().map(|(at, _)| *at);
         timeout.into_iter().chain(wakeup).chain(self.acks.due).chain(self.decisions.due).min()
     }
+}
+
+/// The time that a new operation has for all its attempts together.
+#[inline]
+fn operation_timeout(ctx: &Context, operation: &GatewayOp) -> Duration {
+    // A query of a collection may be a long poll, unless it is a transaction.
+    let may_poll = matches!(operation, GatewayOp::Query(_, query) if !matches!(query, Query::Txn(_)));
+    let poll_timeout = if may_poll { ctx.config.watch_poll_timeout } else { Duration::ZERO };
+    // `ctx.waited` is the part of its deadline that the request has spent before it got here.
+    ctx.config.operation_deadline.saturating_sub(ctx.waited) + poll_timeout
+}
+
+/// The node for an operation's first attempt: normally the cached leader, or else the target member that is best suited to lead.
+#[inline]
+fn first_target(ctx: &mut Context, partition: PartitionId, live_leader: Option<NodeRef>) -> Option<NodeRef> {
+    // A node is *outranked* if some member is better suited to lead, which means that it has a lower `leader_key`.
+    if let Some(leader) = live_leader
+        && (leader.id == ctx.me.id || ctx.member(leader.id).outranked.is_none())
+    {
+        return live_leader;
+    }
+    // An outranked leader has probably handed over, and would be slow to say so. It is asked only if no target member is better.
+    let candidates = ctx.nodes_to_ask(partition, false);
+    let best = ctx.best_leader(partition, &candidates);
+    live_leader.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key())
+}
+
+/// Whether the target of an attempt, or any target member of its partition, does not respond.
+fn is_any_silent(ctx: &Context, target: NodeRef, partition: PartitionId) -> bool {
+    let is_silent = |n: &NodeRef| !ctx.member(n.id).is_responsive();
+    is_silent(&target) || ctx.target_members(partition).iter().any(is_silent)
+}
+
+/// Whether the leader should let an operation wait for the transactions that have locked its keys. If not, a read may get the
+/// old value, and the end of a transaction may be deferred.
+#[inline]
+fn waits_for_locks(operation: &GatewayOp) -> bool {
+    !matches!(
+        operation,
+        GatewayOp::Read(_)
+            | GatewayOp::TxRead { waits_for_locks: false, .. }
+            | GatewayOp::FinishTx { is_deferrable: true, .. }
+    )
 }

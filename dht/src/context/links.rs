@@ -42,7 +42,9 @@ const EVENT_VALID_FOR: Duration = Duration::from_millis(700);
 const BYTES_PER_SECOND_MIN: u64 = 125_000;
 /// Rates are averages over at least this time.
 const RATE_PERIOD: Duration = Duration::from_millis(500);
-/// A link without a report for this long is idle, and the transport has closed it.
+/// A link without a report for this long is idle, and its last rate no longer holds.
+const RATE_VALID_FOR: Duration = Duration::from_secs(3);
+/// The transport has closed a link that has had no report for this long.
 const FORGET_AFTER: Duration = Duration::from_secs(120);
 
 /// A rate that is measured over successive periods.
@@ -75,7 +77,8 @@ struct PeerLink {
     // The backlog.
     /// The reported backlog, and what was sent since.
     backlog_bytes: PerClass<usize>,
-    /// The part of the backlog that is log messages. Entries wait only for that part, or reads could starve replication.
+    /// The part of the backlog that is log messages. Only this part holds back log entries, so that other traffic, such as
+    /// reads, cannot starve replication.
     log_backlog_bytes: PerClass<usize>,
     /// When the backlog is forgotten, unless it is reported again (invariant 2).
     valid_until: Time,
@@ -96,7 +99,7 @@ struct PeerLink {
     /// The partitions whose entries wait for room, in turn, each with the size of its next entry.
     deferred: VecDeque<(PartitionId, usize)>,
     /// The same partitions, as a set.
-    is_deferred: BTreeSet<PartitionId>,
+    deferred_set: BTreeSet<PartitionId>,
 }
 
 impl PeerLink {
@@ -104,6 +107,7 @@ impl PeerLink {
         self.backlog_bytes.iter().any(|bytes| *bytes > 0)
     }
 
+    /// The backlog that each class may have (invariant 1).
     fn backlog_bytes_max(&self) -> usize {
         self.capacity
             .bytes_within(BACKLOG_TIME)
@@ -121,13 +125,14 @@ impl PeerLink {
         if !self.has_backlog() && bytes_max == BACKLOG_BYTES_MAX {
             return None;
         }
-        // A message's size determines its class, so an entry has to be too small for the smallest class that is full.
-        let is_full = |class: Class| self.log_backlog_bytes[class.index()] >= bytes_max;
-        let entry_bytes_max = if is_full(Class::Small) {
+        // A message's size determines its class, and an entry must stay below the first class that lacks room. For example, if
+        // the small class has room and the medium one does not, only entries up to `SMALL_BYTES_MAX` are sent.
+        let lacks_room = |class: Class| self.log_backlog_bytes[class.index()] >= bytes_max;
+        let entry_bytes_max = if lacks_room(Class::Small) {
             0
-        } else if is_full(Class::Medium) {
+        } else if lacks_room(Class::Medium) {
             SMALL_BYTES_MAX
-        } else if is_full(Class::Large) {
+        } else if lacks_room(Class::Large) {
             MEDIUM_BYTES_MAX
         } else {
             usize::MAX
@@ -145,12 +150,13 @@ impl PeerLink {
         self.capacity = RateMeter::default();
     }
 
+    /// Replaces the estimated backlog with the reported one, and updates the rates.
     fn on_report(&mut self, now: Time, report: LinkReport) {
         let elapsed = now.since(core::mem::replace(&mut self.reported_at, now));
         if self.backlog_since.is_some() {
             self.capacity.add(report.sent_bytes, elapsed);
         } else if elapsed >= FULL_AFTER {
-            // The link is not the bottleneck, and may have become faster.
+            // The link has had no backlog for a while, and may have become faster, so its capacity is measured again.
             self.capacity = RateMeter::default();
         }
         self.throughput.add(report.sent_bytes, elapsed);
@@ -175,6 +181,7 @@ pub(crate) struct Links {
     arriving: BTreeMap<(NodeId, Lane), Time>,
     /// The links that may have room for deferred entries.
     resumable: BTreeSet<NodeId>,
+    /// When `expire_link_events` next has work.
     next_expiry: Time,
 }
 
@@ -206,7 +213,7 @@ impl Links {
     /// Records that a partition's next entry for a follower waits for room.
     pub(crate) fn defer(&mut self, id: NodeId, partition: PartitionId, entry_bytes: usize) {
         if let Some(link) = self.all.get_mut(&id)
-            && link.is_deferred.insert(partition)
+            && link.deferred_set.insert(partition)
         {
             link.deferred.push_back((partition, entry_bytes));
             self.resumable.insert(id);
@@ -217,11 +224,13 @@ impl Links {
     #[inline]
     pub(crate) fn pop_resumable(&mut self) -> Option<PartitionId> {
         loop {
-            if let Some(link) = self.all.get_mut(self.resumable.first()?) {
+            // A link stays in `resumable` until none of its deferred entries fits.
+            let id = self.resumable.first()?;
+            if let Some(link) = self.all.get_mut(id) {
                 let bytes_max = link.room_for_entries().map_or(usize::MAX, |room| room.entry_bytes_max);
                 let next = link.deferred.iter().position(|(_, bytes)| *bytes <= bytes_max);
                 if let Some((partition, _)) = next.and_then(|i| link.deferred.remove(i)) {
-                    link.is_deferred.remove(&partition);
+                    link.deferred_set.remove(&partition);
                     return Some(partition);
                 }
             }
@@ -231,6 +240,7 @@ impl Links {
 }
 
 impl Context {
+    /// Handles the transport's report about the link to a node, or its notice that a message from that node is arriving.
     pub(crate) fn on_link_event(&mut self, id: NodeId, event: LinkEvent) {
         match event {
             LinkEvent::Report(report) => {
@@ -292,8 +302,7 @@ impl Context {
     pub(crate) fn link_statuses(&self) -> Vec<LinkStatus> {
         let status = |(id, link): (&NodeId, &PeerLink)| {
             let member = self.members.get(*id).filter(|m| m.is_in_ring())?;
-            // Without a recent report the link is idle, and its last rate no longer holds.
-            let is_current = self.now.since(link.reported_at) < 3 * FULL_AFTER;
+            let is_current = self.now.since(link.reported_at) < RATE_VALID_FOR;
             Some(LinkStatus {
                 peer: member.info.node,
                 round_trip: member.round_trip,
@@ -314,7 +323,8 @@ impl Context {
             .is_some_and(|at| self.now.since(at) >= FULL_AFTER)
     }
 
-    /// Whether a single large operation can explain the backlog of the link to a node.
+    /// Whether a single large operation can explain the backlog of the link to a node: only one lane is busy, a large
+    /// message waits, and the backlog is younger than an operation may be.
     pub(crate) fn is_link_busy_with_one(&self, id: NodeId) -> bool {
         self.links.all.get(&id).is_some_and(|link| {
             link.busy_lanes.len() == 1

@@ -15,7 +15,8 @@
 //! expiry only if the lease is still due.
 //!
 //! Nothing expires during a *hold*, which keeps proposals out of the log while a backup freezes (*pins*) the state of all
-//! partitions at one instant, its *cut* (see `backup`).
+//! partitions at one instant, its *cut* (see `backup`). A client's *snapshot* has a cut too, and compactions keep the revisions
+//! that it reads.
 //!
 //! Invariants:
 //! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was due. So a
@@ -81,8 +82,14 @@ struct Handover {
 }
 
 impl Handover {
-    /// Whether its latest checkpoint is so old that a further one belongs to another handover. The limit is well above the
-    /// interval at which `checkpoint_for_handover` repeats checkpoints, which grows with the handover's duration.
+    /// The age at which its latest checkpoint is repeated. It grows with the handover's duration, so that one which keeps
+    /// failing logs less and less often: after 8 s, every 2 s.
+    fn checkpoint_age_max(&self, config: &Config) -> Duration {
+        HANDOVER_AGE_MIN.max(self.last_at.since(self.first_at) / 4).min(config.ttl_checkpoint_interval)
+    }
+
+    /// Whether its latest checkpoint is so old that a further one belongs to another handover. The limit is well above
+    /// `checkpoint_age_max`.
     fn has_lapsed(&self, now: Time) -> bool {
         now.since(self.last_at) > self.last_at.since(self.first_at) + 4 * HANDOVER_AGE_MIN
     }
@@ -102,10 +109,43 @@ impl Expiry {
     fn remaining(&self, ctx: &Context, records: &Records, expiring: &Expiring) -> Option<Duration> {
         self.timers.as_ref()?.remaining(ctx.running_time, records, expiring)
     }
+
+    /// Records the end of the leadership check that began at `began`. Returns for how long expiries should pause, if at all.
+    ///
+    /// A slow check suggests that the quorum was briefly out of reach, so renewals may have been lost. In the pause, the
+    /// clients' nodes can repeat them.
+    fn end_check(&mut self, ctx: &Context, began: Time) -> Option<Duration> {
+        self.is_checking = false;
+        let is_slow = ctx.running_time.since(began) > ctx.timeout(Timing::ExpiryCheck);
+        let pause = ctx.timeout(Timing::Renewal);
+        // Slow checks in direct succession mean a slow network. A pause for each would prevent all expiries.
+        let follows_slow_check =
+            self.slow_check_at.is_some_and(|at| began.since(at) <= pause + ctx.config.ping_interval);
+        self.slow_check_at = is_slow.then_some(ctx.running_time);
+        if is_slow && !follows_slow_check { Some(pause) } else { None }
+    }
 }
 
 fn round_bytes_max(config: &Config) -> usize {
     ROUND_BYTES_MAX.min(config.batch_bytes_max)
+}
+
+/// The compactions of the revisions that are older than `history_retention`, apart from those that a client's snapshot reads.
+fn due_compactions(ctx: &Context, timers: &mut ExpiryTimers, records: &Records) -> Vec<Command> {
+    let (now, retention) = (ctx.running_time, ctx.config.history_retention);
+    let mut compactions = timers.compactions(now, records, retention);
+    for command in &mut compactions {
+        // `first` is the first revision that the compaction keeps.
+        if let Command::Compact { collection: name, first } = command
+            && let Some(oldest_read) = records.oldest_cut_revision().filter(|read| *read < *first)
+        {
+            // The compaction stops short of the snapshot. A new sample brings another compaction one retention period later.
+            let collection = records.collections().get(name);
+            timers.sample_revision(now, name, collection.revision(), retention);
+            *first = oldest_read.max(collection.compacted());
+        }
+    }
+    compactions
 }
 
 impl Partition {
@@ -144,6 +184,7 @@ impl Partition {
     /// What is left now of the TTL that a key had when a backup pinned it with this version. The result may be too high, but is
     /// never too low.
     pub(crate) fn pinned_ttl_ms(&self, ctx: &Context, key: &Key, version: Index, ttl_ms: u64) -> u64 {
+        // The version that started the TTL. It is older than `version` if that write has kept the key's TTL.
         let started = self.records.pinned_ttl_start(key, version);
         let is_running = self.records.expiring().get(key).is_some_and(|(current, _)| *current == started);
         if is_running && let Some(left) = self.ttl(ctx, key) {
@@ -169,28 +210,34 @@ impl Partition {
     /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged.
     pub(super) fn renew(&mut self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<Index, Rejection> {
         let collection = self.records.collections().get(name);
-        let mut checkpointed = Vec::new();
-        let mut index = 0;
+        let mut renewals_to_log = Vec::new();
+        // The latest entry that has logged an earlier renewal of these leases. It may be undecided.
+        let mut awaited_index = 0;
         for (id, lease) in ids.iter().filter_map(|id| Some((*id, collection.lease(*id)?))) {
             let timers = self.expiry.timers(&ctx.config);
             let expiring = Expiring::Lease(name.clone(), id, lease.granted);
+            // A new leader starts its timers gradually, so this one may be missing.
             timers.resume(ctx.running_time, &self.records, &expiring);
-            index = index.max(timers.renewal_index(&expiring));
+            awaited_index = awaited_index.max(timers.renewal_index(&expiring));
+            // A renewal is logged only if the log has a remaining time for its lease, in order to clear that time. The next
+            // leader would otherwise continue from it, and end the lease early.
             if timers.is_checkpointed(&expiring) {
-                checkpointed.push(LeaseCheckpoint { lease: id, granted: lease.granted, remaining_ms: None });
+                renewals_to_log.push(LeaseCheckpoint {
+                    lease: id,
+                    granted: lease.granted,
+                    remaining_ms: None,
+                });
             }
             timers.schedule(ctx.running_time, &self.records, expiring, Duration::from_secs(lease.ttl_s));
         }
-        // A renewal is logged only if the log has a remaining time for its lease. The next leader would otherwise continue from
-        // that time, and end the lease early.
-        if checkpointed.is_empty() {
-            return Ok(index);
+        if renewals_to_log.is_empty() {
+            return Ok(awaited_index);
         }
-        let commands = lease_checkpoints(name, &checkpointed, round_bytes_max(&ctx.config));
+        let commands = lease_checkpoints(name, &renewals_to_log, round_bytes_max(&ctx.config));
         if self.pending.holds.is_active() || !self.propose_all(commands) {
             return Err(Rejection::Busy);
         }
-        for LeaseCheckpoint { lease, granted, .. } in checkpointed {
+        for LeaseCheckpoint { lease, granted, .. } in renewals_to_log {
             let expiring = Expiring::Lease(name.clone(), lease, granted);
             self.expiry.timers(&ctx.config).on_renewal_proposed(&expiring, self.log.last());
         }
@@ -379,6 +426,7 @@ impl Partition {
     /// limits, but keeps the revisions that a client's snapshot still reads.
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
         let (collection, config) = (self.records.collections().get(name), &ctx.config);
+        // Such a collection has neither keys nor history.
         if collection.is_droppable() {
             return;
         }
@@ -394,14 +442,15 @@ impl Partition {
             .collection_history_bytes_max(collection.quota_bytes(), ring::to_u64(collection.data_bytes()));
         let max = HistoryLimits { revisions: config.history_revisions_max, bytes };
         if collection.needs_purge() {
-            // Compacted versions count as history until they have been freed.
+            // Compacted versions count as history until a *purge* has freed them, so that comes before any further compaction.
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
-        } else if let Some(first) = collection.retention_compaction_point(max)
-            && let first = first.min(self.records.oldest_cut_revision().unwrap_or(Index::MAX))
-            && first > collection.compacted()
-            && !self.delays_compaction(name)
-        {
-            self.propose_internal(Command::Compact { collection: name.clone(), first });
+        } else if let Some(first_within_limits) = collection.retention_compaction_point(max) {
+            let oldest_read = self.records.oldest_cut_revision().unwrap_or(Index::MAX);
+            let first = first_within_limits.min(oldest_read);
+            // The compaction also waits for a watcher that is still getting a large revision.
+            if first > collection.compacted() && !self.delays_compaction(name) {
+                self.propose_internal(Command::Compact { collection: name.clone(), first });
+            }
         }
     }
 
@@ -432,22 +481,13 @@ impl Partition {
         self.time_out_watches(ctx.now);
         let (now, expiry) = (ctx.running_time, &mut self.expiry);
         let Some(timers) = &mut expiry.timers else { return };
-        let mut compactions = timers.compactions(now, &self.records, ctx.config.history_retention);
-        for command in &mut compactions {
-            // What an open snapshot still reads is kept for another period.
-            if let Command::Compact { collection, first } = command
-                && let Some(pinned) = self.records.oldest_cut_revision().filter(|pinned| *pinned < *first)
-            {
-                let held = self.records.collections().get(collection);
-                timers.sample_revision(now, collection, held.revision(), ctx.config.history_retention);
-                *first = pinned.max(held.compacted());
-            }
-        }
+        let compactions = due_compactions(ctx, timers, &self.records);
         let is_due = !expiry.is_checking && expiry.paused_until <= now && timers.is_due(now, &self.records);
-        // A backup may still ask for the ages of the keys that have expired since its cut.
+        // Empty timers are dropped, unless a backup may still ask for the ages of the keys that have expired since its cut.
         expiry.timers.take_if(|timers| timers.is_empty() && !self.records.has_backup_pins());
         if is_due {
             expiry.is_checking = true;
+            // The check is queued like a read. If it succeeds, `on_expiry_confirmed` is called.
             self.queue_read_after(AttemptCaller::internal(ctx.me), ReadTarget::Expiry(now), self.log.last());
         }
         for command in compactions {
@@ -457,36 +497,32 @@ impl Partition {
 
     /// Proposes what was due at `began`, when the leadership check that began then has succeeded.
     pub(super) fn on_expiry_confirmed(&mut self, ctx: &Context, began: Time) {
-        let (config, expiry) = (&ctx.config, &mut self.expiry);
-        expiry.is_checking = false;
-        let collections = self.records.collections();
-        let is_slow = ctx.running_time.since(began) > ctx.timeout(Timing::ExpiryCheck);
-        let grace = ctx.timeout(Timing::Renewal);
-        // Slow checks in direct succession mean a slow network. A grace period for each would prevent all expiries.
-        let follows_slow_check =
-            expiry.slow_check_at.is_some_and(|at| began.since(at) <= grace + config.ping_interval);
-        expiry.slow_check_at = is_slow.then_some(ctx.running_time);
-        if is_slow && !follows_slow_check {
-            // A slow check suggests that the quorum was briefly out of reach, so renewals may have been lost. Expiries pause
-            // for `grace`, in which the clients' nodes can repeat them.
-            expiry.paused_until = ctx.running_time + grace;
-            return;
-        } else if self.pending.holds.is_active()
-            || collections.unsettled().any(|name| collections.get(name).has_many_deletions())
-        {
-            // Expiries would only queue behind the hold, or add to the backlog of deletions, so they are checked again later.
-            expiry.paused_until = ctx.running_time + POLL_INTERVAL;
+        if let Some(pause) = self.expiry.end_check(ctx, began) {
+            self.expiry.paused_until = ctx.running_time + pause;
             return;
         }
-        let Some(timers) = &mut expiry.timers else { return };
+        if self.pending.holds.is_active() || self.has_deletion_backlog() {
+            // Expiries would only queue behind the hold, or add to the backlog of deletions, so they are checked again later.
+            self.expiry.paused_until = ctx.running_time + POLL_INTERVAL;
+            return;
+        }
+        let config = &ctx.config;
+        let Some(timers) = &mut self.expiry.timers else { return };
         let mut commands = timers.expiries(began, &self.records, round_bytes_max(config));
-        // A periodic checkpoint (`only_long`) has only the TTLs that are longer than its interval.
         if timers.take_checkpoint_due(began, &self.records) {
-            commands.extend(timers.checkpoints(began, &self.records, true, round_bytes_max(config)));
+            // A periodic checkpoint has only the TTLs that are longer than its interval.
+            let only_long = true;
+            commands.extend(timers.checkpoints(began, &self.records, only_long, round_bytes_max(config)));
         }
         for command in commands {
             self.propose_internal(command);
         }
+    }
+
+    /// Whether a collection still has many deletions to carry out in the background.
+    fn has_deletion_backlog(&self) -> bool {
+        let collections = self.records.collections();
+        collections.unsettled().any(|name| collections.get(name).has_many_deletions())
     }
 
     /// Logs the remaining times of all TTLs before a leadership transfer or a reconfiguration, either of which restarts the
@@ -494,26 +530,32 @@ impl Partition {
     /// proposes a checkpoint and returns false, and a later one finds it decided and returns true.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context) -> bool {
         let now = ctx.running_time;
-        if let Some(Handover { first_at, last_at, index }) = self.expiry.handover {
-            // A handover that keeps failing logs less and less often.
-            let age_max =
-                HANDOVER_AGE_MIN.max(last_at.since(first_at) / 4).min(ctx.config.ttl_checkpoint_interval);
-            // The handover waits a limited time for the checkpoint's further rounds, and then for its entries to be decided.
-            // After that, it needs a new checkpoint only if the last one is too old.
-            if self.is_checkpointing() {
-                return now.since(first_at) >= HANDOVER_WAIT_MAX;
-            } else if index.max(self.expiry.checkpoint_index) > self.log.chosen() {
-                return now.since(last_at) >= HANDOVER_AGE_MIN;
-            } else if now.since(last_at) < age_max {
-                return true;
-            }
+        let Some(handover) = self.expiry.handover else { return self.propose_handover_checkpoint(ctx) };
+        let checkpoint_age = now.since(handover.last_at);
+        // The handover waits a limited time for the checkpoint's further rounds, and then for its entries to be decided.
+        if self.is_checkpointing() {
+            return now.since(handover.first_at) >= HANDOVER_WAIT_MAX;
         }
+        let is_undecided = handover.index.max(self.expiry.checkpoint_index) > self.log.chosen();
+        if is_undecided {
+            return checkpoint_age >= HANDOVER_AGE_MIN;
+        }
+        if checkpoint_age < handover.checkpoint_age_max(&ctx.config) {
+            return true;
+        }
+        self.propose_handover_checkpoint(ctx)
+    }
+
+    /// Proposes a checkpoint of all TTLs, if it can. Returns whether the handover may go ahead without waiting for it.
+    fn propose_handover_checkpoint(&mut self, ctx: &Context) -> bool {
+        let now = ctx.running_time;
         // A checkpoint would not be decided soon, so the handover does not wait for one.
         if self.pending.holds.is_active() || !ctx.has_quorum(&self.log, Vote::Presumably) {
             return true;
         }
         let Some(timers) = &mut self.expiry.timers else { return true };
-        let commands = timers.checkpoints(now, &self.records, false, round_bytes_max(&ctx.config));
+        let only_long = false;
+        let commands = timers.checkpoints(now, &self.records, only_long, round_bytes_max(&ctx.config));
         if commands.is_empty() || !self.propose_all(commands) {
             return true;
         }

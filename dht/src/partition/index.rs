@@ -13,7 +13,7 @@
 //! of `INSERT_WORK_BYTES` each. [`Indexes::settle`] catches up with the written keys that exceeded the budget.
 //!
 //! Invariant: a complete index lists the current value of each of its keys under all terms of that value, unless the key waits to be
-//! indexed. Keys wait when an input writes more of them than one slice can index.
+//! indexed. Keys wait when more of them are written at once than one slice can index.
 
 use core::ops::Bound;
 use filter::terms::TermRange;
@@ -83,6 +83,18 @@ impl FieldIndex {
             && key.as_bytes().starts_with(self.definition.prefix.as_bytes())
     }
 
+    /// Whether the command that was just applied, with this `action` if it has one, has replaced the covered keys wholesale.
+    fn is_invalidated(&self, records: &Records, action: Option<&Action>) -> bool {
+        if matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys()) {
+            return true;
+        }
+        let Some(name) = &self.definition.collection else { return false };
+        // An empty index is correct for a collection that does not exist.
+        let is_collection_dropped =
+            self.bytes > 0 && records.collections().revision_if_missing(name).is_some();
+        is_collection_dropped || action.is_some_and(|action| replaces(action, name))
+    }
+
     /// The keys that wait to be indexed, and so may be missing under the terms of their current values.
     pub(super) fn waiting_keys(&self) -> impl Iterator<Item = &Key> {
         self.waiting.iter().map(|waiting| &waiting.key)
@@ -103,7 +115,7 @@ impl FieldIndex {
             Some(collection) => collection.value(key),
             None => records.lookup(key).record.and_then(|record| record.value),
         };
-        let work_bytes = self.replace(key, previous.map(ValueRef::from), current, was_listed);
+        let work_bytes = self.replace_terms(key, previous.map(ValueRef::from), current, was_listed);
         *steps = steps.saturating_sub(work_bytes / INSERT_WORK_BYTES);
     }
 
@@ -113,7 +125,8 @@ impl FieldIndex {
     }
 
     /// Replaces the entries for a key's previous value with those for its current one. Returns the work that this took.
-    fn replace(
+    /// `was_listed` is as in `update`.
+    fn replace_terms(
         &mut self,
         key: &Key,
         previous: Option<ValueRef<'_>>,
@@ -171,13 +184,17 @@ impl FieldIndex {
             if *work_left == 0 {
                 return Some(key.clone());
             }
-            *work_left = work_left.saturating_sub(self.replace(key, None, value, false));
+            *work_left = work_left.saturating_sub(self.replace_terms(key, None, value, false));
         }
         None
     }
 
-    /// The keys of `span` that have a term in one of the ranges, or `None` if a range of several terms takes the visited
-    /// entries above `visits_max`. A single term never fails. Its keys are cut off at `Candidates::end` instead.
+    /// The keys of `span` that have a term in one of the ranges. `visits_max` limits the entries that are read:
+    ///
+    /// - The keys of a single term, as for `city == "Oslo"`, are in order, so the first of them are enough for a page of
+    ///   results. The rest are cut off at `Candidates::end`.
+    /// - The keys of several terms, as for `age > 30`, are not in order, so all are needed. If such ranges together exceed the
+    ///   limit, the result is `None`.
     pub(super) fn candidates(
         &self,
         ranges: &[TermRange],
@@ -187,28 +204,32 @@ impl FieldIndex {
         let mut found = Candidates::default();
         let mut visits = 0;
         for range in ranges {
-            let is_single_term = range.start() == range.end();
-            let first =
-                (range.start().clone(), if is_single_term { span.from.clone() } else { Key::new(b"") });
-            let entries = self.entries.range(first..).take_while(|(term, _)| term <= range.end());
-            if is_single_term {
-                // The keys of one term are in order, so the first of them are enough for a page.
-                let mut keys = entries.map(|(_, key)| key).take_while(|key| span.contains(key));
-                found.keys.extend(keys.by_ref().take((visits_max / ranges.len()).max(1)).cloned());
-                found.end = found.end.into_iter().chain(keys.next().cloned()).min();
-            } else {
-                for (_, key) in entries {
-                    if span.contains(key) {
-                        found.keys.push(key.clone());
-                    }
-                    visits += 1;
-                    if visits > visits_max {
-                        return None;
-                    }
+            if range.start() == range.end() {
+                let keys_max = (visits_max / ranges.len()).max(1);
+                self.collect_term(range.start(), span, keys_max, &mut found);
+                continue;
+            }
+            let first = (range.start().clone(), Key::new(b""));
+            for (_, key) in self.entries.range(first..).take_while(|(term, _)| term <= range.end()) {
+                if span.contains(key) {
+                    found.keys.push(key.clone());
+                }
+                visits += 1;
+                if visits > visits_max {
+                    return None;
                 }
             }
         }
         Some(found)
+    }
+
+    /// Adds the first `keys_max` keys of `span` that have a term. If there are more, `found` ends no later than at the next one.
+    fn collect_term(&self, term: &Key, span: &KeyRange, keys_max: usize, found: &mut Candidates) {
+        let first = (term.clone(), span.from.clone());
+        let entries = self.entries.range(first..).take_while(|(listed, _)| listed <= term);
+        let mut keys = entries.map(|(_, key)| key).take_while(|key| span.contains(key));
+        found.keys.extend(keys.by_ref().take(keys_max).cloned());
+        found.end = found.end.take().into_iter().chain(keys.next().cloned()).min();
     }
 }
 
@@ -269,14 +290,14 @@ impl Indexes {
     pub(super) fn apply(
         &mut self,
         records: &mut Records,
-        entry: Index,
+        log_index: Index,
         command: &Command,
         steps: &mut usize,
     ) -> CommandResult {
-        let result = records.apply(entry, command);
+        let result = records.apply(log_index, command);
         if !self.all.is_empty() {
             self.follow(records, steps);
-            self.drop_replaced(records, command);
+            self.drop_invalidated(records, command);
             // Once the last index is dropped, the records need not collect the written keys any more.
             records.report_replaced(!self.all.is_empty());
         }
@@ -295,6 +316,7 @@ impl Indexes {
                 self.all.iter_mut().filter(|index| index.covers(change.collection.as_ref(), &change.key));
             for index in covering {
                 if *steps > 0 && index.waiting.is_empty() {
+                    // No key waits, so by the invariant a complete index has all terms of the previous value.
                     let was_listed = index.unread.is_none();
                     index.update(records, &change.key, change.previous.as_ref(), was_listed, steps);
                 } else {
@@ -308,18 +330,10 @@ impl Indexes {
 
     /// Drops the indexes whose keys a command has replaced wholesale, as a restore or the deletion of a collection does. The
     /// records do not report such keys one by one.
-    fn drop_replaced(&mut self, records: &Records, command: &Command) {
+    fn drop_invalidated(&mut self, records: &Records, command: &Command) {
         let action = if let Command::Execute { action, .. } = command { Some(action) } else { None };
-        let is_replaced = |index: &mut FieldIndex| {
-            if matches!(action, Some(Action::Restore { step, .. }) if step.discards_keys()) {
-                return true;
-            }
-            let Some(name) = &index.definition.collection else { return false };
-            let is_collection_dropped =
-                index.bytes > 0 && records.collections().revision_if_missing(name).is_some();
-            is_collection_dropped || action.is_some_and(|action| replaces(action, name))
-        };
-        self.all.extract_if(.., is_replaced).for_each(|dropped| dropped.discard(&mut self.garbage));
+        let invalidated = self.all.extract_if(.., |index| index.is_invalidated(records, action));
+        invalidated.for_each(|dropped| dropped.discard(&mut self.garbage));
     }
 
     /// Whether [`Indexes::settle`] has nothing to do.
@@ -336,7 +350,9 @@ impl Indexes {
                 && let Some(waiting) = index.waiting.pop_front()
             {
                 index.bytes -= waiting.size_bytes();
-                index.update(records, &waiting.key, waiting.previous.as_ref(), false, steps);
+                // The previous value may have been overwritten while it waited, before it was ever indexed.
+                let was_listed = false;
+                index.update(records, &waiting.key, waiting.previous.as_ref(), was_listed, steps);
             }
             if index.waiting.is_empty() {
                 // Frees the queue's capacity.

@@ -70,6 +70,52 @@ struct ReplicaMove {
     bytes: u64,
 }
 
+/// This node as the maker of an offer. What it offers, and to which nodes, depends on whether it is short of memory.
+struct Offerer {
+    /// Its load without the replicas that it has already shed, since those are about to go.
+    load: Load,
+    used_per_mille: u64,
+    is_short_of_memory: bool,
+}
+
+impl Offerer {
+    fn new(ctx: &Context, replicas: &Replicas, load: Load) -> Offerer {
+        let load = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
+        let used_per_mille = load.per_mille_with(0);
+        Offerer { load, used_per_mille, is_short_of_memory: used_per_mille > ctx.config.shed_above_per_mille }
+    }
+
+    /// Whether a replica is large enough to be offered.
+    fn is_worth_moving(&self, ctx: &Context, replica: &Partition) -> bool {
+        if self.is_short_of_memory {
+            to_u64(replica.counted.live_bytes()) > self.load.data_bytes_max / SHED_FRACTION_MIN
+        } else {
+            is_placed_by_size(ctx, replica, 1)
+        }
+    }
+
+    /// Whether moving `bytes` to a member makes the load more even (invariant 3).
+    fn can_give(&self, ctx: &Context, to: &MemberInfo, bytes: u64) -> bool {
+        if self.is_short_of_memory {
+            has_capacity(&ctx.config, to.load, bytes, self.used_per_mille)
+        } else {
+            evens_data(ctx, self.load, to.load, bytes)
+        }
+    }
+
+    /// Whether a member is another node that takes replicas, and is empty enough for at least a tiny one.
+    fn is_receiver(&self, ctx: &Context, member: &MemberInfo) -> bool {
+        let id = member.node.id;
+        let is_other_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
+        is_other_holder && ctx.member(id).takes_replicas() && !member.is_full && self.can_give(ctx, member, 0)
+    }
+
+    /// The share of its memory that it still uses after giving away `bytes`.
+    fn share_without(&self, bytes: u64) -> u128 {
+        share_with(Load { data_bytes: self.load.data_bytes.saturating_sub(bytes), ..self.load }, 0)
+    }
+}
+
 /// The offers that one node makes and accepts.
 #[derive(Debug, Default)]
 pub(super) struct Shedding {
@@ -92,40 +138,36 @@ impl Shedding {
         load: Load,
         disputed: &[PartitionId],
     ) {
-        // Replicas that this node has already shed are about to go, so they do not count.
-        let own = Load { data_bytes: load.data_bytes.saturating_sub(shed_bytes(ctx, replicas)), ..load };
-        let used_per_mille = own.per_mille_with(0);
-        let is_short_of_memory = used_per_mille > ctx.config.shed_above_per_mille;
-        let can_take = |m: &MemberInfo, bytes| {
-            if is_short_of_memory {
-                has_capacity(&ctx.config, m.load, bytes, used_per_mille)
-            } else {
-                evens_data(ctx, own, m.load, bytes)
-            }
-        };
-        let is_worth_moving = |p: &&Partition| {
-            if is_short_of_memory {
-                to_u64(p.counted.live_bytes()) > own.data_bytes_max / SHED_FRACTION_MIN
-            } else {
-                is_placed_by_size(ctx, p, 1)
-            }
-        };
-        let is_receiver = |m: &&MemberInfo| {
-            let id = m.node.id;
-            let is_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
-            is_holder && ctx.member(id).takes_replicas() && !m.is_full && can_take(m, 0)
-        };
+        let offerer = Offerer::new(ctx, replicas, load);
         // This node would keep a replica from which a backup is being read, so moving it would only fill the receiver.
         let unpinned = replicas.iter().filter(|p| !p.records.has_backup_pins());
-        let candidates: Vec<&Partition> = unpinned.filter(is_worth_moving).collect();
+        let mut candidates: Vec<&Partition> = unpinned.filter(|p| offerer.is_worth_moving(ctx, p)).collect();
         if candidates.is_empty() {
             return;
         }
-        let receivers: Vec<&MemberInfo> = ctx.members.in_ring().filter(is_receiver).collect();
+        let receivers: Vec<&MemberInfo> =
+            ctx.members.in_ring().filter(|m| offerer.is_receiver(ctx, m)).collect();
         // A move that is under way may already be all the relief that this node needs.
         if receivers.is_empty() || !is_settled(ctx, replicas, room) {
             return;
         }
+        self.forget_tried(ctx, offerer.is_short_of_memory);
+        candidates.retain(|p| !disputed.contains(&p.id));
+        let Some(best) = self.best_move(ctx, &offerer, &candidates, &receivers) else { return };
+        let ReplicaMove { to, partition, leader, bytes, .. } = best;
+        self.last_offered = Some(partition);
+        self.tried.retain(|id| *id != to.id && ctx.placement.computed().holder(*id).is_some());
+        self.tried.push(to.id);
+        let offer = if offerer.is_short_of_memory {
+            BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille: offerer.used_per_mille }
+        } else {
+            BalanceMessage::OfferCollections { partition, leader, bytes, load: offerer.load }
+        };
+        send(ctx, to, offer);
+    }
+
+    /// Removes from `tried` the receivers that should no longer wait for the others to get an offer.
+    fn forget_tried(&mut self, ctx: &Context, is_short_of_memory: bool) {
         if !is_short_of_memory {
             // A node accepts only one large collection in each round. Remembering only the last receiver makes the two best
             // receivers take turns.
@@ -134,20 +176,31 @@ impl Shedding {
             // This node is no longer a target of the partition that it offered last, so that offer was accepted.
             self.tried.clear();
         }
-        let mut offers = Vec::new();
-        for p in candidates.into_iter().filter(|p| !disputed.contains(&p.id)) {
+    }
+
+    /// The best of the allowed moves of a candidate to a receiver, in the order of [`ReplicaMove`].
+    fn best_move(
+        &self,
+        ctx: &Context,
+        offerer: &Offerer,
+        candidates: &[&Partition],
+        receivers: &[&MemberInfo],
+    ) -> Option<ReplicaMove> {
+        let mut moves = Vec::new();
+        for p in candidates {
+            // A partition moves only if it has a leader, and its `present` members are its targets and all respond.
             let (Some(leader), Some(present)) = (p.log.leader(), overrides::settled_members(ctx, p)) else {
                 continue;
             };
             let bytes = to_u64(p.counted.live_bytes());
-            let own_share = share_with(Load { data_bytes: own.data_bytes.saturating_sub(bytes), ..own }, 0);
-            for to in receivers.iter().filter(|m| can_take(m, bytes)) {
+            let own_share = offerer.share_without(bytes);
+            for to in receivers.iter().filter(|m| offerer.can_give(ctx, m, bytes)) {
                 let next: Vec<NodeRef> =
                     present.iter().map(|n| if *n == ctx.me { to.node } else { *n }).collect();
                 // Among other things, a move must not worsen the spread of the replicas over zones and processes.
                 if overrides::is_allowed(ctx, p.id, &present, &next) {
                     let receiver_share = share_with(to.load, bytes);
-                    offers.push(ReplicaMove {
+                    moves.push(ReplicaMove {
                         place_in_tried: self.tried.iter().position(|id| *id == to.node.id),
                         fuller_share: own_share.max(receiver_share),
                         receiver_share,
@@ -159,19 +212,10 @@ impl Shedding {
                 }
             }
         }
-        let Some(ReplicaMove { to, partition, leader, bytes, .. }) = offers.into_iter().min() else { return };
-        self.last_offered = Some(partition);
-        self.tried.retain(|id| *id != to.id && ctx.placement.computed().holder(*id).is_some());
-        self.tried.push(to.id);
-        let offer = if is_short_of_memory {
-            BalanceMessage::OfferReplica { partition, leader, bytes, used_per_mille }
-        } else {
-            BalanceMessage::OfferCollections { partition, leader, bytes, load: own }
-        };
-        send(ctx, to, offer);
+        moves.into_iter().min()
     }
 
-    /// Handles an offer from a node that holds more large collections than this one.
+    /// Handles an offer from a node that holds more large collections than this one. `sender` and `own` are their loads.
     pub(super) fn on_collections_offer(
         &mut self,
         ctx: &mut Context,
@@ -192,7 +236,7 @@ impl Shedding {
     }
 }
 
-/// Handles an offer from a node that is short of memory, of which it uses `sender_per_mille`.
+/// Handles an offer from a node that is short of memory, of which it uses `sender_per_mille`. `own` is this node's load.
 pub(super) fn on_offer(
     ctx: &mut Context,
     replicas: &Replicas,
@@ -211,6 +255,7 @@ pub(super) fn on_offer(
     }
 }
 
+/// The conditions that both kinds of offers have, apart from those on the loads.
 fn may_accept(ctx: &Context, replicas: &Replicas, room: &Room, offer: Offer) -> bool {
     ctx.partitions.contains(offer.partition)
         && !ctx.disk.is_full()
@@ -233,7 +278,7 @@ fn is_refusing(ctx: &Context, id: NodeId) -> bool {
     ctx.member_info(id).and_then(|m| m.health.as_ref()).is_some_and(|health| health.replicas_refused > 0)
 }
 
-/// The replicas that this node has shed, and still holds. Their receivers have promised the room, so they will go.
+/// The size of the replicas that this node has shed, and still holds. Their receivers have promised the room, so they will go.
 fn shed_bytes(ctx: &Context, replicas: &Replicas) -> u64 {
     let is_shed = |p: &&Partition| !p.records.placement_override().is_empty() && !is_target(ctx, p.id);
     to_u64(replicas.iter().filter(is_shed).map(|p| p.counted.live_bytes()).sum())
@@ -244,17 +289,21 @@ fn shed_bytes(ctx: &Context, replicas: &Replicas) -> u64 {
 /// A move that is blocked changes nothing, and may stay blocked for as long as the ring is nearly full. If it counted, the
 /// nodes that most need to shed could not.
 fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
-    let is_blocked = |p: &Partition| {
-        let blocks = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
-        let (targets, present) = (ctx.target_members(p.id), p.log.members());
-        // Surplus members are normally dropped at once. If they are still there, the replicas differ, and all of them are kept.
-        present.nodes.len() > targets.len() || targets.iter().any(|n| !present.contains(n.id) && blocks(n))
-    };
     // A node that is refusing replicas will not get those that it lacks.
     let refuses = is_refusing(ctx, ctx.me.id);
-    // No replica may be about to leave (the first arm), and none about to arrive without a promise (the second).
+    let stays = |p: &Partition| is_target(ctx, p.id) || is_move_blocked(ctx, p);
+    let arrives_unpromised = |id: PartitionId| !refuses && !room.is_promised(id) && is_target(ctx, id);
     ctx.partitions.all().all(|id| match replicas.get(id) {
-        Some(p) => is_target(ctx, id) || is_blocked(p),
-        None => refuses || room.is_promised(id) || !is_target(ctx, id),
+        Some(p) => stays(p),
+        None => !arrives_unpromised(id),
     })
+}
+
+/// Whether a partition cannot move to its targets for now.
+fn is_move_blocked(ctx: &Context, p: &Partition) -> bool {
+    let takes_none = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
+    let (targets, present) = (ctx.target_members(p.id), p.log.members());
+    // Surplus members are normally dropped at once. If they are still there, the replicas differ, and all of them are kept.
+    let keeps_surplus = present.nodes.len() > targets.len();
+    keeps_surplus || targets.iter().any(|n| !present.contains(n.id) && takes_none(n))
 }

@@ -33,7 +33,7 @@ use paxos::{Index, LogSnapshot};
 use ring::{Load, NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
 use store::garbage::Garbage;
-use store::{IncomingSnapshot, SnapshotChunk};
+use store::{IncomingSnapshot, Records, SnapshotChunk};
 
 /// How long `is_refused` remembers a refusal. A leader that still wants to place the replica here renews it.
 const REFUSED_FOR: Duration = Duration::from_secs(4);
@@ -42,6 +42,7 @@ const REFUSED_FOR: Duration = Duration::from_secs(4);
 struct IncomingTransfer {
     id: u64,
     from: NodeRef,
+    /// Assembles the records from the chunks.
     receiver: IncomingSnapshot,
     /// Identifies this transfer's chunks in the WAL of a durable node.
     stream: Option<Stream>,
@@ -58,6 +59,31 @@ impl IncomingTransfer {
         let timeout = ctx.timeout(Timing::SnapshotChunk(self.from.id));
         ctx.member(self.from.id).is_live() && ctx.now.since(self.last_chunk_at) < timeout
     }
+
+    /// Takes the next chunk, whose size is `bytes`, and writes it to the WAL. Returns the records if they are now complete.
+    fn receive(&mut self, ctx: &mut Context, chunk: SnapshotChunk, bytes: usize) -> Option<Records> {
+        self.last_chunk_at = ctx.now;
+        self.bytes += bytes;
+        ctx.count_for_batch(bytes);
+        if let (Some(journal), Some(stream)) = (&mut ctx.journal, self.stream) {
+            journal.write_chunk(stream, chunk.clone());
+        }
+        let records = self.receiver.receive(chunk);
+        // A key that is written during the transfer is sent again. Counting each copy would make this node refuse a replica
+        // that fits.
+        let replaced_bytes = self.receiver.take_replaced_bytes().min(self.bytes);
+        self.bytes -= replaced_bytes;
+        records
+    }
+}
+
+/// A snapshot whose last chunk has arrived.
+struct ReceivedSnapshot {
+    records: Records,
+    log: LogSnapshot,
+    /// The number of its chunks, and where they are in the WAL of a durable node.
+    chunks: u32,
+    stream: Option<Stream>,
 }
 
 /// What the final ack of a transfer has said.
@@ -105,73 +131,80 @@ impl SnapshotTransfers {
         self.incoming.values().filter_map(|t| Some(t.stream?.start)).min()
     }
 
-    /// Handles a chunk of the partition `id`, and installs the snapshot after the last one. Only that chunk has a `snapshot`,
-    /// which is the state of the log.
+    /// Handles a chunk, and installs the snapshot after the last one. Only that chunk comes with the state of the `log`.
+    /// `transfer` is the id that the sender has given to the transfer.
     pub(crate) fn on_chunk(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         from: NodeRef,
-        (id, transfer): (PartitionId, u64),
+        (partition, transfer): (PartitionId, u64),
         chunk: SnapshotChunk,
-        snapshot: Option<LogSnapshot>,
+        log: Option<LogSnapshot>,
     ) {
-        let ack =
-            |chunks, installed_at| Message::SnapshotAck { partition: id, transfer, chunks, installed_at };
         // The sender has missed the final ack.
-        if let Some(completed) = self.completed.get(&id)
+        if let Some(completed) = self.completed.get(&partition)
             && completed.id == transfer
         {
-            return send_ack(ctx, from, ack(completed.chunks, Some(completed.installed_at)));
+            return send_ack(
+                ctx,
+                from,
+                (partition, transfer),
+                completed.chunks,
+                Some(completed.installed_at),
+            );
         }
         // A node that has left has forgotten its votes, and may still be listed in the snapshot's membership.
         if ctx.phase == Phase::Left {
             return;
         }
-        let is_admitted = self.admit(ctx, replicas, from, (id, transfer), &chunk);
+        let is_admitted = self.admit(ctx, replicas, from, (partition, transfer), &chunk);
         if !is_admitted {
             return;
         }
-        if self.incoming.get(&id).is_none_or(|t| t.id != transfer || t.from != from) {
-            self.begin_transfer(ctx, replicas, from, (id, transfer));
+        if self.incoming.get(&partition).is_none_or(|t| t.id != transfer || t.from != from) {
+            self.begin_transfer(ctx, replicas, from, (partition, transfer));
         }
         let bytes = chunk.size_bytes();
-        let fits = self.make_room(ctx, replicas, id, bytes);
+        let fits = self.make_room(ctx, replicas, partition, bytes);
         if !fits {
-            return refuse(ctx, from, (id, transfer));
+            return refuse(ctx, from, (partition, transfer));
         }
-        let Some(incoming) = self.incoming.get_mut(&id) else { return };
-        incoming.last_chunk_at = ctx.now;
-        incoming.bytes += bytes;
-        self.incoming_bytes += bytes;
-        ctx.count_for_batch(bytes);
-        let stream = incoming.stream;
-        if let (Some(journal), Some(stream)) = (&mut ctx.journal, stream) {
-            journal.write_chunk(stream, chunk.clone());
-        }
-        let complete = incoming.receiver.receive(chunk);
-        // A key that is written during the transfer is sent again. Counting each copy would make this node refuse a replica
-        // that fits.
-        let replaced_bytes = incoming.receiver.take_replaced_bytes().min(incoming.bytes);
-        incoming.bytes -= replaced_bytes;
-        self.incoming_bytes -= replaced_bytes;
-        let chunks = incoming.receiver.chunks_received();
-        let Some((records, snapshot)) = complete.zip(snapshot) else {
-            return send_ack(ctx, from, ack(chunks, None));
+        let Some(incoming) = self.incoming.get_mut(&partition) else { return };
+        let bytes_before = incoming.bytes;
+        let records = incoming.receive(ctx, chunk, bytes);
+        self.incoming_bytes = self.incoming_bytes + incoming.bytes - bytes_before;
+        let (chunks, stream) = (incoming.receiver.chunks_received(), incoming.stream);
+        let Some((records, log)) = records.zip(log) else {
+            return send_ack(ctx, from, (partition, transfer), chunks, None);
         };
-        self.drop_transfer(id);
-        self.requested.remove(&id);
-        self.refused.remove(&id);
-        let index = snapshot.index;
-        let is_installed = replicas.install(ctx, id, (snapshot, records), from.id, stream);
+        let received = ReceivedSnapshot { records, log, chunks, stream };
+        self.finish_transfer(ctx, replicas, from, (partition, transfer), received);
+    }
+
+    /// Ends a transfer by installing its snapshot. The sender gets the final ack, or a refusal if `replicas` does not take it.
+    fn finish_transfer(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        from: NodeRef,
+        (partition, transfer): (PartitionId, u64),
+        received: ReceivedSnapshot,
+    ) {
+        let ReceivedSnapshot { records, log, chunks, stream } = received;
+        self.drop_transfer(partition);
+        self.requested.remove(&partition);
+        self.refused.remove(&partition);
+        let index = log.index;
+        let is_installed = replicas.install(ctx, partition, (log, records), from.id, stream);
         if is_installed {
             ctx.totals.snapshots_installed += 1;
-            self.completed.insert(id, CompletedTransfer { id: transfer, chunks, installed_at: index });
+            self.completed.insert(partition, CompletedTransfer { id: transfer, chunks, installed_at: index });
             self.last_completed = ctx.now;
             self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
-            send_ack(ctx, from, ack(chunks, Some(index)));
+            send_ack(ctx, from, (partition, transfer), chunks, Some(index));
         } else {
-            refuse(ctx, from, (id, transfer));
+            refuse(ctx, from, (partition, transfer));
         }
     }
 
@@ -181,15 +214,17 @@ impl SnapshotTransfers {
         ctx: &mut Context,
         replicas: &Replicas,
         from: NodeRef,
-        (id, transfer): (PartitionId, u64),
+        (partition, transfer): (PartitionId, u64),
     ) {
-        let unique = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
-        let stream =
-            ctx.journal.as_ref().map(|journal| journal.open_stream(id, StreamKind::Incoming, unique));
+        let stream_id = if ctx.journal.is_some() { ctx.next_id() } else { 0 };
+        let stream = ctx
+            .journal
+            .as_ref()
+            .map(|journal| journal.open_stream(partition, StreamKind::Incoming, stream_id));
         // A damaged replica has lost its records but kept its votes, so it needs the snapshot as a member does.
-        let is_required = self.requested.contains_key(&id)
-            || replicas.damaged.contains_key(&id)
-            || is_member(ctx, replicas, id);
+        let is_required = self.requested.contains_key(&partition)
+            || replicas.damaged.contains_key(&partition)
+            || is_member(ctx, replicas, partition);
         let incoming = IncomingTransfer {
             id: transfer,
             from,
@@ -200,8 +235,8 @@ impl SnapshotTransfers {
             last_chunk_at: ctx.now,
             is_required,
         };
-        self.drop_transfer(id);
-        self.incoming.insert(id, incoming);
+        self.drop_transfer(partition);
+        self.incoming.insert(partition, incoming);
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
 
@@ -212,17 +247,18 @@ impl SnapshotTransfers {
         ctx: &mut Context,
         replicas: &Replicas,
         from: NodeRef,
-        (id, transfer): (PartitionId, u64),
+        (partition, transfer): (PartitionId, u64),
         chunk: &SnapshotChunk,
     ) -> bool {
-        let chunks = match self.incoming.get_mut(&id) {
+        // The number of chunks received so far, which is also the number that the next chunk must have.
+        let chunks = match self.incoming.get_mut(&partition) {
             Some(t) if t.id == transfer && t.from == from => {
                 t.last_chunk_at = ctx.now;
                 t.receiver.chunks_received()
             }
             // Two senders would otherwise replace each other's transfers, and neither would finish.
             Some(t) if t.from != from && t.is_active(ctx) => {
-                refuse(ctx, from, (id, transfer));
+                refuse(ctx, from, (partition, transfer));
                 return false;
             }
             Some(_) | None => 0,
@@ -230,21 +266,19 @@ impl SnapshotTransfers {
         // Chunks would pile up in memory while the disk is behind. The sender's probe finds this one missing later.
         if ctx.is_disk_stalled() || ctx.is_batch_full(chunk.size_bytes()) {
             return false;
-        } else if chunk.number != chunks {
-            // The chunks behind a lost one get no ack, so that the sender can tell the answer to its probe.
-            if chunk.number < chunks || chunk.number == PROBE_NUMBER {
-                send_ack(
-                    ctx,
-                    from,
-                    Message::SnapshotAck { partition: id, transfer, chunks, installed_at: None },
-                );
+        }
+        if chunk.number != chunks {
+            // The chunks behind a lost one get no ack, because the sender would mistake it for the answer to its probe.
+            let is_duplicate = chunk.number < chunks;
+            if is_duplicate || chunk.number == PROBE_NUMBER {
+                send_ack(ctx, from, (partition, transfer), chunks, None);
             }
             return false;
         }
-        let fits = space::admit_chunk(ctx, id, is_member(ctx, replicas, id), chunk);
+        let fits = space::admit_chunk(ctx, partition, is_member(ctx, replicas, partition), chunk);
         if !fits {
-            self.on_abort(from.id, (id, transfer));
-            refuse(ctx, from, (id, transfer));
+            self.on_abort(from.id, (partition, transfer));
+            refuse(ctx, from, (partition, transfer));
         }
         fits
     }
@@ -255,19 +289,20 @@ impl SnapshotTransfers {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        id: PartitionId,
+        partition: PartitionId,
         bytes: usize,
     ) -> bool {
         let (used_bytes, limit_bytes) = (replicas.live_bytes() + self.incoming_bytes, ctx.data_bytes_max());
         // A required snapshot is taken even without room (invariant 4). A member that is short of memory first drops its outdated
         // records, and this transfer is refused only if it cannot do that yet.
-        if self.incoming.get(&id).is_some_and(|t| t.is_required) {
-            let needs_room =
-                used_bytes - replicas.overhead_bytes() + bytes > limit_bytes && is_member(ctx, replicas, id);
-            // A snapshot that this member has not asked for may be older than its records.
-            let is_lagging = self.requested.contains_key(&id);
+        if self.incoming.get(&partition).is_some_and(|t| t.is_required) {
+            // The overhead of leases, TTLs and the allocator does not count against data that already exists.
+            let needs_room = used_bytes - replicas.overhead_bytes() + bytes > limit_bytes
+                && is_member(ctx, replicas, partition);
+            // The records are known to be outdated only if this member has asked for the snapshot. Any other may be older.
+            let is_lagging = self.requested.contains_key(&partition);
             if needs_room && is_lagging {
-                return replicas.drop_records(ctx, id);
+                return replicas.drop_records(ctx, partition);
             }
             return true;
         }
@@ -275,29 +310,33 @@ impl SnapshotTransfers {
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
         // A replica that this node has agreed to take from a fuller node (`shedding`) may exceed the usual limit.
         let fits = has_room(self.room.reported(load, replicas.overhead_bytes()), bytes)
-            || self.room.has_promised_room(id, load, bytes);
+            || self.room.has_promised_room(partition, load, bytes);
         if fits && !ctx.disk.is_full() {
             return true;
         }
-        self.drop_transfer(id);
-        self.on_no_room(ctx, &[id]);
+        self.drop_transfer(partition);
+        self.on_no_room(ctx, &[partition]);
         false
     }
 
     /// Records that this node gets no replicas of these partitions for lack of room.
     pub(crate) fn on_no_room(&mut self, ctx: &Context, partitions: &[PartitionId]) {
-        self.refused
-            .extend(partitions.iter().filter(|id| ctx.partitions.contains(**id)).map(|id| (*id, ctx.now)));
+        self.refused.extend(
+            partitions
+                .iter()
+                .filter(|partition| ctx.partitions.contains(**partition))
+                .map(|partition| (*partition, ctx.now)),
+        );
     }
 
     /// Whether this node has recently had no room for a partition.
-    pub(crate) fn is_refused(&self, ctx: &Context, id: PartitionId) -> bool {
-        self.refused.get(&id).is_some_and(|at| ctx.now.since(*at) < REFUSED_FOR)
+    pub(crate) fn is_refused(&self, ctx: &Context, partition: PartitionId) -> bool {
+        self.refused.get(&partition).is_some_and(|at| ctx.now.since(*at) < REFUSED_FOR)
     }
 
     /// Handles the notice that the next snapshot of a partition must not be refused.
-    pub(crate) fn on_last_copy(&mut self, ctx: &Context, id: PartitionId) {
-        self.requested.insert(id, ctx.now);
+    pub(crate) fn on_last_copy(&mut self, ctx: &Context, partition: PartitionId) {
+        self.requested.insert(partition, ctx.now);
         self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
     }
 
@@ -306,24 +345,29 @@ impl SnapshotTransfers {
         &mut self,
         ctx: &mut Context,
         replicas: &Replicas,
-        id: PartitionId,
+        partition: PartitionId,
         from: NodeRef,
     ) {
-        let may_fit = space::may_fit_snapshot(ctx, id, replicas.get(id).map_or(0, |p| p.records.bytes()));
+        let may_fit =
+            space::may_fit_snapshot(ctx, partition, replicas.get(partition).map_or(0, |p| p.records.bytes()));
         // A request is repeated at most once per interval, and not while a snapshot is arriving or the disk has no space for
         // one.
-        let is_new = self.requested.get(&id).is_none_or(|t| ctx.now.since(*t) >= CHECK_INTERVAL);
-        if is_new && !self.incoming.get(&id).is_some_and(|t| t.is_active(ctx)) && may_fit {
-            self.requested.insert(id, ctx.now);
+        let is_due = self.requested.get(&partition).is_none_or(|at| ctx.now.since(*at) >= CHECK_INTERVAL);
+        if is_due && !self.is_arriving(ctx, partition) && may_fit {
+            self.requested.insert(partition, ctx.now);
             self.next_check.get_or_insert(ctx.now + CHECK_INTERVAL);
-            ctx.send(from, Message::SnapshotRequest { partition: id });
+            ctx.send(from, Message::SnapshotRequest { partition });
         }
     }
 
+    fn is_arriving(&self, ctx: &Context, partition: PartitionId) -> bool {
+        self.incoming.get(&partition).is_some_and(|t| t.is_active(ctx))
+    }
+
     /// Drops a transfer that its sender has given up.
-    pub(crate) fn on_abort(&mut self, from: NodeId, (id, transfer): (PartitionId, u64)) {
-        if self.incoming.get(&id).is_some_and(|t| t.id == transfer && t.from.id == from) {
-            self.drop_transfer(id);
+    pub(crate) fn on_abort(&mut self, from: NodeId, (partition, transfer): (PartitionId, u64)) {
+        if self.incoming.get(&partition).is_some_and(|t| t.id == transfer && t.from.id == from) {
+            self.drop_transfer(partition);
         }
     }
 
@@ -333,21 +377,21 @@ impl SnapshotTransfers {
         self.retain_transfers(|_, t| t.from.id != node || outlasts_suspicion(ctx, node, t.began));
     }
 
-    fn drop_transfer(&mut self, id: PartitionId) {
-        self.retain_transfers(|other, _| other != id);
+    fn drop_transfer(&mut self, partition: PartitionId) {
+        self.retain_transfers(|other, _| other != partition);
     }
 
     fn retain_transfers(&mut self, keeps: impl Fn(PartitionId, &IncomingTransfer) -> bool) {
-        for (_, dropped) in self.incoming.extract_if(.., |id, t| !keeps(*id, t)) {
+        for (_, dropped) in self.incoming.extract_if(.., |partition, t| !keeps(*partition, t)) {
             dropped.receiver.discard(&mut self.garbage);
         }
         self.incoming_bytes = self.incoming.values().map(|t| t.bytes).sum();
     }
 
-    /// Drops the transfers that have timed out.
+    /// Drops the transfers and requests that have timed out. The periodic check stops when nothing is left to time.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         ctx.garbage.append(core::mem::take(&mut self.garbage));
-        if self.next_check.is_none_or(|t| t > ctx.now) {
+        if self.next_check.is_none_or(|at| at > ctx.now) {
             return;
         }
         let (now, timeout) = (ctx.now, ctx.config.snapshot_timeout);
@@ -361,7 +405,8 @@ impl SnapshotTransfers {
             now.since(t.last_chunk_at) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()
         });
-        self.requested.retain(|id, t| now.since(*t) < timeout || self.incoming.contains_key(id));
+        self.requested
+            .retain(|partition, at| now.since(*at) < timeout || self.incoming.contains_key(partition));
         if self.incoming.is_empty() && self.requested.is_empty() && now.since(self.last_completed) >= timeout
         {
             self.completed.clear();
@@ -376,8 +421,8 @@ impl SnapshotTransfers {
     }
 }
 
-fn is_member(ctx: &Context, replicas: &Replicas, id: PartitionId) -> bool {
-    replicas.get(id).is_some_and(|p| p.log.is_member(&ctx.process))
+fn is_member(ctx: &Context, replicas: &Replicas, partition: PartitionId) -> bool {
+    replicas.get(partition).is_some_and(|p| p.log.is_member(&ctx.process))
 }
 
 /// Tells the sender to stop.
@@ -385,8 +430,16 @@ fn refuse(ctx: &mut Context, sender: NodeRef, (partition, transfer): (PartitionI
     ctx.send(sender, Message::SnapshotAbort { partition, transfer });
 }
 
-/// Sends an ack. A durable node holds it back until everything that it has written so far is synced (invariant 3).
-fn send_ack(ctx: &mut Context, to: NodeRef, ack: Message) {
+/// Acknowledges a number of `chunks`. Only the final ack has `installed_at`, the snapshot's log index. A durable node holds an
+/// ack back until everything that it has written so far is synced (invariant 3).
+fn send_ack(
+    ctx: &mut Context,
+    to: NodeRef,
+    (partition, transfer): (PartitionId, u64),
+    chunks: u32,
+    installed_at: Option<Index>,
+) {
+    let ack = Message::SnapshotAck { partition, transfer, chunks, installed_at };
     match &ctx.journal {
         Some(journal) => ctx.send_after_sync(journal.last_batch(), to, ack),
         None => ctx.send(to, ack),
