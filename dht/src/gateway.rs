@@ -377,10 +377,9 @@ impl Gateway {
         let PendingOperation { partition, target: last_target, redirects, began, .. } = *pending;
         let distrusts_hints = core::mem::take(&mut pending.distrusts_hints);
         let cached = if distrusts_hints { None } else { self.sessions.leader(partition) };
-        let live_leader = cached.filter(|leader| ctx.member(leader.id).is_live());
-        let Some(last_target) = last_target else { return first_target(ctx, partition, live_leader) };
-        if live_leader.is_some() {
-            return live_leader;
+        let Some(last_target) = last_target else { return first_target(ctx, partition, cached) };
+        if cached.is_some_and(|leader| ctx.member(leader.id).is_live()) {
+            return cached;
         }
         // The hints have led nowhere, or the operation is older than an attempt may take. The member table may then be wrong
         // about the target members, so `nodes_to_ask` looks for a further node.
@@ -655,8 +654,8 @@ impl Gateway {
         }
         let has_timed_out = !result.waited().is_zero();
         if has_timed_out && matches!(ended.waiter, Waiter::Coordinator(..)) {
-            // The partition may be unavailable. Later transactions have to open a doubted session again before they begin, so
-            // they wait for this partition before they lock keys in healthy ones.
+            // The partition may be unavailable. Later transactions have to open a doubted session again before they take locks,
+            // so they wait for this partition before they lock keys in healthy ones.
             self.sessions.get(SessionKey::ordinary(ended.partition)).doubt();
             self.sessions.get(SessionKey::decisions(ended.partition)).doubt();
         }
@@ -807,17 +806,20 @@ fn operation_timeout(ctx: &Context, operation: &GatewayOp) -> Duration {
 
 /// The node for an operation's first attempt: normally the cached leader, or else the target member that is best suited to lead.
 #[inline]
-fn first_target(ctx: &mut Context, partition: PartitionId, live_leader: Option<NodeRef>) -> Option<NodeRef> {
+fn first_target(ctx: &mut Context, partition: PartitionId, mut cached: Option<NodeRef>) -> Option<NodeRef> {
     // A node is *outranked* if some member is better suited to lead, which means that it has a lower `leader_key`.
-    if let Some(leader) = live_leader
-        && (leader.id == ctx.me.id || ctx.member(leader.id).outranked.is_none())
-    {
-        return live_leader;
+    if let Some(leader) = cached {
+        let condition = ctx.member(leader.id);
+        if !condition.is_live() {
+            cached = None;
+        } else if leader.id == ctx.me.id || condition.outranked.is_none() {
+            return cached;
+        }
     }
     // An outranked leader has probably handed over, and would be slow to say so. It is asked only if no target member is better.
     let candidates = ctx.nodes_to_ask(partition, false);
     let best = ctx.best_leader(partition, &candidates);
-    live_leader.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key())
+    cached.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key())
 }
 
 /// Whether the target of an attempt, or any target member of its partition, does not respond.
