@@ -3,6 +3,9 @@
 //! A *collection* is an MVCC key space with leases, as in etcd. A restore loads the backup's keys and leases into a new
 //! collection, which then replaces the former one (`records::admin`).
 //!
+//! An *event* is a change as watchers get it. Loaded keys have none, so they must lie before the first revision that can be
+//! watched.
+//!
 //! A lease is *revived* if it had ended and the restore brings it back. It keeps its keys, but a commit that requires the lease
 //! to be held is refused, because its holder had already lost it.
 
@@ -63,8 +66,8 @@ impl Collection {
             return;
         }
         let version = KeyVersion {
-            // A key's version at the collection's current revision, or a later one, would need an event, and a loaded key has
-            // none.
+            // A watch can start at the current revision, and would miss a key that was modified there or later without an
+            // event. So the key's revision is capped just below it.
             mod_revision: item.mod_revision.min(self.revision.saturating_sub(1)),
             create_revision: item.create_revision,
             version: item.version,
@@ -77,14 +80,15 @@ impl Collection {
             lease.attached = lease.attached.and(totals);
             self.attachments.insert((item.lease, item.key.clone()));
         }
+        // `stored` counts the live keys, and `versions_bytes` the memory of all keys and versions.
         self.stored = self.stored.and(totals);
         self.versions_bytes += KEY_BYTES + totals.bytes;
         self.histories.push(&item.key, |_, _| version);
     }
 
-    /// Keeps the clients' locks across a restore. It copies the keys by which clients hold or await a lock in `former`, the
-    /// collection that is being replaced. It then marks each lease as revived that `former` lacks, or that is revived there
-    /// too.
+    /// Keeps the clients' locks across a restore. As in etcd, a client holds or awaits a lock by a key `NAME/LEASE` that is
+    /// attached to its lease. This copies such keys and their leases from `former`, the collection that is being replaced. It
+    /// then marks each lease as revived that `former` lacks, or that is revived there too.
     pub(crate) fn take_over_locks(&mut self, former: &Collection) {
         for (id, key) in &former.attachments {
             if id.lock_name(key.as_bytes()).is_some()
@@ -97,14 +101,16 @@ impl Collection {
         }
         for (id, lease) in &mut self.leases {
             if former.lease(*id).is_none_or(Lease::is_revived) {
+                // `granted` is normally the index of the entry that granted the lease. `REVIVED` is an index that no entry has.
                 lease.granted = REVIVED;
             }
         }
     }
 
-    /// Returns a lease, which is created if it is missing. Every loaded key and lease passes here, so this also makes the
-    /// collection's revision readable, which `Collection::new` counts as compacted.
+    /// Returns a lease, which is created if it is missing, or `None` for `LeaseId::NONE`.
     fn lease_for_loading(&mut self, lease: LeaseId) -> Option<&mut Lease> {
+        // `Collection::new` sets `compacted` above `revision`, so that even the current revision counts as compacted. Every
+        // loaded key and lease passes here, so this is where that revision becomes readable.
         self.compacted = self.revision;
         if lease == LeaseId::NONE {
             return None;

@@ -4,10 +4,15 @@
 //! the keys that each revision has changed. A node that is short of memory asks [`Collection::history_bytes`] what it can gain,
 //! and proposes a compaction at [`Collection::compaction_point`].
 //!
-//! A compaction makes old revisions unreadable, and a *purge* then frees them (`collection::purge`). A *release* also frees the
-//! values that the latest revision has replaced, which a purge leaves. A large deletion takes effect at once, but stores its
-//! tombstones later, a limited number of *steps* (keys) at a time. A collection is *settled* when it has no tombstones left to
-//! store and no purged history left to free.
+//! History is freed in three stages. For example, with 7 as the latest revision:
+//!
+//! - A *compaction* at 7 frees nothing itself. It makes the revisions before 7 unreadable, and sets `compacted`.
+//! - A *purge* then frees the old versions of the keys in `changes` before 7, and sets `purged` (`collection::purge`).
+//! - A *release* frees the values that revision 7 itself has replaced, and sets `released`.
+//!
+//! Large jobs run in the background, a limited number of *steps* (keys) at a time. So a large deletion takes effect at once, but
+//! its tombstones are *unstored* for a while. A collection is *settled* when it has no tombstones left to store and no purged
+//! history left to free.
 //!
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.
@@ -26,7 +31,8 @@ impl Collection {
         if self.released == self.revision {
             return 0;
         }
-        // Until its tombstone is stored, a deleted key takes only the memory of a live one.
+        // The history is all but the live data. `data_bytes` already leaves out a deleted key whose tombstone is unstored, but
+        // the key's fixed cost (`KEY_BYTES`) does not count as history until the tombstone is stored.
         self.bytes().saturating_sub(self.data_bytes() + KEY_BYTES * self.histories.unstored().keys)
     }
 
@@ -36,13 +42,16 @@ impl Collection {
         for (examined, change) in self.changes.since(self.purged).enumerate() {
             // Stop when enough is freed or examined, or at the latest revision, which has to stay readable.
             if freed >= bytes || examined >= EXAMINED_MAX || change.revision == self.revision {
-                // A revision is compacted as a whole, so one that is partly counted is included.
+                // Only the first change of a revision has `sub_revision` 0. A revision is compacted as a whole, so if the loop
+                // stops in the middle of one, the compaction takes the rest of it too.
                 let is_partly_counted = change.sub_revision > 0;
                 let first_uncounted = if is_partly_counted { change.revision + 1 } else { change.revision };
                 // A compaction has an effect only above the present compaction revision.
                 let first_kept = first_uncounted.max(self.compacted + 1);
+                // Revisions are not consecutive, so this finds the first one that exists.
                 return self.changes.since(first_kept).next().map(|next| next.revision);
             }
+            // Purging a change frees its entry in `changes`, and the version that it has replaced.
             freed += CHANGE_BYTES;
             if let Some(history) = self.histories.get(&change.key)
                 && let Some((_, Some(replaced))) = history.at(change.revision)
@@ -55,8 +64,9 @@ impl Collection {
 
     /// Frees the values that the latest revision replaced or deleted, once the collection is compacted up to that revision.
     ///
-    /// No read can see them any more, but compaction frees them only after a later revision, which a full node would refuse. As in
-    /// etcd, the events of the compacted revision then lack their previous values.
+    /// No read can see them any more. But a purge would free them only after a later revision, and a node whose memory is full
+    /// refuses the write that would create one. As in etcd, the events of the compacted revision then lack their previous
+    /// values.
     pub(crate) fn release(&mut self) {
         if self.compacted < self.revision || self.needs_purge() || !self.is_settled() {
             return;
@@ -76,6 +86,7 @@ impl Collection {
                 break;
             }
             *steps -= 1;
+            // The bound is exclusive, so `+ 1` includes what this revision itself has replaced.
             freed += self.histories.drop_replaced_before(&change.key, first.revision + 1);
         }
         if self.releasing.is_none() {
@@ -84,8 +95,8 @@ impl Collection {
         self.release_bytes(freed);
     }
 
-    /// Whether the latest revision left at least `bytes` of tombstones. They can be compacted only after another revision, so a
-    /// full node accepts a small write that lets it free them.
+    /// Whether the latest revision has left at least `bytes` of tombstones. No compaction can free them until there is a later
+    /// revision. So a node whose memory is full still accepts a small write to such a collection.
     pub fn has_pinned_tombstones(&self, bytes: usize) -> bool {
         let mut sum = (KEY_BYTES + CHANGE_BYTES) * self.histories.unstored_at(self.revision);
         for ChangedKey { key, .. } in self.changes.since(self.revision) {

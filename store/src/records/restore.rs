@@ -34,6 +34,7 @@ use crate::snapshot_progress::SnapshotCursor;
 impl Records {
     /// The version that the log entry at `index` would write now.
     pub fn version_at(&self, index: Index) -> Index {
+        // The offset is stored unsigned, but can be negative after a forced recovery (invariant 1).
         index.saturating_add_signed(self.versioning.version_offset.cast_signed())
     }
 
@@ -57,7 +58,7 @@ impl Records {
         !self.is_restoring() && (self.len() + self.collections.lease_count() > 0 || !self.has_no_locks())
     }
 
-    /// The first state of a partition, in a ring that starts after this version.
+    /// The first state of a partition in a new ring, whose versions start above `first_version`.
     pub fn founding(first_version: Index) -> Records {
         Records {
             collections: crate::collections::Collections::founding(first_version),
@@ -67,6 +68,8 @@ impl Records {
 
     /// An empty state whose log continues after `index`, and whose versions and revisions continue after `version`.
     pub fn starting_at(index: Index, version: Index) -> Records {
+        // `removed` is the version of the last removal of a plain key, and `record_drop` notes the same for collections.
+        // Whatever existed up to `version` thus counts as removed, and new collections start at that revision.
         let mut records = Records { removed: version, ..Records::default() };
         records.collections.record_drop(version);
         records.continue_at(index, version);
@@ -85,31 +88,37 @@ impl Records {
         version + raise
     }
 
-    /// Moves a collection to a revision above `above`, and compacts it there.
+    /// An operator's command: moves a collection to a revision above `above`, and compacts it there. Revisions are versions, so
+    /// this raises the partition's offset too.
     pub(crate) fn raise_revision(&mut self, version: Index, name: &Key, above: Index) -> CommandResult {
         let version = self.raise_version(version, above.saturating_add(1).min(FIRST_VERSION_MAX));
         self.change_collection(name, |c, _| c.restart_at(version));
+        // Watchers learn of the jump from the history, and incremental backups from the change log.
         self.record_collection(name, version, Cause::CollectionRestored);
         self.log_replacement(name);
         CommandResult::Done { version, value: None }
     }
 
-    /// Applies one step of a restore. A step that does not fit the partition's state is refused as aborted.
+    /// Applies one step of the restore `id`. `version` is that of the step's log entry, and the result has it as raised by the
+    /// step. A step that does not fit the partition's state is refused as aborted.
     pub(crate) fn restore(&mut self, mut version: Index, id: RestoreId, step: &RestoreStep) -> CommandResult {
         let is_loading_this = self.versioning.restore == RestoreState::Loading(id);
         let was_open = !self.is_restoring();
         match step {
             RestoreStep::Standby(step) => {
                 let result = self.step_standby(version, id.run, step);
+                // The step was refused, or has applied only a part of its changes so far.
                 let CommandResult::Done { version: raised, .. } = result else { return result };
-                // The standby was promoted to an ordinary ring earlier, and this step is a late repetition. It must not reach
-                // the code below, which would end the watches of clients.
+                // A partition that was open and still is has been promoted from a standby earlier, so this step is a late
+                // repetition. It must not reach the code after the `match`, which would end the watches of clients.
                 if was_open && !self.is_restoring() {
                     return result;
                 }
                 version = raised;
             }
-            // Beginning clears the partition, so it must hold nothing of clients (invariant 3).
+            // Beginning clears the partition, so it must hold nothing of clients (invariant 3), and must not be a standby's.
+            // The two steps differ only in their cap on `first_version`. `BeginHigh` is for the backup of a ring whose versions
+            // have already passed the lower cap.
             RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
                 if !self.is_in_use() && self.standby_state().is_none() =>
             {
@@ -142,13 +151,13 @@ impl Records {
                 return CommandResult::Aborted;
             }
         }
-        // The history, which keeps changes for watches, restarts here. But a `Finish` that is repeated late must not discard
-        // what the open partition has recorded since.
+        // A restore does not report the keys that it changes, so both records of changes for watchers start again: the
+        // *history*, which has the values, and the *change log*, which only names the keys. Watchers then list the keys again.
+        // But a `Finish` that is repeated late must not discard the history that the open partition has recorded since.
         let stays_open = was_open && !self.is_restoring();
         if !stays_open {
             self.history.restart(self.applied, &mut self.garbage);
         }
-        // A restore does not report each key that it changes. An empty change log makes watchers list the keys again.
         self.change_log = ChangeLog::starting_at(self.applied);
         CommandResult::Done { version, value: None }
     }
@@ -162,12 +171,13 @@ impl Records {
         }
         self.forget_past(version);
         for (name, collection) in self.collections.clear(version) {
+            // This frees the collection gradually, and corrects the snapshots that are being sent to other replicas.
             self.retire(&name, collection);
         }
     }
 
-    /// Makes open transactions distrust the state before `version`: a key that they read as absent counts as changed, and their
-    /// commit IDs count as forgotten.
+    /// Keeps transactions that began before `version` from relying on the discarded state. A key that they read as absent
+    /// counts as changed. And the partition no longer takes a missing commit ID as proof that such a commit was never applied.
     pub(super) fn forget_past(&mut self, version: Index) {
         self.removed = version;
         if let Some(tx_state) = &mut self.tx_state {
@@ -177,6 +187,9 @@ impl Records {
     }
 
     /// Stores one entry of a backup. `name` is the plain key, or the collection that the entry belongs to.
+    ///
+    /// A snapshot may be on its way to another replica, and may have passed this entry's place. Loading into a collection has
+    /// no revision of its own, so the `resend_*` calls tell the snapshot what to send again.
     pub(super) fn load(&mut self, name: &Key, entry: &BackupEntry) {
         match entry {
             BackupEntry::Key { value, version, ttl_ms, .. } => {
@@ -208,6 +221,7 @@ impl Records {
     /// Makes outgoing snapshots send all of a key's history again.
     pub(super) fn resend_history(&mut self, name: &Key, key: &Key) {
         for snapshot in &mut self.outgoing {
+            // 0 is the revision from which the key's versions are sent.
             snapshot.mark_changed(SnapshotCursor::CollectionKey(name.clone(), key.clone()), 0);
         }
     }

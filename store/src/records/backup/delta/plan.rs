@@ -6,8 +6,12 @@
 //! (`backup::delta`).
 //!
 //! The change log consists of two logs: one for *plain keys*, which are outside collections, and one for collections and their
-//! leases. The pin keeps a map of *saved* entries, which the delta's second phase reads in the order of their names. This phase
-//! adds each removed key, as absent, and each changed lease to that map.
+//! leases. A pin is copy-on-write: before an entry changes, the pin *saves* its old state in a sorted map. The delta's second
+//! phase reads that map along with the live data. This phase adds each removed key, as absent, and each changed lease to the
+//! map, so that the second phase meets them in the order of their names.
+//!
+//! For example, `a` was deleted between the earlier backup and the pin. The live data has no trace of it, but the change log
+//! names it. This phase saves `a` as absent, and the second phase reports its deletion.
 
 use super::super::{Records, SAVED_KEY_BYTES, lease_entry};
 use super::SEARCH_BYTES;
@@ -29,7 +33,8 @@ enum LogProgress {
 }
 
 impl LogProgress {
-    /// Passes the further changes up to the entry `end` to `take`, until the page is full.
+    /// Passes the further changes up to the entry `end` to `take`. Breaks if the work for that fills `page`, the reply that is
+    /// being built. Continues once this log is finished, either completely or with a gap.
     fn advance<T>(
         &mut self,
         log: &IndexedLog<T>,
@@ -74,17 +79,17 @@ pub(super) struct DeltaPlan {
 }
 
 impl DeltaPlan {
-    /// Whether the deleted plain keys are not known.
+    /// Whether the delta lists all plain keys, because a gap hides which ones were deleted.
     pub(super) fn lists_keys(&self) -> bool {
         self.keys == LogProgress::Gap
     }
 
-    /// Whether the removed collections are not known.
+    /// Whether the delta lists all collections, because a gap hides which ones were removed.
     pub(super) fn lists_collections(&self) -> bool {
         self.collections == LogProgress::Gap
     }
 
-    /// Whether the delta has the quota and all leases of a collection.
+    /// Whether the delta has to include a collection's quota and all its leases, instead of only the leases that have changed.
     pub(super) fn restates(&self, name: &Key) -> bool {
         self.lists_collections() || self.replaced.contains(name)
     }
@@ -106,6 +111,7 @@ impl Records {
     ) -> Option<ControlFlow<()>> {
         let Records { pins, change_log, records, collections, .. } = self;
         let pin = &mut pins[pin_position];
+        // `link` is the extra state of a pin that was made for a chain. It keeps the plan from one call to the next.
         let link = pin.link.as_mut()?;
         let start = LogProgress::After(since.index);
         let end = pin.summary.index;
@@ -121,7 +127,8 @@ impl Records {
             collections: start,
             replaced: BTreeSet::new(),
         });
-        // Whatever the pin has not saved yet still has its pinned state.
+        // The closures below read the live state, although they need the pinned one. That is safe: if an entry has changed
+        // since the pin, it is saved already, and `save` then does nothing.
         let mut flow = plan.keys.advance(change_log.keys(), end, page, |key| {
             if records.get(key).is_none() {
                 pin.save(BackupPosition::Key(key.clone()), None);
@@ -130,12 +137,14 @@ impl Records {
         if flow.is_continue() {
             flow = plan.collections.advance(change_log.collections(), end, page, |change| match change {
                 CollectionChange { name, lease: Some(id) } => {
+                    // If the collection was replaced as a whole since the pin, `kept` has the pinned one.
                     let collection = pin.kept.get(name).map(|kept| &**kept).or(collections.all.get(name));
                     let (position, entry) = lease_entry(name, *id, collection.and_then(|c| c.lease(*id)));
                     pin.save(position, entry);
                 }
                 CollectionChange { name, lease: None } => {
                     if plan.replaced.insert(name.clone()) {
+                        // The name counts towards the pin's memory.
                         pin.saved_bytes += SAVED_KEY_BYTES + name.heap_bytes();
                     }
                 }
