@@ -58,10 +58,11 @@ pub(crate) struct WalWriter {
     retain_from: u64,
     /// The start of the oldest snapshot that was being received when the last batch was issued.
     incoming: Option<WalPosition>,
-    /// The last batch with more than checkpoints of unchanged replicas.
+    /// The last batch for which the replicas' changes were collected. Checkpoints after it are current, so writing them again
+    /// would free nothing.
     last_change: u64,
-    /// The last batch that changed a replica. Peers remember this number, to detect a node that restarts from an old copy of
-    /// its disk.
+    /// The last batch that really had records of replicas, unlike one with only the node's state or checkpoints. Peers remember
+    /// this number, to detect a node that restarts from an old copy of its disk.
     last_vote: u64,
     /// The batches before this one are in or before a damaged file, and have to become obsolete.
     intact_from: u64,
@@ -96,6 +97,7 @@ impl WalWriter {
         incoming: Option<WalPosition>,
     ) -> Option<WriteBatch> {
         let journal = ctx.journal.as_mut()?;
+        // From here on, the check for free space counts the collected bytes as in flight.
         ctx.disk.begin_batch(core::mem::take(&mut journal.batch_bytes));
         // A disk is exhausted when only its preallocated space is left. The node's state is then written only for a barrier, or
         // if its `essentials` have changed.
@@ -110,6 +112,8 @@ impl WalWriter {
         // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no checkpoint
         // meanwhile, because the release that wrote its directory may be unable to read one.
         if !ctx.disk.is_exhausted() && ctx.phase != Phase::Held {
+            // If the WAL has grown too long, this writes new checkpoints for the replicas with the oldest pins, which moves
+            // those pins forward. The more data the batch has, the more it writes, so that checkpoints outpace the writes.
             let written_bytes = journal.records.iter().map(record_bytes).sum();
             checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
         }
@@ -122,12 +126,14 @@ impl WalWriter {
         let has_incoming_pin_moved = self.incoming != incoming;
         self.incoming = incoming;
         let has_content = !journal.records.is_empty() || node.is_some();
+        // Effects that wait for this batch are released only by its sync, even if it is empty.
         let is_awaited = !journal.next.held.is_empty();
         let is_due = has_content || is_awaited || frees_damaged_file || has_incoming_pin_moved;
         if !is_due {
             return None;
         }
-        // A checkpoint has its replica's current state. If this batch has one, the lazy replicas are brought up to date too.
+        // If checkpoints were added above, the batch takes the lazy replicas along too, as in `add_replica_changes`.
+        // `write_updates` adds their records.
         journal.is_lazy_due = journal.records.len() > records_before_checkpoints;
         replicas.write_updates(journal);
         self.retain_from = retain_from;
@@ -156,7 +162,7 @@ impl WalWriter {
         first_pinned_batch.max(self.retain_from)
     }
 
-    /// Adds the node's state to the batch, if it has changed to `node` or has to be repeated.
+    /// Adds the node's state to the batch: `node` if it has changed, or else the last one if that has to be repeated.
     fn add_node_record(&mut self, ctx: &mut Context, mut node: Option<NodeRecord>) {
         let Some(journal) = &mut ctx.journal else { return };
         // Invariant 2: the batch with the node's state is about to become obsolete, so this one repeats that state.
@@ -175,7 +181,8 @@ impl WalWriter {
     fn skip_node_record(&mut self, ctx: &mut Context) {
         let Some(journal) = &mut ctx.journal else { return };
         journal.has_node_changed = false;
-        // Still write the decided indexes. A replica that restarts without them may need a snapshot.
+        // The node's record would have taken the lazy replicas along. They are written even without it, because a replica that
+        // restarts without its decided index may need a snapshot.
         journal.is_lazy_due |= !journal.lazy.is_empty();
         self.node_inputs = NodeInputs::of(ctx);
     }
@@ -187,6 +194,8 @@ impl WalWriter {
         if core::mem::replace(&mut journal.is_closed, true) {
             return None;
         }
+        // The last state, with why the node has stopped (it has left, or its disk is an outdated copy), its starts, and the
+        // nodes that were removed from the ring.
         let node = NodeRecord {
             has_left: ctx.boots.has_left,
             is_outdated: ctx.boots.is_outdated,
@@ -195,6 +204,7 @@ impl WalWriter {
             ..self.node.clone()
         };
         journal.records = vec![WalRecord::Node(Box::new(node))];
+        // `points` would tell each replica how far its log is durable, but no replica is written.
         journal.next.points.clear();
         journal.next.held.retain(|effect| !is_vote(effect));
         self.issue(ctx)
@@ -222,8 +232,9 @@ impl WalWriter {
         journal.head.position = end_position;
         journal.released.extend(completion.held);
         if let Some(mark) = ctx.boots.marks.last_mut() {
-            // A *mark* says how far the WAL has come since one start of the node. The node reports it to its peers, which store
-            // it in a batch of their own. If such batches moved the mark too, two nodes would keep each other writing forever.
+            // The node has one *mark* for each of its starts, and the last one says how far the WAL has come since this start.
+            // Each peer writes a batch to store the mark that the node reports. If such batches moved their writer's mark too,
+            // two nodes would keep each other writing forever. So the mark follows `last_vote`.
             mark.batch = self.last_vote;
         }
         // Each replica in the batch learns how far its log is durable now.
@@ -276,6 +287,7 @@ fn withhold_effects(ctx: &mut Context) {
         ctx.effects.retain(|effect| !is_vote(effect));
     }
     let in_flight = journal.in_flight.as_mut().map(|(completion, _)| completion);
+    // If both the next batch and the one in flight have a barrier, the effects wait for the later one.
     let mut latest_first = [Some(&mut journal.next), in_flight].into_iter().flatten();
     let Some(barrier) = latest_first.find(|completion| completion.has_barrier) else { return };
     for effect in core::mem::take(&mut ctx.effects) {
@@ -289,7 +301,8 @@ fn withhold_effects(ctx: &mut Context) {
     }
 }
 
-/// Whether an effect promises nothing. It then need not wait for a disk that may never answer.
+/// Whether an effect only reports a status, a failure or a possibly stale value, and so promises nothing that a crash could
+/// undo. It need not wait for a disk that may never answer.
 fn is_report(effect: &Effect) -> bool {
     matches!(
         effect,

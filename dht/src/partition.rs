@@ -14,6 +14,9 @@
 //! *hold* keeps new proposals out of the log while a backup or a client's snapshot fixes its view of all partitions (see
 //! `backup`).
 //!
+//! A gateway that has a replica of the partition can take a write's result from applying the entry there, instead of waiting
+//! for the leader's reply (`own_entry` at the follower, `learns_result_locally` at the leader).
+//!
 //! A *durable* node stores its replicas in a write-ahead log (WAL), which it syncs in *batches*. Only such a node has
 //! `ctx.journal`, which collects the next batch. The *work* of an entry is the cost of applying it, counted in bytes.
 //!
@@ -94,8 +97,8 @@ pub(crate) struct AttemptCaller {
     pub(crate) node: NodeRef,
     pub(crate) operation: u64,
     pub(crate) attempt: u32,
-    /// Whether it waits for transaction locks. If not, a write is rejected, a read may get the old value, and the end of a
-    /// transaction may be deferred.
+    /// Whether the attempt waits if a transaction has locked its key. If not, a write is rejected, and a read may get the old
+    /// value. The entry that releases a transaction's locks may then be deferred, to be sent with the next one (`finishes`).
     pub(crate) waits_for_locks: bool,
     /// The caller's promise count for this node when it sent the attempt. The count rises whenever the caller promises a ballot
     /// that supersedes one of this node's, so an unchanged count shows that the caller still follows this leader.
@@ -542,9 +545,10 @@ impl Partition {
 
     /// Whether this action has to be preceded by `Command::KeepFirstRevision`.
     ///
-    /// A new collection starts with all revisions compacted up to the highest one of any dropped collection. An edit that
-    /// leaves a new collection empty drops it at revision 1, so later collections could not be read at revision 1, although
-    /// nothing was lost. Old logs depend on that effect, so a separate command undoes it.
+    /// A partition remembers the highest revision at which it has dropped a collection, and a new collection counts all
+    /// revisions up to that one as compacted. An edit that creates a collection and leaves it empty drops it at revision 1.
+    /// Later collections could then not be read at revision 1, although nothing was lost. That effect of an edit cannot be
+    /// changed, because old logs must replay as before. So `KeepFirstRevision` resets the remembered revision from 1 to 0.
     fn may_compact_first_revision(&self, action: &Action) -> bool {
         let edited = action.edit().map(|(collection, _)| collection);
         let Some(collection) = edited.or(action.admin_step().map(|(collection, _)| collection)) else {
@@ -552,7 +556,7 @@ impl Partition {
         };
         // This is `None` if the collection exists, so that the action creates none.
         let dropped_revision = self.records.collections().revision_if_missing(collection);
-        // An undecided edit may still drop a collection at revision 1.
+        // Nothing was dropped yet, but an entry that is proposed and not applied may drop a collection at revision 1.
         let may_become_one = dropped_revision == Some(0) && self.proposed_bytes > 0;
         dropped_revision == Some(1) || may_become_one
     }
@@ -581,7 +585,8 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::NotLeader(None)));
             return AttemptEffect::Nothing;
         };
-        // If the gateway's vote and the leader's form a quorum, the news of the leader's sync lets it decide the entry itself.
+        // With a quorum of two, the gateway's replica can decide the entry itself once it knows that the leader has synced it
+        // too. `announce_to` makes the leader send that news.
         if gateway_may_learn && ctx.journal.is_some() {
             self.log.announce_to(caller.node.id, index);
         }
@@ -604,7 +609,8 @@ impl Partition {
         ProposalCost { bytes, work_bytes, recorded_bytes }
     }
 
-    /// Accounts for the entry that was just proposed at `index`, until `count_decided` takes it out again.
+    /// Accounts for the entry that was just proposed at `index`, until `count_decided` takes it out again. The log is given the
+    /// entry's work too, by which it limits how much one message carries.
     fn count_proposed(&mut self, ctx: &mut Context, index: Index, cost: ProposalCost) {
         let ProposalCost { bytes, work_bytes, recorded_bytes } = cost;
         self.proposed_bytes += bytes;
@@ -678,8 +684,11 @@ impl Partition {
         }
         self.hash_if_due(self.log.chosen());
         if have_locks_changed {
+            // The requests that wait for a key which is now free go ahead.
             self.grant_locks(ctx);
         }
+        // A new leader starts its expiry timers once it has caught up, and every replica notes the time of the history's new
+        // events.
         self.start_timers(ctx);
         self.note_events(ctx);
         self.notify_watches(ctx);
@@ -695,7 +704,9 @@ impl Partition {
         command: &Command,
         index_steps: &mut usize,
     ) {
+        // The keys that may get a TTL are collected first, because applying a `FinishTx` removes the locks that name them.
         let ttl_writes = self.ttl_writes(index, command);
+        // This applies the command to the records, and updates the indexes along with them.
         let answer = self.indexes.apply(&mut self.records, index, command, index_steps);
         // The logical clock that gives transactions their ages follows the log. Otherwise the first transactions that this node
         // coordinates could count as older than all that are under way.
@@ -707,6 +718,7 @@ impl Partition {
         }
         if self.log.is_leader() {
             self.start_ttls(ctx, ttl_writes);
+            // The same for the timers of collections, such as those of leases.
             self.track_expiry(ctx, self.records.version_at(index), command);
         } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
             ctx.local_results.push_back((self.id, own, answer.clone()));
@@ -782,6 +794,7 @@ impl Partition {
                 ctx.send(to, Message::Log { partition: self.id, message });
             }
         }
+        // These followers' links have no room for their next entry. Replication resumes when there is some.
         for (follower, entry_bytes) in out.deferred.drain(..) {
             ctx.links.defer(follower, self.id, entry_bytes);
         }
@@ -830,7 +843,8 @@ fn learns_result_locally(
     let Command::Execute { action, .. } = command else { return false };
     // A repeated or a traced attempt always gets a reply.
     let may_learn = caller.attempt == 1 && !caller.is_traced;
-    // Gateways take only the results of these two kinds of actions from their replicas.
+    // Gateways take only two kinds of results from their replicas: those of writes that need a single entry, and those of the
+    // steps of a two-phase commit, which are the actions with `accesses`.
     let is_single_entry_write =
         matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
     let is_commit_step = action.accesses().is_some();

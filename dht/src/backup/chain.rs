@@ -36,8 +36,9 @@ pub(super) fn decode(ctx: &Context, position: &CutPosition) -> Result<ChainPosit
     ChainPosition::decode(&position.0).filter(is_own).ok_or(BackupError::PositionInvalid)
 }
 
-/// Builds the present position from the partitions' reports, and the repairs that their leaders know of. Fails if `since` is given
-/// and does not lead to it.
+/// Builds the present position from the partitions' reports. `repairs` has, for each leader, the id of the latest repair that
+/// it has heard of. Fails if `since` is given and does not lead to the present position, for example because it lacks one of
+/// those ids.
 fn next_position(
     ctx: &Context,
     since: Option<&ChainPosition>,
@@ -56,8 +57,8 @@ fn next_position(
     let position = ChainPosition::of(ring, &Vec::from_iter(partitions.values().copied()), repairs);
     match since {
         None => Ok(position),
-        // The position keeps the repairs that were known at the base. A leader that has restarted reports none, but the next
-        // leader may report an old one again.
+        // The new position keeps the ids of `since`, because the present reports may have fewer: a leader forgets its id in a
+        // restart. If a later leader reported that old id again, it would look like a new repair and break the chain.
         Some(since) if since.leads_to(&position) => {
             Ok(ChainPosition { repairs: since.repairs.clone(), ..position })
         }
@@ -79,7 +80,8 @@ pub(super) fn release(ctx: &mut Context, gateway: &mut Gateway, cut: &ChainCut) 
     holders(cut).notify(ctx, gateway, &BackupOp::Release(cut.pin.backup));
 }
 
-/// Opens the stream of a base, or of a delta since a position.
+/// Opens the stream from which the client reads a base, or a delta since a position. Its *sources* are the partitions that have
+/// something to read, each with the node that holds its pin.
 pub(super) fn open(
     ctx: &Context,
     streams: &mut Streams,
@@ -91,6 +93,7 @@ pub(super) fn open(
         pins.extend(report.partitions.iter().map(|(id, progress)| (*id, (*node, *progress))));
     }
     let partitions: BTreeMap<_, _> = pins.iter().map(|(id, (_, progress))| (*id, *progress)).collect();
+    // The cut has a report from each node that took part. Those that have pinned a partition are the leaders.
     let leaders = cut.nodes.iter().filter(|(_, report)| !report.partitions.is_empty());
     let repairs = leaders.filter_map(|(_, report)| report.repair).collect();
     let position = next_position(ctx, since, &partitions, repairs)?;
@@ -126,6 +129,8 @@ pub(super) fn open(
 /// Begins a probe: asks every leader where its partition stands, unless a replica on this node already shows a change.
 pub(super) fn probe(ctx: &Context, replicas: &Replicas, since: ChainPosition) -> Next {
     let has_changed = replicas.iter().any(|replica| {
+        // `changed` is the index after which no entry has changed clients' data. A follower's word is enough for "changed",
+        // since a wrong answer only costs a delta. The invariant restricts just "unchanged".
         let changed = replica.records.progress(replica.log.chosen()).changed;
         since.marks.get(replica.id.index()).is_some_and(|mark| changed > mark.index)
     });

@@ -41,8 +41,9 @@ use store::history::Scope;
 use store::recovery::{recovery_epoch, recovery_id};
 use store::{Intent, Key};
 
-/// The least time between two looks at the change logs of a busy node. A poll of a history is not delayed like that: its events
-/// carry the values, whereas a change log's keys still have to be read.
+/// The least time between two *looks*, in which the parked polls read what is new at the replicas. It batches the changes of a
+/// busy node, since each key from a change log still has to be read. A history's events carry their values, so there is no such
+/// delay while a poll of a history is parked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 /// A reply ends at about this size. A change in a change log counts as its key and `CHANGE_BYTES`.
 const REPLY_BYTES_MAX: usize = 128 << 10;
@@ -54,9 +55,9 @@ pub(super) const CONFIRMED_CHECKS: u32 = 3;
 #[derive(Debug)]
 struct Cursor {
     partition: PartitionId,
-    /// Whether the gateway thinks that this node leads. Otherwise the cursor is *sought*: the gateway asks every replica, because
-    /// it knows no leader that can serve the cursor.
-    is_led: bool,
+    /// True if the gateway has sent this cursor here because it takes this node for the leader (`ChangePoll::led`). Otherwise
+    /// the cursor is *sought*: the gateway knows no leader that can serve it, and asks every replica.
+    expects_leader: bool,
     /// The entry after which the gateway wants the changes.
     asked: Index,
     /// None of the poll's keys has changed after `asked` and up to this entry.
@@ -100,7 +101,7 @@ impl Publisher {
         gateway: NodeRef,
         poll: ChangePoll,
     ) {
-        // This raises the memory limit of the change logs.
+        // From now on, this node lets its change logs use more memory, so that a watcher can fall further behind.
         ctx.memory.is_watched = true;
         let poll = ParkedPoll::new(ctx, gateway, WatchSource::Latest, poll, BTreeMap::new());
         self.begin(ctx, replicas, poll);
@@ -128,6 +129,7 @@ impl Publisher {
             return;
         }
         self.polls.remove(&key);
+        // `None` makes a new poll look at all its partitions.
         if !poll.try_reply(ctx, replicas, None, &mut self.looks) {
             self.polls.insert(key, poll);
         }
@@ -165,9 +167,9 @@ impl ParkedPoll {
     ) -> ParkedPoll {
         let led = poll.led.into_iter().map(|(partition, asked)| (partition, asked, true));
         let all = led.chain(poll.sought.into_iter().map(|(partition, asked)| (partition, asked, false)));
-        let cursor = |(partition, asked, is_led): (PartitionId, Index, bool)| Cursor {
+        let cursor = |(partition, asked, expects_leader): (PartitionId, Index, bool)| Cursor {
             partition,
-            is_led,
+            expects_leader,
             asked,
             reached: asked,
             progress: progress.remove(&partition).map(Box::new),
@@ -241,6 +243,7 @@ impl ParkedPoll {
         budget: &mut Budget,
     ) -> Option<WatchReport> {
         let cursor = &mut self.cursors[place];
+        // A replica that has violated an invariant (`is_stopped`), or is being loaded from a backup, counts as missing.
         let replica =
             replicas.get_mut(cursor.partition).filter(|p| !p.is_stopped && !p.records.is_restoring());
         let (mut report, former_progress) = (cursor.empty_report(), cursor.progress.clone());
@@ -251,6 +254,7 @@ impl ParkedPoll {
                 let wanted = Wanted { scope: *scope, rule, prefixes: &self.prefixes, freshness_interval };
                 report.is_leader = is_confirmed_leader(ctx, p, freshness_interval);
                 let loss = cursor.read_history(p, &wanted, budget, &mut report).err();
+                // A follower may merely be behind, so only a leader reports a loss or a lag (invariant 5).
                 if report.is_leader {
                     report.loss = loss;
                     cursor.lag_ms = cursor.measure_lag_ms(ctx, p, &wanted);
@@ -298,7 +302,7 @@ impl Cursor {
     fn empty_report(&self) -> WatchReport {
         WatchReport {
             partition: self.partition,
-            is_leader: self.is_led,
+            is_leader: self.expects_leader,
             after: self.asked,
             up_to: self.reached,
             events: Vec::new(),
@@ -310,10 +314,11 @@ impl Cursor {
 
     /// Whether the gateway has to get this report now, after the cursor has followed its log.
     fn is_news(&self, report: &WatchReport) -> bool {
-        let is_leader_mistaken = report.is_leader != self.is_led;
+        let is_leader_mistaken = report.is_leader != self.expects_leader;
+        // The start has been moved: `CURSOR_NOW` got an index, or the change log has forgotten the changes after `asked`.
         let starts_elsewhere = report.after != self.asked;
-        // The gateway knows no leader that can serve a sought cursor, so any advance is news to it, even without an event.
-        let has_sought_advance = !self.is_led && self.reached > self.asked;
+        // For a sought cursor, even an advance without an event is news, because no leader advances it for the gateway.
+        let has_sought_advance = !self.expects_leader && self.reached > self.asked;
         !report.events.is_empty()
             || report.loss.is_some()
             || is_leader_mistaken
@@ -353,6 +358,7 @@ impl Cursor {
                 break;
             }
             let is_added = has_prefix(key, prefixes) && changes.insert(key, *index).is_none();
+            // A skipped change costs a little too, which bounds the work of a look that finds nothing.
             budget.spend(if is_added { CHANGE_BYTES + key.as_bytes().len() } else { SKIPPED_BYTES });
             self.reached = *index;
         }
@@ -375,7 +381,8 @@ impl Cursor {
         if !report.is_leader && (is_start || self.progress.is_some()) {
             return Ok(());
         }
-        // This precedes the search for the rule, because a deposed leader may also lack the rule.
+        // This is checked first. A deposed leader may lack both the cursor's entry and the rule, and `NoRule` would be the
+        // wrong reason.
         if !is_start {
             check_is_in_log(self.reached, head)?;
         }
@@ -402,7 +409,8 @@ impl Cursor {
         read
     }
 
-    /// A lower bound for the age of the next change in the history, or of a transaction that has yet to apply its writes.
+    /// How far the watcher is behind, as a lower bound: the age of the oldest wanted change that it has not got yet. That is
+    /// the next event in the history, or a transaction's write that still waits in its lock.
     fn measure_lag_ms(&self, ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> u64 {
         let mut lag = Duration::ZERO;
         if self.reached < p.log.chosen()
@@ -425,9 +433,11 @@ fn is_confirmed_leader(ctx: &Context, p: &mut Partition, freshness_interval: Dur
 
 /// Checks that the cursor `index` belongs to the log whose last decided entry is `head`.
 fn check_is_in_log(index: Index, head: Index) -> Result<(), PositionLoss> {
-    // A forced recovery restarts a log that has lost its quorum, and the upper bits of an index identify the last one.
+    // A forced recovery continues a log that has lost its quorum, and may lose entries. The upper bits of an index name the
+    // last recovery before it: `recovery_id` identifies that, and `recovery_epoch` orders the recoveries.
     if recovery_id(index) != recovery_id(head) {
-        // Unless this replica has missed a recovery, the entries up to the cursor may have been lost in one (`Salvaged`).
+        // If the cursor is from a later recovery, this replica is behind it (`Ahead`). Otherwise a recovery since then may have
+        // lost entries that the watcher has seen (`Salvaged`).
         let is_later = recovery_epoch(index) > recovery_epoch(head);
         return Err(if is_later { PositionLoss::Ahead } else { PositionLoss::Salvaged });
     }
@@ -439,14 +449,16 @@ fn check_is_in_log(index: Index, head: Index) -> Result<(), PositionLoss> {
 
 /// For how long a transaction's write to a wanted key has waited in its lock, or zero if none is known to wait.
 fn pending_write_age(ctx: &Context, p: &mut Partition, wanted: &Wanted<'_>) -> Duration {
-    // The age comes from the freshness checks, which can date only the oldest locks.
+    // Locks have no timestamps. The replica remembers only one freshness check from before its locks, so only the oldest lock
+    // can be dated. A lock with `Intent::Keep` writes nothing.
     let oldest = p.records.locks().map(|(_, lock)| lock.version).min();
     let is_pending = wanted.scope == Scope::Keys
         && p.records.locks().any(|(key, lock)| {
             Some(lock.version) == oldest && lock.intent != Intent::Keep && has_prefix(key, wanted.prefixes)
         });
     if is_pending && let Some(age) = p.age(ctx, oldest) {
-        // `age` counts from the last check before the lock was taken, so it is too high. Two intervals allow for that.
+        // `age` counts from the last check before the lock was taken, so it is too high by the time between the two.
+        // Subtracting two intervals keeps the result a lower bound.
         age.saturating_sub(wanted.freshness_interval * 2)
     } else {
         Duration::ZERO

@@ -7,8 +7,8 @@
 //!
 //! A *memory-only* node has no disk, so it hands over all its replicas and leaves the cluster (the *ring*), which `Leaving`
 //! carries out. A *durable* node stays a member, and hands over only its leadership. But if a partition needs it, it gossips
-//! that it is leaving, so that absent members and then this node are replaced. A ring can therefore be scaled down by stopping
-//! nodes.
+//! that it is leaving, so that the durable members that are down (*absent*) and then this node are replaced. A ring can
+//! therefore be scaled down by stopping nodes.
 //!
 //! For example, A and B of the partition {A, B, C} get their signals while C is paused, and D has no replica of it. C and D
 //! have announced no stop, so both nodes wait. When C resumes, the partition replaces A with D. Then C and D are a quorum,
@@ -54,7 +54,7 @@ pub(crate) struct Stopping {
     requests: Vec<RequestId>,
     signal_at: Time,
     survey: Survey,
-    /// Since when a durable node has had nothing left to hand over.
+    /// Since when no partition has needed this durable node, and it has led none that another member could lead.
     drained_at: Option<Time>,
     /// Why a memory-only node has given up its handover.
     gave_up: Option<StopReason>,
@@ -86,8 +86,8 @@ impl Stopping {
         self.next_check = Some(ctx.now);
     }
 
-    /// Passes a member's list of its replicas to the survey, which borrows the messages of the *freshness check* for stale
-    /// reads.
+    /// Passes a member's answer to the survey. The survey has no messages of its own, and uses those of the *freshness check*,
+    /// which measures how far replicas lag. Of `votes_ends`, it needs only the partitions: the member has replicas of those.
     pub(crate) fn on_check_reply(
         &mut self,
         from: NodeId,
@@ -107,7 +107,8 @@ impl Stopping {
         leaving: &mut Leaving,
         is_idle: bool,
     ) {
-        // A node that has just left drops its replicas after this call, and the report has to count them.
+        // A check that is not due yet still runs if the node has just left the ring. It drops its replicas after this call, and
+        // the report has to count them.
         if self.next_check.is_none_or(|at| at > ctx.now) && ctx.phase != Phase::Left {
             return;
         }
@@ -134,8 +135,9 @@ impl Stopping {
         }
     }
 
-    /// Makes a memory-only node give up its handover when that is due. Returns why it has left, once it has. `must_stay` means
-    /// that a partition needs it.
+    /// Makes a memory-only node give up its handover when that is due. `Leaving::give_up` lets the clients' pending writes
+    /// finish before the node leaves, and `leave_now` does not. Returns the reason for the report once the node has left.
+    /// `must_stay` means that a partition needs it.
     fn check_memory_only(
         &mut self,
         ctx: &mut Context,
@@ -156,6 +158,8 @@ impl Stopping {
             // A partition has lost its quorum for good, and its data would end with the stopping nodes. So this node waits for
             // an operator's forced recovery (a *salvage*), which makes it the only member. The handover then continues.
         } else if must_stay {
+            // A needed node gives up only if it is late or stuck, and only when no other stopping member goes first and each
+            // partition keeps a quorum (`is_own_turn`).
             let is_late = elapsed >= turns_begin;
             // No other node has room for the replicas. Waiting would only risk that the process is killed before it announces
             // its end, after which no partition could drop this node.
@@ -166,6 +170,8 @@ impl Stopping {
                 leaving.give_up(ctx);
             }
         } else if elapsed >= PATIENCE.min(turns_begin) || !outlook.has_relief() {
+            // No partition needs this node. It has tried for long enough, or too few nodes stay to take over its replicas, as
+            // when the whole ring stops.
             self.gave_up.get_or_insert(outlook.reason_to_go());
             leaving.give_up(ctx);
         }
@@ -203,8 +209,9 @@ impl Stopping {
         let elapsed = ctx.now.since(self.signal_at);
         let has_lingered =
             self.drained_at.is_some_and(|at| ctx.now.since(at) >= ctx.timeout(Timing::StopLinger));
-        // The node lingers for the operations that are on their way to it. Then, for at most one operation deadline since the
-        // signal, it waits until the members know of its stop and its clients' writes have ended.
+        // With nothing left to hand over, the node stays for `StopLinger`, to answer the operations that are on their way to
+        // it. It also waits until the members know of its stop and its clients' writes have ended, but only until
+        // `operation_deadline` after the signal.
         let has_nothing_to_await = || is_announced(ctx) && (is_idle || has_lost_all_quorums(ctx, replicas));
         let is_done = has_lingered && (elapsed >= ctx.config.operation_deadline || has_nothing_to_await());
         let is_out_of_patience = !must_stay && elapsed >= PATIENCE;
@@ -224,7 +231,8 @@ impl Stopping {
     }
 }
 
-/// Whether every member that answers knows of this stop. One that did not would wait for this node during its own stop.
+/// Whether every member that answers has acknowledged this node's latest announcement, and so knows of this stop. One that did
+/// not would wait for this node during its own stop.
 fn is_announced(ctx: &Context) -> bool {
     let mut others = ctx.members.iter().map(|m| m.info.node.id);
     others.all(|id| ctx.peers.is_up_to_date(id) || !ctx.member(id).is_responsive())

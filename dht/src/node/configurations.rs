@@ -63,16 +63,19 @@ impl ClaimHistory {
         }
         let has_all_claims = has_all_claims(ctx);
         for (last, members) in self.last.iter_mut().zip(claimed_members(ctx)) {
-            // While some members' claims are missing, an unclaimed partition may have a leader that is changing its members.
-            // Its last claim is then dropped, and the wait for a new one starts again.
+            // A partition without a present claim normally keeps its last one. But while the claims of some member are missing,
+            // that member may lead the partition and may have changed its members. The last claim is then dropped, and `at`
+            // restarts, so the partition does not count as unclaimed (invariant 2).
             if members.is_some() || !has_all_claims {
                 *last = LastClaim { members, at: ctx.running_time };
             }
         }
     }
 
-    /// While all partitions are claimed, ends the grace period of the absent members that no claim names, so that they lose
-    /// their place on the hash ring. Marks them as replaced once no local replica names them either.
+    /// Finds the absent members that no partition waits for any more. That can be known only while every partition has a recent
+    /// claim. An absent member that no claim names then loses the rest of its grace period, and so its place on the hash ring.
+    /// Once it is off the hash ring and no local replica names it either, it is marked as *replaced*, and the status no longer
+    /// counts it as down.
     pub(super) fn mark_replaced(&self, ctx: &mut Context, replicas: &Replicas) {
         if ctx.members.absent().next().is_none() {
             return;
@@ -92,6 +95,7 @@ impl ClaimHistory {
         let on_hash_ring = ctx.hash_ring().iter().map(|(_, n)| n.id);
         let needed: BTreeSet<NodeId> =
             claimed.into_iter().chain(in_local_replicas).chain(on_hash_ring).collect();
+        // This also clears the marks whenever some partition lacks a recent claim.
         ctx.members.set_replaced(|id| are_all_claimed && !needed.contains(&id));
     }
 
@@ -131,8 +135,8 @@ pub(super) fn has_all_claims(ctx: &Context) -> bool {
     ctx.members.in_ring().all(|m| claims_of(m).is_some())
 }
 
-/// The members of each partition that a live member claims now. During a handover, two nodes may claim one partition. The more
-/// pessimistic claim counts then, the one with fewer healthy members.
+/// For each partition, the members that a live node's claim names now. During a handover, two nodes may claim one partition.
+/// The more pessimistic claim counts then: the one with fewer members that are running and have a working disk with space.
 fn claimed_members(ctx: &Context) -> Vec<Option<Arc<[NodeId]>>> {
     let healthy = |members: &[NodeId]| members.iter().filter(|id| ctx.member(**id).takes_replicas()).count();
     let mut all: Vec<Option<Arc<[NodeId]>>> = vec![None; ctx.partitions.all().len()];
@@ -161,7 +165,7 @@ pub(super) fn claimants(ctx: &Context) -> Vec<Option<NodeRef>> {
     all
 }
 
-/// The partitions that are claimed only by members which are alive, but out of this node's reach.
+/// The partitions whose leader is alive according to the other members, but which this node cannot reach.
 pub(super) fn claimed_out_of_reach(ctx: &Context) -> BTreeSet<PartitionId> {
     let unreached: Vec<&MemberInfo> = ctx.members.out_of_reach(ctx.now).map(|m| &m.info).collect();
     let is_reached = |id: NodeId| ctx.member(id).is_live() && unreached.iter().all(|m| m.node.id != id);
@@ -220,6 +224,7 @@ impl DhtNode {
             Configuration {
                 partition,
                 is_presumed: known.is_none(),
+                // `remote_members` is the target placement (invariant 1).
                 members: known.unwrap_or_else(|| ids(&ctx.remote_members(partition))),
                 is_unclaimed: has_all_claims && is_overdue && !has_leader,
             }

@@ -8,6 +8,9 @@
 //! For example, attempt 1 of a write `begin`s a proposal at index 7. Attempt 2 `join`s it instead of appending a second entry.
 //! When entry 7 is applied, `end` returns attempt 2, which gets the reply.
 //!
+//! A proposal has several callers if different operations need the same entry. For example, a transaction's coordinator and the
+//! leader itself may both ask to finish that transaction. Each of them gets a reply.
+//!
 //! Most partitions have at most one proposal at a time, so one is stored without allocating a tree.
 
 use super::{AttemptCaller, ProposalKey};
@@ -65,7 +68,7 @@ impl Proposals {
     /// Adds a caller to a pending proposal. Returns false if there is none.
     pub(super) fn join(&mut self, key: ProposalKey, caller: AttemptCaller) -> bool {
         let Some(Proposal { callers, .. }) = self.get_mut(key) else { return false };
-        // A later attempt of the same operation replaces the earlier one.
+        // Each operation has one caller in the list: its latest attempt. An older attempt that arrives late is ignored.
         match callers.iter_mut().find(|other| other.is_same_operation(caller)) {
             Some(earlier) if earlier.attempt < caller.attempt => *earlier = caller,
             Some(_) => {}
@@ -82,6 +85,7 @@ impl Proposals {
     /// proposal's own entry can still be applied, so the callers wait for that.
     #[inline]
     pub(super) fn end(&mut self, key: ProposalKey, index: Index, is_final: bool) -> Option<AttemptCallers> {
+        // An earlier copy had no effect, and this proposal's own entry, at a higher index, is still to come.
         if !is_final && self.get_mut(key)?.index > index {
             return None;
         } else if let Some((_, Proposal { callers, .. })) = self.inline.take_if(|(own, _)| *own == key) {
@@ -89,7 +93,7 @@ impl Proposals {
         }
         let callers = self.others.remove(&key)?.callers;
         if self.others.is_empty() {
-            // An emptied tree keeps its root, which would be a kilobyte of cold memory in each partition.
+            // A `BTreeMap` that `remove` has emptied keeps its root node, a kilobyte in each partition. `clear` frees it.
             self.others.clear();
         }
         Some(callers)

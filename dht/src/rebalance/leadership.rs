@@ -22,10 +22,11 @@ use ring::members::{LeaderRank, Member, MemberState, Standing, Vote};
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
-/// A transfer delays its partition's writes for a round trip, and the successor's own for two. Those that only spread
-/// the leaders start at this rate, so that few writes meet one.
+/// A transfer delays its partition's writes for one round trip, and those of the successor's own clients for two. Paced
+/// transfers start at this rate, so that few writes are delayed.
 const SPREADING_TRANSFERS_PER_ROUND_TRIP: u32 = 2;
-/// They are paced on a LAN too, where hundreds of elections at once would delay all partitions.
+/// A shorter round trip counts as this long. Otherwise a LAN would see hundreds of elections at once, which delay all
+/// partitions.
 const PACED_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
 
 /// The leadership transfers that this node has started.
@@ -40,7 +41,8 @@ pub(super) struct LeaderBalancer {
 }
 
 impl LeaderBalancer {
-    /// Puts off the transfers that only spread the leaders, so that their pauses do not add to those of new memberships.
+    /// Puts off the paced transfers when a partition changes its members. That pauses its writes too, and the pauses should not
+    /// add up.
     pub(super) fn on_reconfiguration(&mut self, ctx: &Context) {
         self.paced_until = self.paced_until.max(ctx.now + ctx.timeout(Timing::Reconfiguration));
     }
@@ -69,8 +71,8 @@ impl LeaderBalancer {
         }
     }
 
-    /// Hands over to `to`, whatever its rank. If a partition's replicas differ, a leaving member has to lead, so that its own
-    /// replica is the one that is copied to its replacement (`disputes`).
+    /// Hands over to `to`, whatever its rank. This is for a partition whose replicas differ (`disputes`): a new member gets a
+    /// copy of the leader's replica, so a member that is about to be replaced leads first, and its data is preserved.
     pub(super) fn pass_lead(
         &mut self,
         ctx: &mut Context,
@@ -100,16 +102,18 @@ impl LeaderBalancer {
     ) -> bool {
         let candidates = ctx.leader_order(id, targets);
         let own_rank = ctx.member(ctx.me.id).rank();
-        // A candidate has to rank better than `DiskFull`, or else better than this node. So among equally impaired members,
-        // leadership stays where it is. Among equally healthy ones, the first candidate wins.
-        let is_better = |n: &NodeRef| ctx.member(n.id).rank() < own_rank.max(LeaderRank::DiskFull);
+        // The best candidate should lead if it ranks above `DiskFull`. Among equals that is the first in the fixed order, which
+        // spreads the leaders. One that is `DiskFull` or worse has to rank strictly better than this node, so leadership does
+        // not move between two such members of equal rank.
+        let is_eligible = |n: &NodeRef| ctx.member(n.id).rank() < own_rank.max(LeaderRank::DiskFull);
         let best = candidates.clone().min_by_key(|n| ctx.member(n.id).rank());
-        let leader = best.filter(is_better).unwrap_or(ctx.me);
+        let leader = best.filter(is_eligible).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
             // No transfer is due now, but one may become due.
             return !awaits_preferred_leader(ctx, candidates);
         }
-        // A member that is catching up would delay the writes. Only a leader that is to be removed hands over to it anyway.
+        // A member that is still getting its replicas up to date would delay the writes, so `successor` chooses again, and
+        // prefers one that has caught up. But if this node is to lose its replica, it does not wait.
         let is_own_replica_kept = targets.iter().any(|n| n.id == ctx.me.id);
         let next = if ctx.member(leader.id).is_catching_up && is_own_replica_kept {
             successor(ctx, candidates.clone())
@@ -117,11 +121,11 @@ impl LeaderBalancer {
             Some(leader)
         };
         let Some(next) = stand_in(ctx, replicas, id, candidates).or(next) else { return false };
-        let is_needed = ctx.member(next.id).rank() < own_rank || !is_own_replica_kept;
+        let is_urgent = ctx.member(next.id).rank() < own_rank || !is_own_replica_kept;
         if !self.can_transfer(ctx, replicas, id, next.id) {
             return false;
         }
-        if !is_needed {
+        if !is_urgent {
             // A transfer between equally fit members only spreads the leaders, so it can wait for its turn.
             let has_turn = self.take_turn(ctx, id, next.id);
             if !has_turn {
@@ -132,7 +136,8 @@ impl LeaderBalancer {
         false
     }
 
-    /// Whether a paced transfer may proceed. A turn lasts long enough to log the remaining times of the partition's TTLs first.
+    /// Whether a paced transfer may proceed. A partition keeps its turn for a while, because `transfer_leadership` may have to
+    /// be called in several checks before the transfer starts.
     fn take_turn(&mut self, ctx: &Context, id: PartitionId, to: NodeId) -> bool {
         let turn = 2 * ctx.timeout(Timing::LeaderTransfer(to));
         if self.turns.get(&id).is_some_and(|t| ctx.now.since(*t) < turn) {
@@ -180,22 +185,25 @@ impl LeaderBalancer {
     }
 }
 
-/// Whether the candidate that should lead does not respond, so that the partition has to be checked again. Nothing else would
-/// trigger that check when a merely suspected member returns. An *absent* member, a durable node that was declared dead, is
-/// ignored, because its return changes the placement and so triggers a check.
+/// Whether the candidate that would lead if all were healthy does not respond. The partition then has to be checked again,
+/// because no event triggers a check when a suspected member answers again. An *absent* member, a node with a disk that was
+/// declared dead, is ignored: its return changes the targets, which does trigger a check.
 fn awaits_preferred_leader(ctx: &Context, candidates: impl Iterator<Item = NodeRef>) -> bool {
     let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
+    // `outranked` is `None` for the members that no other outranks, so this picks the first of those.
     let preferred = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
     preferred.is_some_and(|m| !m.is_responsive())
 }
 
-/// The best of these members that would lead better than this node.
+/// The best of these members that would lead better than this node. One that is catching up qualifies only if this node ranks
+/// worse than degraded.
 fn successor(ctx: &Context, members: impl Iterator<Item = NodeRef>) -> Option<NodeRef> {
     let own_rank = ctx.member(ctx.me.id).rank();
     members.filter(|n| ctx.member(n.id).can_succeed(own_rank)).min_by_key(|n| ctx.member(n.id).leader_key())
 }
 
-/// If this node is slow and its successor lags, the best member that could take over now.
+/// An interim leader, for when this node is slow and its `successor` lacks too many entries to take over: the best member that
+/// could take over now.
 ///
 /// If the leader's link is saturated, a follower that the quorum does not need may never catch up. That follower catches up with
 /// the interim leader instead, which then transfers the leadership to it.
@@ -215,8 +223,8 @@ fn stand_in(
     successor(ctx, members.filter(|n| log.can_take_over(n.id)))
 }
 
-/// Whether a handover does more good than harm. An election that needs a slow vote interrupts the reads, which need no
-/// disk, and the next leader's writes would wait for the same vote.
+/// Whether a handover does more good than harm. If the quorum includes a member with a slow disk, the election is slow, and
+/// interrupts even the reads, which need no disk. Writes gain nothing, since the next leader would wait for that disk too.
 fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
     let must_go = ctx.peers.is_stopping || ctx.disk.is_full() || ctx.members.me().state != MemberState::Alive;
     let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);

@@ -6,8 +6,9 @@
 //! ignores chunks 4 and 5. The sender then sends a *probe*, which is an empty chunk that only asks for an ack, and the ack
 //! tells it to continue with chunk 3.
 //!
-//! A *last copy* is a replica without which the partition's data would be lost. Only a durable node has a `ctx.journal`,
-//! through which it writes to its write-ahead log (WAL).
+//! A *last copy* is a replica without which the partition's data would be lost. A snapshot is *required* if it is a last copy
+//! or for a member, and *optional* otherwise. Only a *durable* node, one with a disk, has a `ctx.journal`, through which it
+//! writes to its write-ahead log (WAL) in synced batches.
 //!
 //! Invariants:
 //! 1. A transfer has one sender and numbered chunks, each of which is applied once.
@@ -49,7 +50,7 @@ struct IncomingTransfer {
     bytes: usize,
     began: Time,
     last_chunk_at: Time,
-    /// Whether it is for a member or a last copy, and so cannot be refused.
+    /// Whether it is for a member or a last copy, and so is not dropped for lack of memory.
     is_required: bool,
 }
 
@@ -102,7 +103,8 @@ pub(crate) struct SnapshotTransfers {
     incoming: BTreeMap<PartitionId, IncomingTransfer>,
     /// Recently completed transfers, kept in case the final ack is lost.
     completed: BTreeMap<PartitionId, CompletedTransfer>,
-    /// When this node last requested a snapshot of each partition, or received the notice that the next one is a last copy.
+    /// The partitions whose next snapshot is required, because this node has asked for it (`request_snapshot`) or a sender has
+    /// announced a last copy (`on_last_copy`), each with the time of that.
     requested: BTreeMap<PartitionId, Time>,
     /// When this node last had no room for each of these partitions.
     refused: BTreeMap<PartitionId, Time>,
@@ -158,7 +160,7 @@ impl SnapshotTransfers {
         if ctx.phase == Phase::Left {
             return;
         }
-        let is_admitted = self.admit(ctx, replicas, from, (partition, transfer), &chunk);
+        let is_admitted = self.admit_or_answer(ctx, replicas, from, (partition, transfer), &chunk);
         if !is_admitted {
             return;
         }
@@ -175,6 +177,7 @@ impl SnapshotTransfers {
         let records = incoming.receive(ctx, chunk, bytes);
         self.incoming_bytes = self.incoming_bytes + incoming.bytes - bytes_before;
         let (chunks, stream) = (incoming.receiver.chunks_received(), incoming.stream);
+        // Both are there only after the last chunk.
         let Some((records, log)) = records.zip(log) else {
             return send_ack(ctx, from, (partition, transfer), chunks, None);
         };
@@ -242,7 +245,7 @@ impl SnapshotTransfers {
 
     /// Whether a chunk is the next of its transfer, and the disk can take it now. If not, this may answer the sender: a
     /// duplicate or a probe gets an ack, and a transfer is refused if another sender is active or the disk has no space.
-    fn admit(
+    fn admit_or_answer(
         &mut self,
         ctx: &mut Context,
         replicas: &Replicas,
@@ -277,14 +280,19 @@ impl SnapshotTransfers {
         }
         let fits = space::admit_chunk(ctx, partition, is_member(ctx, replicas, partition), chunk);
         if !fits {
+            // This drops the chunks received so far, as if the sender had given up.
             self.on_abort(from.id, (partition, transfer));
             refuse(ctx, from, (partition, transfer));
         }
         fits
     }
 
-    /// Whether the transfer of a partition may take `bytes` more memory. An optional transfer that does not fit is dropped. For
-    /// a required one, this may free the replica's old records.
+    /// Whether the transfer of a partition may take `bytes` more memory. If they do not fit, there are three cases:
+    ///
+    /// - An optional transfer is dropped, and the result is false.
+    /// - A member that has asked for the snapshot frees its old records first. The result is false while it cannot do that, for
+    ///   example because its votes are not written yet.
+    /// - Any other required transfer exceeds the limit (invariant 4).
     fn make_room(
         &mut self,
         ctx: &mut Context,
@@ -293,13 +301,13 @@ impl SnapshotTransfers {
         bytes: usize,
     ) -> bool {
         let (used_bytes, limit_bytes) = (replicas.live_bytes() + self.incoming_bytes, ctx.data_bytes_max());
-        // A required snapshot is taken even without room (invariant 4). A member that is short of memory first drops its outdated
-        // records, and this transfer is refused only if it cannot do that yet.
         if self.incoming.get(&partition).is_some_and(|t| t.is_required) {
-            // The overhead of leases, TTLs and the allocator does not count against data that already exists.
+            // `used_bytes` includes what timers and the allocator add to the data. That overhead alone is no reason to drop a
+            // member's records.
             let needs_room = used_bytes - replicas.overhead_bytes() + bytes > limit_bytes
                 && is_member(ctx, replicas, partition);
-            // The records are known to be outdated only if this member has asked for the snapshot. Any other may be older.
+            // A member asks for a snapshot only when its records are outdated. A snapshot that it has not asked for may be
+            // older than its records, so those stay.
             let is_lagging = self.requested.contains_key(&partition);
             if needs_room && is_lagging {
                 return replicas.drop_records(ctx, partition);
@@ -308,7 +316,8 @@ impl SnapshotTransfers {
         }
         let load =
             Load { data_bytes: to_u64(used_bytes), data_bytes_max: to_u64(limit_bytes), leader_load: 0 };
-        // A replica that this node has agreed to take from a fuller node (`shedding`) may exceed the usual limit.
+        // `has_room` is the rule that the sender has applied too, to the load as this node reports it: a new replica has to
+        // leave a reserve free. One that this node has promised to take from a fuller node (`shedding`) may use that reserve.
         let fits = has_room(self.room.reported(load, replicas.overhead_bytes()), bytes)
             || self.room.has_promised_room(partition, load, bytes);
         if fits && !ctx.disk.is_full() {
@@ -401,6 +410,7 @@ impl SnapshotTransfers {
                 transfer.last_chunk_at = now;
             }
         }
+        // `silence_max` is how long either side of a transfer may be silent. The receiver allows one timeout more.
         self.retain_transfers(|_, t| {
             now.since(t.last_chunk_at) < silence_max(ctx, t.from.id) + timeout
                 && !ctx.member(t.from.id).is_gone()

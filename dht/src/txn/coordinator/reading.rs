@@ -9,6 +9,9 @@
 //! `a` at version 5 and `b` at version 9, and then gets 5 and 9 again, so it can reply. If `b` is now at version 10, it starts
 //! again under locks, or reports a conflict if its steps have already used the old value.
 //!
+//! A commit that carries an id can be *repeated*: the client sends it again after a lost reply. Some commits also name the
+//! partition that records their outcome, and so always *conclude* with a log entry there, even if they write nothing (`once`).
+//!
 //! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between the rounds.
 
 use super::{Coordinator, Fetched, Stage};
@@ -17,7 +20,9 @@ use messages::tx::TxLog;
 use store::ObservedState;
 
 impl Coordinator {
-    /// Whether this is a first call that only reads, and whose results must be consistent.
+    /// Whether this is a first call that only reads, and whose reads must be validated before its steps use them: it commits at
+    /// once, or the client has declared the transaction read-only. A commit that always concludes is checked by that log entry
+    /// instead.
     pub(super) fn needs_consistent_reads(&self) -> bool {
         let request = &self.call.request;
         request.log.entries.is_empty()
@@ -26,7 +31,8 @@ impl Coordinator {
             && !self.kind.always_concludes()
     }
 
-    /// Handles the first round of reads. It is a conflict if a key has changed since an earlier call read it.
+    /// Handles the first round of reads. If a key has changed since an earlier call read it, `on_changed` handles that as a
+    /// conflict.
     pub(super) fn on_read(&mut self, reads: Fetched) -> Result<(), Failure> {
         let (mut changed, count) = (Vec::new(), reads.len());
         for (key, state) in reads {
@@ -52,19 +58,21 @@ impl Coordinator {
     fn on_executed(&mut self) {
         let request = &self.call.request;
         let is_consistent = self.log.entries.len() <= 1 || self.log.has_consistent_reads;
-        // `log.failed` means that a step has failed, for example a compare-and-set. That is normally validated, because it may
-        // rest on values that never existed at the same instant. If there were earlier calls, validating is left to the client,
-        // as for any other error in its transaction.
+        // `log.failed` means that a step has failed, for example a compare-and-set. In a first call, the reads are validated
+        // below before that is reported, because the failure may rest on values that never existed at the same instant. After
+        // earlier calls it is reported at once, and the client validates, as for any other error in its transaction.
         let has_failed_in_later_call = self.log.failed.is_some() && !request.log.entries.is_empty();
+        // Without a commit, the reply leaves the transaction open for further calls.
         if !request.commit || has_failed_in_later_call {
             self.end_without_writes();
         } else if self.kind.always_concludes() {
-            // This kind of commit logs its outcome even without writes (see `once`). Only that log entry can check the keys of
-            // this log and those of a collection (a key space with its own transactions) at one instant.
+            // Such a commit may also depend on a collection (a key space with its own transactions). Only its concluding entry
+            // can check that collection and the keys of this log at one instant, so it takes locks even if it has only read.
             if self.log.failed.is_some() { self.end_without_writes() } else { self.lock() }
         } else if self.log.failed.is_none() && self.log.written_keys().next().is_some() {
-            // The client says that it has sent this commit before. If it could be applied twice, it must not run, and `resolve`
-            // only looks up what became of the first copy.
+            // A repeated commit runs again only if it would fail in case an earlier copy was applied, for example because it
+            // overwrites a version that it has read (`may_commit_again`). Otherwise `resolve` finds out what became of that
+            // copy.
             if self.is_repetition() && !self.may_commit_again() { self.resolve() } else { self.lock() }
         } else if is_consistent {
             self.end_without_writes();
@@ -84,6 +92,7 @@ impl Coordinator {
         for (key, state) in reads {
             let was_absent =
                 self.log.entries.get(&key).is_some_and(|e| matches!(e.seen, ObservedState::Absent(_)));
+            // The outer `Some` means that the value was fetched, and the inner `None` that the key is absent.
             let is_still_absent = was_absent && state.value == Some(None);
             let is_unchanged = self.log.replace_read(&key, state);
             if !is_unchanged {
@@ -96,9 +105,9 @@ impl Coordinator {
             self.execute()?;
             self.end_without_writes();
         } else if self.results.is_some() {
-            // The steps are already executed, and their results rest on the old reads, so newer ones cannot replace them. But
-            // an absent key has no version, and counts as changed after any deletion in its partition, even of another key. If
-            // only such keys have changed, locks tell whether the conflict is real.
+            // The steps are already executed, and their results rest on the old reads, so a changed key is a conflict. But a
+            // key that was absent in both rounds may be a false alarm: it has no version, and counts as changed after any
+            // deletion in its partition. If all changed keys are like that, locks tell whether the conflict is real.
             if are_still_absent { self.lock() } else { self.on_changed(changed) }
         } else {
             // No step has used these reads, so they are dropped and made again under locks.
