@@ -100,9 +100,9 @@ pub(crate) struct Journal {
     // State that has changed, and is put into records only when the batch is built.
     /// Replicas with unwritten state that a promise or a vote depends on.
     pub(crate) dirty: Vec<PartitionId>,
-    /// Replicas of which only the decided index was unwritten. It usually goes into the record of their next entries.
+    /// Replicas whose only unwritten change is their decided index. No vote waits for that, so it is worth no sync of its own.
     pub(crate) lazy: Vec<PartitionId>,
-    /// Whether the next batch has to include the `lazy` replicas.
+    /// Whether the next batch has to include the `lazy` replicas, usually because it is written anyway.
     pub(crate) is_lazy_due: bool,
     /// Whether the next batch has to include the state of the node itself, which belongs to no replica.
     pub(crate) has_node_changed: bool,
@@ -110,7 +110,8 @@ pub(crate) struct Journal {
     pub(crate) is_closed: bool,
 
     // Checkpoints and pins.
-    /// The stream of one of this node's replicas that is being written over several batches.
+    /// The local replica's stream that is being written over several batches, if any. A checkpoint or a removal of that replica
+    /// ends it.
     pub(crate) rewrite: Option<Stream>,
     /// The pin of each replica. `pins_by_age` has the same pairs, oldest first.
     pins: BTreeMap<PartitionId, WalPosition>,
@@ -190,8 +191,8 @@ impl Journal {
         self.pin(partition, None);
     }
 
-    /// Drops all replicas, because the node gives up its cluster. Ballots start over in the next one, so the votes in flight
-    /// must not count there.
+    /// Drops all replicas, because the node gives up its cluster. Ballots start over in the next one, so the `points` of unsynced
+    /// batches are dropped too. They would tell a new replica of the same partition that its log is durable.
     pub(crate) fn write_clear(&mut self) {
         self.records.push(WalRecord::Clear);
         self.barrier();
@@ -207,7 +208,8 @@ impl Journal {
         }
     }
 
-    /// Sets the position from which a replica needs the WAL. `None` means that the replica is removed.
+    /// Sets the position from which a replica needs the WAL. `None` means that the replica is removed. In both cases a restart
+    /// no longer replays its earlier entries, so its `replay_work` starts over.
     pub(crate) fn pin(&mut self, partition: PartitionId, position: Option<WalPosition>) {
         self.replay_work.remove(&partition);
         if let Some(before) = self.pins.remove(&partition) {

@@ -4,19 +4,21 @@
 //! *attempts* it takes to send it. A log entry, the *opening*, creates the session, which is *confirmed* once the gateway has
 //! that entry's result. A write that finds no session *names* one, that is, chooses its ID at random, and travels right behind
 //! its opening. A transaction opens its sessions ahead of its writes, and lets the partitions choose their IDs, which are
-//! shorter.
+//! shorter. If the partition may have closed a session, the gateway *doubts* it, and repeats its opening before the next write.
+//! A session is *usable* if it is confirmed and not doubted.
 //!
 //! For example, a gateway's first write to a partition sends `OpenNamedSession` and the write together, which
 //! saves a round trip. Such an attempt is *early*. If it arrives first, the partition answers `Closed`, as it
-//! does for a session that has ended. The gateway tells the two apart by the number of the attempt.
+//! does for a session that has ended. So the gateway counts a write's attempts, and remembers which of them were early.
 //!
 //! Invariants:
 //! 1. A write that has overtaken the opening of its session keeps its sequence number, and is sent again
 //!    after the opening.
-//! 2. A transaction's commit that has an id is sent only in a confirmed session. The partition recognizes copies of such a
-//!    commit only until it forgets the id, so a much delayed copy must be refused. If this node is paused before the message
-//!    leaves, the partition closes the session before it forgets the id. A commit that brought its own opening would be applied
-//!    however late it came.
+//! 2. A commit that has an id, because its client may send it again through another node, is sent only in a confirmed session.
+//!
+//! The reason for 2 is that partitions forget ids. Suppose that this node is paused for minutes just before it sends commit X,
+//! and the client commits X through another node. The partition closes this node's session before it forgets X, and so refuses
+//! the late copy. If that copy came with its own opening, X would be applied twice.
 
 use super::sessions::Opening;
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
@@ -50,13 +52,13 @@ impl Gateway {
     ) -> Option<SessionSeq> {
         let pending = self.pending.get_mut(Gateway::slot_of(op_id))?.as_mut()?;
         let session = self.sessions.get(key);
-        // Invariant 2. A commit has an id if its client may send it again through another node.
+        // Invariant 2.
         let awaits_confirmation = !session.is_usable() && pending.operation.is_commit_with_id();
+        // A write gets its number once, and keeps it in later attempts.
         if pending.seq.is_none() && !awaits_confirmation {
             if session.needs_name() {
-                // To keep a late duplicate of an opening from reopening a closed session, a partition may refuse all names up
-                // to some *generation*. `generation_floor` is the highest such limit that this gateway has been refused with,
-                // so the name takes the next one.
+                // A name includes a *generation*. A partition refuses old generations (`NameSpent`), so that a late duplicate of an
+                // opening cannot reopen a closed session. `generation_floor` is the highest one that is known to be refused.
                 let generation = self.generation_floor.saturating_add(1);
                 session.set_name(SessionName {
                     session: ctx.rng.next_u64(),
@@ -64,17 +66,21 @@ impl Gateway {
                     generation,
                 });
             }
+            // This is `None` if the session is doubted, or has no ID yet because the partition is to choose it.
             pending.seq = session.next_seq(op_id);
             pending.awaits_opening = false;
         }
+        // Each attempt also says up to which number the writes have ended, so that the partition can drop their cached results.
         let seq = pending.seq.map(|seq| SessionSeq { acked_up_to: session.acked_up_to(seq.session), ..seq });
+        // The usual case: the write has a number, and its session is not waiting for its first confirmation.
         if seq.is_some_and(|seq| !session.is_unconfirmed(seq.session)) {
             return seq;
         }
-        // The session is not known to be open. A write that has a number is sent early, unless it has to await the opening.
+        // Otherwise the session has to be opened. A write with a number is sent early, unless `awaits_opening` is set,
+        // for example because an earlier attempt has overtaken the opening (`retry_if_early`).
         let early_seq = if pending.awaits_opening { None } else { seq };
         if early_seq.is_some() {
-            // The attempt that is about to be sent has this number, and all up to it count as early.
+            // `attempt` counts the attempts so far, so the one that is about to be sent is the last early one.
             pending.early_attempts = pending.attempt + 1;
         } else {
             // The end of the opening continues the write. This timer only enforces its deadline.
@@ -92,6 +98,7 @@ impl Gateway {
             return false;
         };
         let session = self.sessions.get(SessionKey::ordinary(pending.partition));
+        // `is_open_as` only says that the write's session is still the gateway's current one. If it is not, it has really ended.
         let is_early = attempt <= pending.early_attempts
             && pending.seq.is_some_and(|seq| session.is_open_as(seq.session));
         pending.awaits_opening |= is_early;

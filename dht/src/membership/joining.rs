@@ -22,7 +22,8 @@
 //! If no probe had arrived, A would have ended its probation as the first member of a new ring.
 //!
 //! A node that is alone in an empty ring does not simply admit the next nodes. It schedules a *rebootstrap*, which shortly
-//! afterwards replaces its ring with a new one. They are founders of that, and so get their replicas without a transfer.
+//! afterwards replaces its ring with a new one. They are founders of that, and so get their replicas without a transfer. An
+//! empty ring that has lost its quorum is replaced in the same way.
 //!
 //! Invariants:
 //! 1. A ring ends only while no other node can hold any of it: its single member has all replicas, and no
@@ -101,13 +102,14 @@ pub(crate) struct Joining {
     probe_cursor: usize,
     /// Another ring with data that the rejoin probes have found.
     foreign: Option<ForeignRing>,
-    /// Other rings that were noticed in other ways.
+    /// Other rings that were noticed without a rejoin probe (`other_rings`).
     sightings: Sightings,
     /// The refusals of this node's join requests that were reported to the operator, so that each is reported once.
     refusals_reported: Vec<(SocketAddr, JoinRefusal)>,
     /// The last node that was reported as refused for its old release.
     last_old_joiner: Option<NodeId>,
-    /// Pending operations have prevented a rebootstrap, so the next node is admitted to the ring as it is.
+    /// Set if the last rebootstrap was skipped, because it would have failed clients' pending operations. `admission` then admits
+    /// the next node to the present ring, instead of scheduling another rebootstrap.
     keeps_ring: bool,
     /// What each join address has answered.
     seed_states: SeedStates,
@@ -125,8 +127,8 @@ fn probation_period(ctx: &Context) -> Duration {
 
 /// Whether this node may abandon its ring: it is the only member, and no write was acknowledged.
 pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
-    // An admitted node confirms its join by raising its *incarnation*, the version of its gossiped entry, above 1. One that never
-    // did, and is silent, has joined another ring and does not count.
+    // `members.iter()` yields the other members. An admitted node confirms its join by raising its *incarnation*, the version of
+    // its gossiped entry, above 1. One that never did, and is silent, has joined another ring and does not count.
     let is_alone =
         || ctx.members.iter().all(|m| m.info.incarnation <= 1 && !ctx.member(m.info.node.id).is_live());
     // A log that has other founders as members and has decided an entry shows that one of them took part.
@@ -140,6 +142,7 @@ pub(crate) fn may_abandon_ring(ctx: &Context, replicas: &Replicas) -> bool {
 
 impl Joining {
     /// Starts to bootstrap or to join. `replication_factor` is the one that this node requires of a ring that it joins, if any.
+    /// `skip_probation` creates a ring at once, and is for tests and benchmarks.
     pub(crate) fn start(
         &mut self,
         ctx: &mut Context,
@@ -148,8 +151,8 @@ impl Joining {
         skip_probation: bool,
         replication_factor: Option<u8>,
     ) {
-        // Only a node that has read its membership from its data directory is a member before its first start. (`Held` is a
-        // member that does not serve yet: see `become_member`.)
+        // A node that has read its membership from its data directory is a member already (`Held` is one that does not serve
+        // yet). The first call sets `next_probe`, so a repeated call does nothing.
         let is_recovered_member =
             matches!(ctx.phase, Phase::Held | Phase::Member) && self.next_probe.is_none();
         if is_recovered_member {
@@ -161,12 +164,14 @@ impl Joining {
         let may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
         self.set_seeds(ctx, seeds);
         self.replication_factor = replication_factor;
-        // These hold for a ring that this node creates. Joining another ring replaces them.
+        // This level and layout are for a ring that this node creates. Joining another ring replaces them.
         ctx.set_feature_level(ctx.config.feature_level_max());
-        ctx.enter_layout(ctx.default_layout(), ctx.default_layout());
+        let (founding_layout, latest_layout) = (ctx.default_layout(), ctx.default_layout());
+        ctx.enter_layout(founding_layout, latest_layout);
         if skip_probation {
             self.bootstrap.create_ring(ctx, replicas, Vec::new());
-            self.become_member(ctx, true);
+            let is_founder = true;
+            self.become_member(ctx, is_founder);
         } else if may_bootstrap {
             self.begin_probation(ctx, replicas);
         } else {
@@ -224,8 +229,8 @@ impl Joining {
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
         // A node with a data directory stores its membership before it sends anything further.
         ctx.barrier();
-        // Below the oldest level that this release supports, a member is *held*: it does not serve until `hold` has raised the
-        // ring's level.
+        // After an upgrade, the ring's feature level may be below the oldest at which this release serves. The member is then
+        // *held*: it does not serve until `membership::hold` has raised the level.
         ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
@@ -235,14 +240,15 @@ impl Joining {
 
     /// No ring has reclaimed this node, so it bootstraps one with all nodes that are waiting to join.
     fn end_probation(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
-        // A node that has asked to join becomes a co-founder, unless it has stopped asking, or has a ring of its own and a lower
-        // id. Those `others` are invited with a rejoin probe instead.
+        // The nodes that have asked to join become co-founders. The `others` get a rejoin probe instead: they have stopped asking,
+        // or have a ring of their own and a lower id. The ids keep two nodes from each taking the other as a co-founder.
         let (co_founders, others) = self.bootstrap.take_pending_joins(ctx);
         if !co_founders.is_empty() {
             // This replaces the ring that this node had alone during its probation.
             self.bootstrap.create_ring(ctx, replicas, co_founders);
         }
-        self.become_member(ctx, true);
+        let is_founder = true;
+        self.become_member(ctx, is_founder);
         let members = u32::try_from(ctx.members.in_ring().count()).unwrap_or(u32::MAX);
         for to in others {
             self.send_rejoin_probe(ctx, to, members);
@@ -268,7 +274,7 @@ impl Joining {
         }
     }
 
-    /// Bootstraps again if the ring's replicas are lost and it had no data. Returns whether it did.
+    /// Bootstraps again if so many members have died that the ring cannot go on, and it had no data. Returns whether it did.
     pub(crate) fn rebootstrap_if_lost(&mut self, ctx: &mut Context, replicas: &mut Replicas) -> bool {
         let is_lost = self.bootstrap.should_rebootstrap(ctx, replicas);
         if is_lost {
@@ -389,9 +395,12 @@ impl Joining {
         self.learned_seeds.clear();
         // Other rings may still accept the same request. It is no longer pending, so this node will not switch to them for it.
         self.join_pending_until = now;
+        // Remembering the rings that this one has replaced lets `on_join_accepted` ignore a late grant from one of them.
         self.bootstrap.add_replaced(&info.replaced);
-        self.become_member(ctx, false);
-        // If this node is among the founders, it creates its initial replicas here.
+        // `is_founder` marks only the node that has created the ring. If that node has made this one a co-founder, `enter_ring`
+        // creates its initial replicas.
+        let is_founder = false;
+        self.become_member(ctx, is_founder);
         self.bootstrap.enter_ring(ctx, replicas, founders, founder_profiles);
     }
 
@@ -417,8 +426,8 @@ impl Joining {
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         }
-        // A node that has a ring of its own asks only in case there is a better one, and expects some
-        // refusals.
+        // A node that has a ring of its own asks only in case there is a better one. So `NotReady`, which says that the sender
+        // has no ring to offer, is no news for the operator. Once this node serves, neither is `FormerRing`.
         let should_report = match ctx.phase {
             Phase::Joining => true,
             Phase::Probation => refusal != JoinRefusal::NotReady,

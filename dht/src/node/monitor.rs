@@ -39,8 +39,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const FAR_MARGIN: Duration = Duration::from_millis(20);
 /// A member is slow to sync if its usual sync exceeds four times the members' median by this much.
 const SLOW_SYNC_MARGIN: Duration = Duration::from_millis(50);
-/// How long a verdict outlasts its cause. One short round trip proves that a member is near, whereas a link,
-/// a disk or a CPU also looks good when it has less to do.
+/// How long a verdict outlasts its cause. The time doubles with each relapse, at most 7 times. *Far* ends sooner than *slow*,
+/// because one short round trip proves that a member is near, whereas a link or a disk also looks good when it has less to do.
 const FAR_HOLD: Backoff = Backoff::doubling(Duration::from_secs(1), 7);
 const SLOW_HOLD: Backoff = Backoff::doubling(Duration::from_secs(15), 7);
 /// How long a reported scheduling delay stays before a lower one replaces it.
@@ -99,13 +99,14 @@ pub(super) struct Monitor {
     checked_at: Time,
     far: HoldDown,
     slow: HoldDown,
-    /// Holds after a stall of the disk, so that the node avoids leading.
+    /// A third verdict, which also makes the node avoid leading: a sync has taken longer than `disk_stall_after`. It begins at
+    /// once, and is announced apart from the fitness (`check_disk`).
     stalled: HoldDown,
     /// Holds while the reported scheduling delay may not be lowered.
     delayed: HoldDown,
-    /// How often this node had refuted a report of its own death when it last caught up. After a further refutation, it has to
-    /// catch up again. `None` until it has first caught up.
-    caught_up_after: Option<u64>,
+    /// The value of `deaths_refuted` when this node last caught up, or `None` if it never has. That counter rises when the node
+    /// finds that the others have declared it dead. It then has to catch up again.
+    refutations_at_catch_up: Option<u64>,
 
     // The scheduling delay.
     sampled_at: Time,
@@ -118,7 +119,7 @@ pub(super) struct Monitor {
     packet_limits: BTreeMap<NodeId, u16>,
     /// Since when this node's disk has had a fault without a break.
     impaired_since: Option<Time>,
-    /// The calls of `figures` since it last returned the measured ones.
+    /// The calls of `figures`, one a second, since it last returned the measured figures instead of the reported ones.
     figures_age: usize,
     /// The replicas that have no leader or lead undecided entries.
     waiting: BTreeMap<PartitionId, Standstill>,
@@ -141,8 +142,8 @@ impl Monitor {
         };
     }
 
-    /// The delay to gossip. It is rounded down to a power of two, such as 40 ms to 32, because every change is sent to the whole
-    /// ring.
+    /// The delay to gossip. It is the next lower power of two, such as 32 for 33 to 64 ms, because every change is sent to the
+    /// whole ring.
     pub(super) fn scheduling_delay_ms(&mut self, now: Time) -> u16 {
         let delay_ms = u16::try_from(self.delay.as_millis()).unwrap_or(u16::MAX);
         let delay_ms = if delay_ms < NORMAL_DELAY_MS { 0 } else { delay_ms.next_power_of_two() / 2 };
@@ -205,7 +206,7 @@ impl Monitor {
 
     /// Whether this node has caught up since it started, and since it was last considered dead.
     fn is_caught_up(&self, ctx: &Context) -> bool {
-        self.caught_up_after == Some(ctx.members.deaths_refuted())
+        self.refutations_at_catch_up == Some(ctx.members.deaths_refuted())
     }
 
     /// Whether this node's `distance` is a cause for the verdict *far*. For example, if the best placed other member reports
@@ -222,19 +223,21 @@ impl Monitor {
         let now = ctx.running_time;
         let passed = now.since(core::mem::replace(&mut self.checked_at, now));
         let Some(reported) = ctx.members.me().fitness() else { return };
-        // A first distance from only some of the members could be far off.
+        // The first distance waits until the round trips to the reachable members are measured. From a few, it could be far off.
         let is_too_early = reported.distance_ms.is_none() && ctx.members.is_measuring();
         let distance = if is_too_early { None } else { distance(ctx) };
         let is_far = self.measures_far(ctx, distance);
         // A new member must have its verdict before it is offered any leadership, so it does not wait for `ONSET`.
-        if is_far && self.caught_up_after.is_none() {
+        if is_far && self.refutations_at_catch_up.is_none() {
             self.far.impose(now);
         }
         if has_replicas && distance.is_some() {
-            self.caught_up_after = Some(ctx.members.deaths_refuted());
+            self.refutations_at_catch_up = Some(ctx.members.deaths_refuted());
         }
         let is_caught_up = self.is_caught_up(ctx);
+        // Either end of a full link may be the bottleneck. This blames the end that has full links with more members.
         let has_full_link = is_behind_full_link(ctx.me.id, &full_links(ctx));
+        // A node that is still receiving its replicas is expected to have a busy link and disk.
         let is_slow = is_caught_up && (has_full_link || is_slow_to_sync(ctx));
         // Time with a full link counts twice towards the verdict: a link counts as full only after a second, and the handover
         // of leadership has to wait behind its backlog.
@@ -298,16 +301,21 @@ impl DhtNode {
         }
         let wants_replacement =
             self.monitor.impaired_since.is_some_and(|since| ctx.now.since(since) >= ctx.config.replace_after);
-        // For each under-replicated partition, how many more members it can lose.
-        let short: Vec<usize> =
+        // A partition is *short* if it is under-replicated. For each that this node leads, how many more members it can lose.
+        let spare_members: Vec<usize> =
             self.led_off_target().into_iter().filter_map(|id| self.spare_members_if_short(id)).collect();
         let relayed_for = ctx.timeout(Timing::BrokenLink);
         let health = Health {
             impairment,
             wants_replacement,
+            // The replicas that this node should have, but has had no room for.
             replicas_refused: count(self.missing_replicas().refused),
-            partitions_short: count(short.len()),
-            short_tolerates: short.iter().min().map_or(0, |spare| u8::try_from(*spare).unwrap_or(u8::MAX)),
+            partitions_short: count(spare_members.len()),
+            // The further failures that the worst of the short partitions survives.
+            short_tolerates: spare_members
+                .iter()
+                .min()
+                .map_or(0, |spare| u8::try_from(*spare).unwrap_or(u8::MAX)),
             // A stuck leader decides nothing, a stopped replica has violated an invariant, and a relayed member is reached
             // only through a third node.
             stuck: first_ids(self.overdue_replicas().filter(|p| p.log.is_leader())),
@@ -315,6 +323,7 @@ impl DhtNode {
             relayed: ctx.members.relayed(ctx.now, relayed_for).take(Health::LISTED_MAX).collect(),
         };
         self.report_links(&health.relayed);
+        // This starts an election wherever a leader has reported its replica as stopped.
         self.react_to_stopped_replicas();
         (health != Health::default()).then(|| Arc::new(health))
     }
@@ -334,9 +343,9 @@ impl DhtNode {
         })
     }
 
-    /// The partitions that this node leads, and whose members may differ from those that the placement computes. Only their
-    /// leader can tell whether they are under-replicated. Besides those that are being rebalanced, these are the ones with a
-    /// dead member that has left the hash ring, but has not been replaced.
+    /// The partitions that this node leads, and whose members may differ from their *target*, the members that the placement
+    /// computes. Other nodes see only the target, so the leader has to report whether they are under-replicated. They are the
+    /// partitions that are being rebalanced, and those with a dead member that has left the hash ring but is not yet replaced.
     fn led_off_target(&self) -> BTreeSet<PartitionId> {
         let ctx = &self.ctx;
         let mut ids: BTreeSet<PartitionId> = self.rebalancer.pending().collect();
@@ -383,8 +392,8 @@ fn is_waiting(ctx: &Context, p: &Partition) -> bool {
     p.log.leader().is_none()
         && p.log.is_member(&ctx.process)
         && !p.is_stopped
-        // A replica that cannot vote, or has no disk space for its next entries, does not hear from its leader. The partition
-        // may well have one, and this node then serves through the other members.
+        // The next two conditions leave out a replica that cannot vote now, or has no disk space for its next entries. It does
+        // not hear from a leader even if the partition has one.
         && ctx.member(ctx.me.id).votes(Vote::Now)
         && !space::is_starved(ctx, p.id, &p.log)
         && ctx.has_quorum(&p.log, Vote::Now)
@@ -416,8 +425,8 @@ fn steady_ms(reported_ms: u16, measured: Duration) -> u16 {
     }
 }
 
-/// The round trip within which this node reaches half of the nodes that hold replicas, itself included. Absent members
-/// count, so that a restart does not change it. For example, among five nodes it is the round trip to the second nearest peer.
+/// The round trip within which this node reaches half of the nodes that hold replicas, itself included. Members that are down but
+/// may return count, so that a restart does not change it. Among five nodes, it is the round trip to the second nearest peer.
 fn distance(ctx: &Context) -> Option<Duration> {
     let mut all: Vec<Duration> =
         ctx.hash_ring().iter().filter_map(|(_, n)| ctx.members.get(n.id)?.distance()).collect();
@@ -434,7 +443,8 @@ fn shortest_distance(ctx: &Context) -> Option<Duration> {
 /// Whether this node keeps syncing, and a majority of the members is much faster at it.
 fn is_slow_to_sync(ctx: &Context) -> bool {
     let own = ctx.disk.usual_sync();
-    // A node that keeps syncing completes a sync about every `own`. After a longer pause, the measurement is too old to judge by.
+    // A node that keeps syncing completes a sync about every `own`. After a longer pause, the measurement no longer counts. The
+    // allowed pause is well below `ONSET`, so that an old measurement cannot bring about the verdict while the disk is idle.
     let is_outdated = ctx.now.since(ctx.disk.synced_at()) > own + ONSET / 3;
     if own <= SLOW_SYNC_MARGIN || is_outdated {
         return false;

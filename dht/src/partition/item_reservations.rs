@@ -26,8 +26,8 @@ struct Prefix(Vec<u8>);
 impl Prefix {
     /// A hash stands for the collection's name, which may be long. A collision would only make a write wait.
     fn of(ctx: &Context, collection: &Key) -> Prefix {
-        let (_, _, offset) = ctx.partitions.locate(collection.as_bytes());
-        Prefix([&[RESERVED][..], &offset.to_be_bytes()].concat())
+        let (_, _, hash) = ctx.partitions.locate(collection.as_bytes());
+        Prefix([&[RESERVED][..], &hash.to_be_bytes()].concat())
     }
 
     fn name(&self, key: &Key) -> Key {
@@ -61,6 +61,7 @@ impl Partition {
     /// The names of the items that an action may write. It has to wait while older transactions have reserved any of them.
     pub(super) fn written_names(&self, ctx: &Context, action: &Action) -> Vec<KeyRange> {
         let mut names = Vec::new();
+        // The edit comes either alone (`Action::Edit`) or as part of a commit. Only the former can be the release of a lock.
         if let Some((collection, edit)) = action.edit()
             && let Some(txn) = edit.txn()
             && !(matches!(action, Action::Edit { .. }) && self.only_deletes_a_leased_key(collection, txn))
@@ -70,14 +71,15 @@ impl Partition {
         names
     }
 
-    /// Whether a transaction only deletes one key that has a lease, which is how a lock is released. Such a deletion need not
-    /// wait for reservations, because the key could also vanish at any time with its lease.
+    /// Whether a transaction only deletes one key that has a lease, which is how a client releases an etcd-style lock. Such a
+    /// deletion need not wait for reservations, because the key could also vanish at any time with its lease.
     fn only_deletes_a_leased_key(&self, collection: &Key, txn: &Txn) -> bool {
         let [Op::Delete { span, .. }] = &txn.success[..] else { return false };
         span.until == RangeEnd::SingleKey && self.records.collections().get(collection).has_lease(&span.from)
     }
 
-    /// Begins the read of a point. If it names keys, reserves as many of them as the limit on reservations allows.
+    /// Begins the read of a point. If it names keys, reserves as many of them as the limit on reservations allows. The read's
+    /// `extra_retention` is only passed on: it asks the leader to remember the ids of commits for longer.
     pub(super) fn read_point(
         &mut self,
         ctx: &mut Context,
@@ -93,6 +95,7 @@ impl Partition {
         let prefix = Prefix::of(ctx, &collection);
         let mut names: Vec<Key> = keys.iter().map(|key| prefix.name(key)).collect();
         names.sort_unstable();
+        // `add` makes the reservation. The read does not wait for a name that it could not reserve.
         names.retain(|name| self.pending.reservations.add(ctx, caller, name, &turn));
         let turn = ItemTurn { names, started_us: turn.started_us, extra_retention };
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
@@ -101,6 +104,8 @@ impl Partition {
     /// Whether an action is a commit that has read keys or ranges of its collection which have changed since. Such a commit is
     /// going to be refused, so it need not wait for reservations.
     pub(super) fn has_outdated_reads(&self, action: &Action) -> bool {
+        // `ConcludeOnce` is the commit that can have a `part` in a collection. That lists the revision at which each key was read,
+        // or 0 if it was absent.
         let Action::ConcludeOnce(conclusion) = action else { return false };
         let Some(part) = &conclusion.collection else { return false };
         let collection = self.records.collections().get(&part.name);

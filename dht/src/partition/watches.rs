@@ -60,8 +60,9 @@ impl Origins {
     /// version. Without this check, the watcher would never learn that the writes from 91 to 100 are undone.
     fn recovery_unseen_by(self, after: Index, collection: &store::Collection) -> Option<Index> {
         let recovery = self.recovery?;
-        // A watcher at the ring's start has seen nothing that could be lost.
+        // A watcher at the ring's start, or at revision 1, which asks for everything, has seen nothing that could be lost.
         let has_seen_writes = after > self.ring.max(1);
+        // If the collection is still at the watcher's revision, all that the watcher has seen has survived.
         let agrees_with_collection = after == collection.revision();
         if has_seen_writes && after < recovery && !agrees_with_collection { Some(recovery) } else { None }
     }
@@ -72,7 +73,7 @@ impl Origins {
 pub(super) struct LargeWatch {
     pub(super) caller: AttemptCaller,
     pub(super) collection: Key,
-    /// Whether, when the query arrived, the revision was the collection's latest, or a large deletion was still being stored.
+    /// Whether the watcher was up to date when its query arrived. Compactions wait only for such a watcher.
     has_kept_up: bool,
     include_previous: bool,
     revision: LargeRevision,
@@ -116,6 +117,8 @@ impl Partition {
         if let Some(earlier) = watches.iter_mut().find(|watch| watch.caller.is_same_operation(caller)) {
             earlier.caller = caller;
         } else if watches.len() < LARGE_WATCHES_MAX {
+            // A large deletion stores its tombstones gradually, and its events cannot be read before that. Later revisions that
+            // arrive meanwhile do not show that the watcher is slow.
             let has_kept_up = collection.is_deleting() || collection.revision() == revision.read.revision;
             watches.push_back(LargeWatch {
                 caller,
@@ -147,15 +150,17 @@ impl Partition {
         let is_complete = collection.read_events(&mut watch.revision, watch.include_previous, steps);
         let up_to = watch.revision.read.revision;
         let bytes = watch.revision.size_bytes;
-        // The size is checked after every slice and before completeness, so that an oversized revision is noticed early.
+        // The size is checked after every slice, so that the rest of an oversized revision is not read in vain.
         let must_omit_previous = watch.include_previous && bytes > with_previous_bytes_max(&ctx.config);
         let exceeds_message = bytes > revision_bytes_max(&ctx.config);
         match is_complete {
             Err(error) => respond(ctx, watch.caller, &collection, Err(error)),
             // Starts the same revision over, without previous values.
             Ok(_) if must_omit_previous => {
-                self.answer_watch(ctx, watch.caller, watch.collection, up_to - 1, false);
+                let (after, include_previous) = (up_to - 1, false);
+                self.answer_watch(ctx, watch.caller, watch.collection, after, include_previous);
             }
+            // The revision can never be delivered, so the watcher has to go on after it.
             Ok(_) if exceeds_message => {
                 respond(ctx, watch.caller, &collection, Err(StoreError::Compacted(up_to + 1)))
             }
@@ -189,7 +194,8 @@ impl Partition {
     }
 
     fn origins(&self, ctx: &Context) -> Origins {
-        // A forced recovery continues the log at an index with new upper bits. Clearing the lower bits gives that index.
+        // The upper bits of a log index are its *recovery id*, which is 0 at first. A forced recovery continues the log at the
+        // first index with a higher id, so clearing the lower bits gives that index.
         let recovered_at = recovery_id(self.log.chosen()) << RECOVERY_ID_SHIFT;
         Origins {
             ring: ctx.first_version,

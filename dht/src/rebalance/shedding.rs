@@ -6,7 +6,7 @@
 //!
 //! A move is recorded as an *override*: a list of members in a partition's log that replaces the computed placement. The
 //! *targets* are the nodes that should hold a partition, after any override. A node normally takes no replica above 85 % of its
-//! memory, but may *promise* room beyond that for an offered one.
+//! memory, but may *promise* room beyond that for an offered one. `Room` keeps those promises.
 //!
 //! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
 //!
@@ -57,8 +57,8 @@ pub(super) struct Offer {
 /// A replica that this node could offer. The lowest is the best, so the order of the fields matters.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ReplicaMove {
-    /// The receiver's place in [`Shedding::tried`]. The emptiest nodes may keep declining, so each other receiver (`None`) gets
-    /// an offer before they get the next.
+    /// The receiver's place in [`Shedding::tried`]. A receiver that was not tried (`None`) sorts first, and then the one that was
+    /// tried longest ago. Otherwise the emptiest node would get every offer, even if it keeps declining.
     place_in_tried: Option<usize>,
     /// The used share of the fuller of the two nodes after the move.
     fuller_share: u128,
@@ -90,7 +90,9 @@ impl Offerer {
         if self.is_short_of_memory {
             to_u64(replica.counted.live_bytes()) > self.load.data_bytes_max / SHED_FRACTION_MIN
         } else {
-            is_placed_by_size(ctx, replica, 1)
+            // The partition's collections have to reach the full threshold, `spread_bytes_min`.
+            let threshold_divisor = 1;
+            is_placed_by_size(ctx, replica, threshold_divisor)
         }
     }
 
@@ -106,6 +108,7 @@ impl Offerer {
     /// Whether a member is another node that takes replicas, and is empty enough for at least a tiny one.
     fn is_receiver(&self, ctx: &Context, member: &MemberInfo) -> bool {
         let id = member.node.id;
+        // A *holder* is a node over which the placement spreads replicas.
         let is_other_holder = id != ctx.me.id && ctx.placement.computed().holder(id).is_some();
         is_other_holder && ctx.member(id).takes_replicas() && !member.is_full && self.can_give(ctx, member, 0)
     }
@@ -129,7 +132,7 @@ pub(super) struct Shedding {
 
 impl Shedding {
     /// Offers the replica whose move leaves the fuller of the two nodes with the most room. `load` is this node's. The
-    /// `disputed` partitions are not moved: their replicas differ, and this one may be the only good one.
+    /// `disputed` partitions are not moved: their replicas have different contents, and this one may be the only good one.
     pub(super) fn offer(
         &mut self,
         ctx: &mut Context,
@@ -148,7 +151,7 @@ impl Shedding {
         let receivers: Vec<&MemberInfo> =
             ctx.members.in_ring().filter(|m| offerer.is_receiver(ctx, m)).collect();
         // A move that is under way may already be all the relief that this node needs.
-        if receivers.is_empty() || !is_settled(ctx, replicas, room) {
+        if receivers.is_empty() || !is_load_steady(ctx, replicas, room) {
             return;
         }
         self.forget_tried(ctx, offerer.is_short_of_memory);
@@ -156,6 +159,7 @@ impl Shedding {
         let Some(best) = self.best_move(ctx, &offerer, &candidates, &receivers) else { return };
         let ReplicaMove { to, partition, leader, bytes, .. } = best;
         self.last_offered = Some(partition);
+        // The receiver moves to the end of `tried`, and nodes that are no longer holders drop out.
         self.tried.retain(|id| *id != to.id && ctx.placement.computed().holder(*id).is_some());
         self.tried.push(to.id);
         let offer = if offerer.is_short_of_memory {
@@ -169,8 +173,8 @@ impl Shedding {
     /// Removes from `tried` the receivers that should no longer wait for the others to get an offer.
     fn forget_tried(&mut self, ctx: &Context, is_short_of_memory: bool) {
         if !is_short_of_memory {
-            // A node accepts only one large collection in each round. Remembering only the last receiver makes the two best
-            // receivers take turns.
+            // Only the last receiver is kept, so that the two best ones take turns. A node accepts one `OfferCollections` in each
+            // round, so the best one may be busy with another sender's.
             self.tried.drain(..self.tried.len().saturating_sub(1));
         } else if self.last_offered.is_some_and(|id| !is_target(ctx, id)) {
             // This node is no longer a target of the partition that it offered last, so that offer was accepted.
@@ -215,7 +219,7 @@ impl Shedding {
         moves.into_iter().min()
     }
 
-    /// Handles an offer from a node that holds more large collections than this one. `sender` and `own` are their loads.
+    /// Handles `OfferCollections`, whose sender only wants to even out the data. `sender` and `own` are the two nodes' loads.
     pub(super) fn on_collections_offer(
         &mut self,
         ctx: &mut Context,
@@ -225,7 +229,8 @@ impl Shedding {
         sender: Load,
         own: Load,
     ) {
-        // Nothing is full, so these moves can go one at a time.
+        // No node is short of memory, so one move in each round is enough. No room is promised, because `evens_data` keeps this
+        // node within the usual 85 %.
         if self.next_collections_accept <= ctx.now
             && evens_data(ctx, sender, room.with_promised(replicas, own), offer.bytes)
             && may_accept(ctx, replicas, room, offer)
@@ -248,7 +253,7 @@ pub(super) fn on_offer(
     let own = room.with_promised(replicas, own);
     if has_capacity(&ctx.config, own, offer.bytes, sender_per_mille) && may_accept(ctx, replicas, room, offer)
     {
-        // Writes may arrive before the snapshot does. The move is worthwhile until this node is as full as the sender.
+        // Writes may fill this node further before the snapshot arrives. The promise holds until it is as full as the sender.
         let per_mille_max = sender_per_mille.min(1000);
         room.promise(ctx.now, offer.partition, offer.bytes, per_mille_max);
         accept(ctx, offer);
@@ -259,8 +264,9 @@ pub(super) fn on_offer(
 fn may_accept(ctx: &Context, replicas: &Replicas, room: &Room, offer: Offer) -> bool {
     ctx.partitions.contains(offer.partition)
         && !ctx.disk.is_full()
+        // This node serves, and all nodes compute the same placement, so that none undoes the move.
         && may_move(ctx)
-        && is_settled(ctx, replicas, room)
+        && is_load_steady(ctx, replicas, room)
 }
 
 /// Asks the partition's leader to move the offered replica to this node.
@@ -284,11 +290,12 @@ fn shed_bytes(ctx: &Context, replicas: &Replicas) -> u64 {
     to_u64(replicas.iter().filter(is_shed).map(|p| p.counted.live_bytes()).sum())
 }
 
-/// Whether this node's memory use is not about to change, except by the replicas that it has promised to take.
+/// Whether this node's load is a sound basis for a move: none of its replicas is about to leave, and none is about to arrive.
+/// Promised replicas are the exception, since they count as load already (invariant 2).
 ///
-/// A move that is blocked changes nothing, and may stay blocked for as long as the ring is nearly full. If it counted, the
-/// nodes that most need to shed could not.
-fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
+/// A replica whose move is blocked counts as staying. It may be blocked for as long as the cluster is nearly full, and waiting
+/// for it would stop the nodes that most need to shed.
+fn is_load_steady(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
     // A node that is refusing replicas will not get those that it lacks.
     let refuses = is_refusing(ctx, ctx.me.id);
     let stays = |p: &Partition| is_target(ctx, p.id) || is_move_blocked(ctx, p);
@@ -303,7 +310,7 @@ fn is_settled(ctx: &Context, replicas: &Replicas, room: &Room) -> bool {
 fn is_move_blocked(ctx: &Context, p: &Partition) -> bool {
     let takes_none = |n: &NodeRef| is_refusing(ctx, n.id) || !ctx.member(n.id).takes_replicas();
     let (targets, present) = (ctx.target_members(p.id), p.log.members());
-    // Surplus members are normally dropped at once. If they are still there, the replicas differ, and all of them are kept.
+    // A leader normally drops surplus members at once. It keeps them all while their replicas have different contents.
     let keeps_surplus = present.nodes.len() > targets.len();
     keeps_surplus || targets.iter().any(|n| !present.contains(n.id) && takes_none(n))
 }

@@ -29,14 +29,15 @@ const NOTE_BYTES: usize = 32;
 /// The most long comparisons that wait in a partition. Each slice visits them all.
 const WAITING_MAX: usize = 16;
 
-/// The collection and the transaction of an attempt that may compare ranges.
+/// The transaction of an attempt that may compare ranges, with the name of its *collection*, the key space that it runs in.
 fn txn_of(op: &mut PartitionOp) -> Option<(&Key, &mut Txn)> {
     if let PartitionOp::Execute(_, action) = op {
         let (collection, edit) = action.edit_mut()?;
         return match edit {
+            // These three kinds of transaction differ in nothing that matters to their comparisons.
             CollectionEdit::GrantingTxn(granting) => Some((collection, &mut granting.txn)),
             CollectionEdit::LiveTxn(txn) | CollectionEdit::JointTxn(txn) => Some((collection, txn)),
-            // This older kind of edit gets no notes. In a ring that supports them, a gateway turns every transaction that may
+            // This older kind of edit gets no notes. Once all nodes support them, a gateway turns every transaction that may
             // scan a range into a `LiveTxn`.
             CollectionEdit::Txn(_) => None,
             CollectionEdit::Grant { .. }
@@ -62,7 +63,8 @@ pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) 
     let Some((name, txn)) = txn_of(op) else {
         return false;
     };
-    // A restore loads keys with their old revisions, which a note would count as checked. The partition refuses the attempt.
+    // A collection is closed while a backup is restored into it, and the partition is going to refuse the attempt. A note would
+    // also be wrong: the restore adds keys with their old revisions, which the note would count as checked.
     if replica.records.is_closed(name) {
         return false;
     }
@@ -72,13 +74,16 @@ pub(super) fn is_long(ctx: &Context, replica: &Partition, op: &mut PartitionOp) 
     if replica.records.collections().get(name).compare_work_bytes(txn) <= ctx.config.slice_work_bytes {
         return false;
     }
-    // Room for the notes. A new note holds the first key of its range, and the size of the transaction bounds all those keys.
-    // The note in progress holds any one key. A finished note holds a key only if that key violates the comparison.
-    let notes_bytes = txn.size_bytes() + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
+    // The entry must have room for one note for each comparison of a range. A note names the key at which its check goes on.
+    // Before the check, that is the range's first key, which the transaction contains too. During the check, it can be any key,
+    // but only one comparison is in progress. Afterwards it names none, unless a key violates the comparison (`is_too_large`).
+    let first_keys_bytes = txn.size_bytes();
+    let notes_bytes = first_keys_bytes + txn.scanning_compares() * NOTE_BYTES + ctx.config.key_bytes_max;
     name.as_bytes().len() + txn.size_bytes() + notes_bytes <= ctx.config.payload_bytes_max()
 }
 
-/// Whether the notes have made an attempt too large for a message. That takes hundreds of violations by the longest keys.
+/// Whether the notes have made an attempt too large for a message. `is_long` reserves no room for the keys that violate a
+/// comparison, but it takes hundreds of those, of the greatest length, to exceed the limit.
 pub(super) fn is_too_large(ctx: &Context, op: &mut PartitionOp) -> bool {
     txn_of(op)
         .is_some_and(|(name, txn)| name.as_bytes().len() + txn.size_bytes() > ctx.config.payload_bytes_max())
@@ -103,7 +108,7 @@ pub(super) fn may_wait(
         && !backlog.comparisons(id).any(|(other, ..)| other.is_same_operation(caller))
 }
 
-/// Whether an attempt that arrived at this time precedes all that wait in its partition.
+/// Whether an attempt gets its partition's next slice: it has begun, or it is the oldest and no other has begun.
 pub(super) fn is_next(backlog: &Backlog, id: PartitionId, op: &PartitionOp, arrived: Time) -> bool {
     has_begun(op) || backlog.comparisons(id).all(|(_, other, at)| arrived <= at && !has_begun(other))
 }

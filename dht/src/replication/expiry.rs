@@ -1,7 +1,11 @@
 //! One timer for the expiries of keys and leases, and the timeouts of watches, in all partitions that this node leads.
 //!
-//! `Replicas::expiries` has the next due time of each partition, and `next_expiry` is no later than the earliest of them. What
-//! a partition does at that time is in `partition::expiry`.
+//! Each leader has its own timers, and when one fires, it logs the expiry (`partition::expiry`). `Replicas::expiries` has the next
+//! due time of each partition, and the node wakes up at `next_expiry` to call `expire_due`. That may be too early, because
+//! `schedule_expiry` only lowers it, and `expire_due` makes it exact again.
+//!
+//! A call into a partition may change its size and propose entries. So it is followed by `recount`, which updates the node's total
+//! of memory, and by `enqueue`, which has the next flush send the proposals.
 
 use super::Replicas;
 use crate::context::Context;
@@ -10,7 +14,7 @@ use ring::{PartitionId, Time};
 
 /// Once one pass has handled this many timers, the remaining partitions wait for `PAUSE`. Otherwise the expiries of all
 /// partitions would be applied in one long step.
-const CHECKS_MAX: usize = 2048;
+const TIMERS_MAX: usize = 2048;
 const PAUSE: Duration = Duration::from_millis(10);
 
 impl Replicas {
@@ -48,9 +52,9 @@ impl Replicas {
         let mut due: Vec<(Time, PartitionId)> =
             self.expiries.iter().filter(|(_, at)| **at <= ctx.now).map(|(id, at)| (*at, *id)).collect();
         due.sort_unstable();
-        let mut checks = 0;
+        let mut due_timers = 0;
         for (_, id) in due {
-            if checks >= CHECKS_MAX {
+            if due_timers >= TIMERS_MAX {
                 self.expiries_paused_until = ctx.now + PAUSE;
                 break;
             }
@@ -58,9 +62,11 @@ impl Replicas {
                 self.expiries.remove(&id);
                 continue;
             };
-            // A *hold* makes a partition's writes wait briefly for a backup. Its deadline shares this timer.
+            // While a backup begins, a *hold* keeps the partition's writes out of the log. Its deadline shares this timer, and
+            // this proposes the writes once it has passed.
             replica.release_holds(ctx);
-            checks += replica.due_checks(ctx);
+            // This counts the timers that the next call handles.
+            due_timers += replica.due_checks(ctx);
             replica.expire_due(ctx);
             self.usage.recount(replica);
             self.flush_queue.enqueue(replica);

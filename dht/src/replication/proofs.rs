@@ -40,8 +40,8 @@ struct Awaited {
     ballot: Ballot,
     /// Followers may already know the entries up to this index as decided, so the proof waits until the leader does too.
     after: Index,
-    /// False if the request itself has confirmed the leader.
-    needs_check: bool,
+    /// Whether a quorum has yet to confirm the leader. False if the request itself has done so (see `begin`).
+    needs_confirmation: bool,
 }
 
 /// What is known of one partition's proof.
@@ -73,16 +73,20 @@ impl LeadershipProofs {
     ) -> LeadershipProofs {
         let mut awaited = Vec::new();
         let mut peers = Peers::new();
-        // The partitions that need new votes, and those for which the check is enough.
+        // Each partition is confirmed in one of three ways: by the request itself, by new votes (`outdated`), or by the check.
         let mut outdated = Vec::new();
         let mut checked = Vec::new();
         for replica in replicas.iter().filter(|replica| replica.log.is_leader() && is_wanted(replica)) {
-            // The request itself can confirm the leader, if its sender completes a quorum.
-            let needs_check = !replica.log.is_confirmed_by(&ctx.process, caller, promise_count);
-            // A check would not do if the last votes are outdated, and would be slow if that of a much nearer follower is.
-            if needs_check && (replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica)) {
+            // The request carries its sender's promise count, so it serves as that node's answer to the check. With three
+            // members, for example, a request from a follower whose last vote has the same count completes the quorum.
+            let needs_confirmation = !replica.log.is_confirmed_by(&ctx.process, caller, promise_count);
+            // `needs_fresh_votes`: so many votes are outdated that the check cannot reach a quorum. `lacks_near_vote`: it can, but
+            // only through a far follower, and getting a new vote from a near one is faster.
+            if needs_confirmation
+                && (replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica))
+            {
                 outdated.push(replica.id);
-            } else if needs_check {
+            } else if needs_confirmation {
                 add_peers(&mut peers, followers(ctx, replica));
                 checked.push(replica);
             }
@@ -90,7 +94,7 @@ impl LeadershipProofs {
                 id: replica.id,
                 ballot: replica.log.promised(),
                 after: replica.log.highest_sent(),
-                needs_check,
+                needs_confirmation,
             });
         }
         let check_id = ctx.process.start_leadership_check();
@@ -104,6 +108,7 @@ impl LeadershipProofs {
         for peer in peers {
             ctx.send(peer, Message::LeadershipCheck { check_id });
         }
+        // `request_votes` queues an internal read in the partition, which gets and retries the votes like any other read.
         for id in outdated {
             replicas.change(id, |replica| replica.request_votes(ctx));
         }
@@ -120,7 +125,8 @@ impl LeadershipProofs {
         let leads =
             |replica: &&Partition| replica.log.is_leader() && replica.log.promised() == awaited.ballot;
         let Some(replica) = replicas.get(awaited.id).filter(leads) else { return Verdict::Deposed };
-        let is_confirmed = !awaited.needs_check || replica.log.is_confirmed(&ctx.process, self.check_id);
+        let is_confirmed =
+            !awaited.needs_confirmation || replica.log.is_confirmed(&ctx.process, self.check_id);
         if is_confirmed && awaited.after <= replica.log.chosen() { Verdict::Proved } else { Verdict::Open }
     }
 
@@ -148,7 +154,7 @@ impl LeadershipProofs {
             return;
         }
         self.retry_at = ctx.now + ctx.timeout(Timing::LeadershipCheck);
-        for awaited in self.awaited.iter().filter(|awaited| awaited.needs_check) {
+        for awaited in self.awaited.iter().filter(|awaited| awaited.needs_confirmation) {
             if self.verdict(ctx, replicas, awaited) == Verdict::Open {
                 replicas.change(awaited.id, |replica| replica.request_votes(ctx));
             }

@@ -2,21 +2,23 @@
 //! [`CoordinatorOutput`], and reports the results back.
 //!
 //! A *call* is one request of a transaction. It carries *steps*, which are its operations, and the client's *log* of what
-//! earlier calls have read and written. A *run* is one attempt at a call, and a conflict may lead to another. The commit is a
-//! two-phase commit: the partitions lock their keys and store the new values in the locks, as *write intents*, and then one
-//! entry in the *decision partition*, the *conclusion*, commits.
+//! earlier calls have read and written. A key that the steps name and the log lacks is a *new key*. A *run* is one attempt at a
+//! call, and a conflict may lead to another. The commit is a two-phase commit: the partitions lock their keys and store the new
+//! values in the locks, as *write intents*, and then one entry in the *decision partition*, the *conclusion*, commits.
 //!
-//! A client or a proxy may repeat a commit, and each copy is a *sending*. A *repetition* is a sending that the client has
-//! marked as not the first. The decision partition recognises the sendings by the commit's id, but forgets old ids. So some
-//! commits carry a *point*, a position of that partition's log from before the first sending, which shows whether the id can
-//! have been forgotten. To *deny* a commit is to report that it was not applied, which must hold for all sendings. A *fence* is
-//! an entry that makes the decision partition refuse later sendings.
+//! A client or a proxy may repeat a commit, and each copy is a *sending*. To *deny* a commit is to report that it was not
+//! applied, which must hold for all sendings. A *fence* is an entry that makes the decision partition refuse later sendings.
+//! That partition recognises the sendings by the commit's id, but forgets old ids. A commit copes with that in one of two ways:
+//!
+//! - It carries a *point*, a position of that partition's log from before the first sending, which shows whether the id can
+//!   have been forgotten. All its sendings are handled alike (`once`).
+//! - It has no point, and the client marks each later sending as a *repetition*. If a repetition cannot commit, `resolve` logs a
+//!   fence, whose result shows whether an earlier sending has committed, and replies accordingly (`resolving`).
 //!
 //! A run works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing of
 //! nodes or time. This file starts a run, passes each round's results to its `Stage`, and ends the run. The stages are in the
 //! submodules: `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each partition, and
-//! `locking` and `deciding` are the two phases of the commit. `kind` says how a call commits. `once` deals with the other
-//! sendings of a commit with a point, and `resolving` with those of a commit without one.
+//! `locking` and `deciding` are the two phases of the commit. `kind` tells the kinds of commits apart.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -135,8 +137,8 @@ pub(super) struct TxCall {
     /// After a conflict, a transaction queues for its keys at their leaders, oldest first. This is its place in those queues
     /// (`txn::reservations`).
     pub(super) turn: Option<Turn>,
-    /// The round trip to half of the nodes when the call arrived. It sets the *head start* by which a transaction over many
-    /// partitions counts as older in conflicts over locks. That must be the same in every run.
+    /// The round trip to half of the nodes. In conflicts over locks, a transaction over many partitions counts as older than it
+    /// is, by a time that depends on this. It is measured when the call arrives, so that all runs have the same age.
     pub(super) round_trip: Duration,
     /// Whether the decision partition must be locked too, because the coordinator has to compute the writes, or there are none.
     pub(super) locks_decider: bool,
@@ -190,7 +192,7 @@ pub(super) struct Coordinator {
 
     // The outcome, and what else the reply carries.
     is_committed: bool,
-    /// Whether the decision partition has denied a commit with a point, which then needs no fence.
+    /// Whether the conclusion has been refused. For a commit with a point, that entry acts as a fence, so `deny` logs no other.
     is_fenced: bool,
     /// A commit may also edit one collection, a key space with revisions. This is the result of that edit, once it has
     /// committed.
@@ -242,9 +244,9 @@ impl Coordinator {
         }
         let request = &self.call.request;
         let has_read_other_ring = request.log.trailer.ring.is_some_and(|ring| Some(ring) != self.ring);
-        // A commit without any key only gives up the client's places in the queues for keys, which happens when the reply is
-        // sent.
         if request.only_releases() {
+            // The client has sent an empty commit just to leave the queues for keys (see `TxCall::turn`). That happens when the
+            // reply is sent.
             self.end(TxOutcome::Committed(Vec::new()));
         } else if has_read_other_ring && self.is_repetition() {
             // Only the other ring knows whether it has applied the first sending.
@@ -253,8 +255,8 @@ impl Coordinator {
             // The versions of another ring may equal this ring's by chance.
             self.end(TxOutcome::Conflict(self.log.entries.keys().cloned().collect()));
         } else if self.is_repetition() && request.has_new_keys() {
-            // A *new key* is one that the steps name and the client's log lacks. It has no version to compare, so nothing would
-            // stop a second application.
+            // A new key has no version in the log whose change would stop a second application. So the steps are not executed
+            // again, and the run only finds out what became of the earlier sendings.
             self.resolve();
         } else if self.locks_before_reading() {
             self.lock();
@@ -272,11 +274,13 @@ impl Coordinator {
             // A commit with a point logs a conclusion in any case, so it locks even if it writes nothing.
             have_conditions_held && request.has_new_keys()
         } else if self.needs_consistent_reads() {
-            // This call only reads, and usually gets consistent results by reading twice. Locks cost log entries, which is worth
-            // it only where two rounds of reads would hardly agree. A single read is consistent by itself.
+            // This is a transaction's first call, and it only reads. It usually gets consistent results by reading twice. Locks
+            // cost log entries, which is worth it only where two rounds of reads would hardly agree. A single read is
+            // consistent by itself.
             let expects_changes = request.conflicts > 0 || self.call.is_contended;
             expects_changes && request.steps.len() > 1
         } else {
+            // A commit that writes has to lock its keys anyway, so it reads its new keys under those locks.
             request.commit && have_conditions_held && request.may_write() && request.has_new_keys()
         }
     }
@@ -394,14 +398,16 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Ends a run because keys have changed since they were read.
+    /// Ends a run because keys have changed since they were read, and works out what that means for the other sendings.
+    ///
+    /// For example, the client has read `a` at version 5, and `a` now has 8. A version never recurs, so no sending can commit any
+    /// more, but one of them may be what wrote version 8. Had the client read `a` as absent, a delayed sending could still
+    /// commit after `a` is deleted again.
     fn on_changed(&mut self, keys: Vec<Key>) {
-        // A version never recurs, so no sending can commit once a key has lost the version in the log. A key
-        // that was read as absent proves less, because it can be deleted again.
         let logged = &self.call.request.log.entries;
         let has_version = |key| logged.get(key).is_some_and(|e| matches!(e.seen, ObservedState::Version(_)));
-        let is_a_version_lost = keys.iter().any(has_version);
-        let sendings = if !is_a_version_lost {
+        let is_a_version_outdated = keys.iter().any(has_version);
+        let sendings = if !is_a_version_outdated {
             OtherSendings::MayStillCommit
         } else if self.stage == Stage::Deciding {
             // The decision partition looks for the commit's id before it compares the keys, so it has not found the id.
@@ -427,6 +433,7 @@ impl Coordinator {
     /// Ends a run that was aborted, or that has waited too long for these keys.
     fn on_interrupted(&mut self, keys: Vec<Key>) {
         if self.is_repetition() {
+            // An earlier sending may have committed, so the run finds that out instead of trying again.
             self.on_conflict(keys, OtherSendings::MayStillCommit)
         } else {
             // No key is known to have changed, so the same log can still commit.
@@ -514,11 +521,11 @@ impl Coordinator {
         may_differ || needs_record
     }
 
-    /// Ends a run that has proposed no decision, or whose decision was not applied.
+    /// Ends a run with a failure. The run must have proposed no conclusion, or one that is known not to have committed.
     pub(super) fn fail(&mut self, failure: Failure) {
         if failure == Failure::Full && self.is_repetition() && self.stage != Stage::Resolving {
-            // A full ring refuses the writes before it looks for the id, so the first sending may have committed. `resolve`
-            // finds that out, unless it is the step that has just failed.
+            // A ring that is out of memory refuses the writes before it looks for the id, so the first sending may have
+            // committed. `resolve` finds that out, unless the run has failed in that very stage.
             return self.resolve();
         }
         if may_hide_commit(&failure) {

@@ -4,8 +4,11 @@
 //! join the other. A node on *probation* has just created an empty ring, and serves no client yet in case such a probe arrives.
 //!
 //! A member probes the addresses of lost members, and the *join addresses* (*seeds*: where it was configured, or has learnt, to
-//! look for a ring) that have no member. A node whose ring has no data abandons it for a ring with data. Of two rings without
-//! data, the higher id gives way. `may_abandon_ring` holds for a node that is alone in a ring without data.
+//! look for a ring) that have no member. A ring with data never gives way, and a ring without data gives way to one with data.
+//! Of two rings without data, the higher id gives way.
+//!
+//! A node that is alone in a ring without data (`may_abandon_ring`) gives way more readily: to any ring while it is on probation,
+//! and later to any *established* one, which is a ring with data or with several members.
 //!
 //! For example, a probe comes from a ring of three members that has data:
 //!
@@ -61,7 +64,7 @@ fn probes_per_round(ctx: &mut Context, addresses: usize, probers: usize) -> usiz
 }
 
 impl Joining {
-    /// Handles a rejoin probe. `members` is the size of the sender's ring. A lone node that cannot abandon its ring reports 2.
+    /// Handles a rejoin probe. `members` is the size of the sender's ring, but at least 2 if that ring is established.
     pub(crate) fn on_rejoin_probe(
         &mut self,
         ctx: &mut Context,
@@ -71,7 +74,10 @@ impl Joining {
         members: u32,
     ) {
         match ctx.phase {
+            // Addresses are reused, so the probe may be meant for a former node of an unrelated ring. `may_follow_probe` holds if
+            // it comes from a join address, or if no join address seems to be in a ring.
             Phase::Joining if self.may_follow_probe(ctx, from.addr) => self.send_join(ctx, from.addr),
+            // `Held` is a member that does not serve yet after an upgrade.
             Phase::Probation | Phase::Held | Phase::Member => {
                 if ctx.ring.is_some_and(|own| own != info.ring) {
                     self.on_probe_from_other_ring(ctx, replicas, from, info, members);
@@ -92,23 +98,24 @@ impl Joining {
         other: &RingInfo,
         members: u32,
     ) {
-        // The other ring was bootstrapped to replace this empty one, so there is nothing to compare.
+        // A ring without data can be created again under a new id, and the new ring lists those that it has replaced. If this
+        // node's ring is among them, there is nothing to compare.
         if Bootstrap::is_replaced(ctx, replicas, other) {
             self.bootstrap.add_replaced(&other.replaced);
             self.abandon_ring(ctx, replicas);
             return self.send_join(ctx, from.addr);
         }
-        // Only a ring of one node without data, which may still give way, reports a single member.
         let is_other_established = members > 1;
         let is_on_probation = ctx.phase == Phase::Probation;
-        // Addresses are reused, so the probe may be meant for a former node of a foreign ring. A node therefore does not follow
-        // it if its own join addresses point to another ring, or if it is in a ring with one of them already (`is_with_seed`).
+        // Whether this node may ask to join the prober's ring, which may be an unrelated one (see `on_rejoin_probe`).
         let may_follow = if is_on_probation {
             self.may_follow_probe(ctx, from.addr)
         } else {
+            // `is_with_seed` says that this node shares a ring with one of its join addresses, as its operator intended. Data in
+            // another ring is no reason to leave that.
             !(other.has_data && self.is_with_seed(ctx, from.addr))
         };
-        // A serving node does not switch here for an empty ring of one node. The later branches decide that case.
+        // A serving node without data follows a ring that takes precedence, unless that is a lone node without data.
         if may_follow && should_switch_ring(ctx, replicas, other) && (is_other_established || other.has_data)
         {
             return self.request_ring_switch(ctx, from.addr);
@@ -118,24 +125,25 @@ impl Joining {
             if let Some(own) = self.bootstrap.ring_info(ctx) {
                 ctx.send(from, Message::RejoinDenied(own));
             }
-            // An empty single-node ring joins this one by itself. It is not reported, so that no operator dissolves this ring
-            // in its favour.
+            // A prober that is not established joins this ring when it gets that reply, so the operator needs no report of it.
             if is_other_established {
                 self.report_foreign_ring(ctx, from, other.ring);
             }
             return;
         }
 
+        // From here on, this node is alone in a ring without data.
         if is_on_probation && is_other_established {
             // Abandon at once: a ring exists, so even if it stops responding there must be no second one.
             self.abandon_ring(ctx, replicas);
         } else if is_on_probation || is_other_established || takes_precedence(ctx, other) {
-            // This node gives way, and must not begin to serve while it waits for its admission.
-            // `defer_until` extends its probation.
+            // This node gives way, but keeps its ring until it is admitted. If it is on probation, `defer_until` extends that, so
+            // that it does not begin to serve meanwhile.
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
         } else {
-            // The other ring has to give way, and may not know this node's address.
-            return self.send_rejoin_probe(ctx, from, 1);
+            // Both nodes serve an empty ring alone, and this one has the lower id. A probe in return makes the other give way.
+            let own_members = 1;
+            return self.send_rejoin_probe(ctx, from, own_members);
         }
         if may_follow {
             self.request_ring_switch(ctx, from.addr);
@@ -206,14 +214,14 @@ impl Joining {
         let (live, silent): (Vec<_>, Vec<_>) =
             ctx.members.in_ring().partition(|m| ctx.member(m.node.id).is_responsive());
         let live: Vec<SocketAddr> = live.iter().map(|m| m.node.addr).collect();
-        // A member is replaced once every partition does without it. It then needs no frequent probes.
+        // A dead member *is replaced* once every partition does without it. It is then left out.
         let lost = ctx.members.iter().filter(|m| m.info.state == MemberState::Dead && !m.is_replaced());
         let mut addresses: Vec<SocketAddr> = lost.map(|m| m.info.node.addr).collect();
         // A member that is only unresponsive may have restarted, and be about to bootstrap its own ring.
         addresses.extend(silent.iter().map(|m| m.node.addr));
         addresses.extend(self.seeds.iter().copied());
-        // The settings of the node that created this ring tell it to bootstrap again when it restarts, also after a graceful
-        // stop.
+        // `first_address` is that of the node that created this ring. It is probed even after a graceful stop, because that
+        // node's settings make it create a ring again when it restarts.
         let has_left =
             |addr: &SocketAddr| ctx.members.iter().any(|m| !m.is_in_ring() && m.info.node.addr == *addr);
         addresses.extend(self.bootstrap.first_address().filter(has_left));
@@ -238,8 +246,7 @@ impl Joining {
         let first = self.probe_cursor % addresses.len();
         self.probe_cursor = first + count;
         chosen.extend(addresses.iter().cycle().skip(first).take(count));
-        // A single-node ring with data reports two members, so that the receiver treats it like a larger ring, which does not
-        // give way.
+        // The receiver takes more than one member to mean an established ring, so a lone node with data reports two.
         let members_min = if may_abandon_ring(ctx, replicas) { 1 } else { 2 };
         let members = u32::try_from(live.len().max(members_min)).unwrap_or(u32::MAX);
         for addr in chosen {

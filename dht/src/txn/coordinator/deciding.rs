@@ -13,9 +13,13 @@
 //! | the transaction has only read under locks | `confirm`, in place of `decide` |
 //!
 //! A client or a proxy may repeat a commit, and each copy is a *sending*. A commit may carry a *point*, a position in the
-//! decision partition's log, by which that partition recognises repetitions (`once`). A *fence* is an entry that makes it
-//! refuse later sendings. `self.log` is not a partition's log, but the record of what the transaction has read and written. Its
-//! *steps* are the operations that the client has asked for, and a *run* is one attempt at them.
+//! decision partition's log, by which that partition recognises repetitions (`once`). Its conflict or failed condition is
+//! reported only after an entry there, a *fence*, has made the partition refuse later sendings. If the conclusion has found that
+//! conflict or condition, it is itself the fence (`is_fenced`).
+//!
+//! `self.log` is not a partition's log, but the record of what the transaction has read and written. The *steps* are the
+//! operations that the client has asked for, and a *run* is one attempt at them. A run ends in one of three ways: `end` replies
+//! with an outcome, `on_changed` reports a conflict, and `on_interrupted` usually asks for another run. Each leads to `unlock`.
 //!
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 
@@ -60,12 +64,13 @@ impl Coordinator {
         let keys = self.participants[self.decider_index()].keys.clone();
         let action = self.conclusion(self.accesses(keys));
         let operation = match self.tx {
-            // The transaction's id is a sequence number in the gateway's session with that partition, and the conclusion is sent
-            // under that number. The gateway fills in `acked_up_to`.
+            // This node's *gateway* numbers its writes in a *session* with each partition, so that each is applied once. The
+            // transaction's id is such a number, reserved for the conclusion. The gateway fills in `acked_up_to`.
             Some(tx) => GatewayOp::ExecuteWithSeq(
                 SessionSeq { session: tx.session, seq: tx.seq, acked_up_to: 0 },
                 action,
             ),
+            // A commit that has taken no locks has no id, and is an ordinary write.
             None => GatewayOp::Execute(action),
         };
         self.submit(Stage::Deciding, smallvec![(0, self.decider, operation)]);
@@ -78,6 +83,8 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Evaluated(evaluated))) => {
                 return self.on_concluded(&evaluated);
             }
+            // The commit also has a part in a *collection*, an etcd-like key space. Unless that part is refused, this goes on to
+            // `on_concluded` too.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Concluded(concluded))) => {
                 return self.on_concluded_with_collection(*concluded);
             }
@@ -85,20 +92,23 @@ impl Coordinator {
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Forgotten)) => {
                 return Err(Failure::CommitUnknown);
             }
+            // The partition has found the commit's id, so another sending has committed, and this one has written nothing.
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Committed)) => {
                 self.on_committed_earlier()
             }
             OperationResult::Answered(AttemptResult::Applied(CommandResult::Conflict(keys))) => {
-                // For a commit with a point, the conclusion has recorded the conflict, and later sendings are refused.
+                // The failed conclusion is the fence. Commits without a point ignore this flag.
                 self.is_fenced = true;
                 self.on_changed(keys)
             }
             OperationResult::Answered(AttemptResult::Applied(
                 CommandResult::Aborted | CommandResult::Closed,
             )) => {
-                // The transactions of a closed session count as aborted too.
-                self.on_interrupted(Vec::new());
+                // Another node has logged an abort first, or has closed the session, which aborts its transactions too.
+                let contended_keys = Vec::new();
+                self.on_interrupted(contended_keys);
             }
+            // Another transaction has locked one of the decision partition's keys. The answer does not say which.
             OperationResult::Rejected(Rejection::Locked) => {
                 self.on_interrupted(self.participants[index].keys.iter().map(|k| k.key.clone()).collect());
             }
@@ -116,25 +126,27 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Handles a conclusion whose updates the decision partition has evaluated on its own values.
+    /// Handles a conclusion that has met no conflict. The decision partition has then *evaluated* the updates of its own keys,
+    /// such as "add 1" or "set if absent", and has committed if all of them apply. It returns the values that it has read, so
+    /// that `execute` can run the steps on them here, which yields the results for the client.
     pub(super) fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
         let index = self.decider_index();
-        // For a commit with a point, the conclusion has recorded a refusal itself, so that needs no fence. The entry's position
-        // can be the point of the client's next commit.
         self.is_fenced = evaluated.evaluation == Evaluation::Refused;
+        // The entry's position can be the point of the client's next commit.
         self.next_position = Some(evaluated.point);
+        // This puts the returned values into `self.log`, and notes the entry's version for the keys that it writes.
         self.record_answer(index, evaluated.point.version, &evaluated.reads);
         match evaluated.evaluation {
             Evaluation::Complete => {
                 // The conclusion has released the decision partition's locks itself.
                 self.participants[index].may_hold_locks = false;
-                // The steps only reproduce the results now, and no limit on them can undo the commit.
+                // `execute` fails if the steps exceed a size limit. That is ignored, because the commit has happened.
                 _ = self.execute();
                 self.on_committed();
             }
             Evaluation::Refused => {
                 // The partition does not say which condition has failed. Executing the steps on the values
-                // that it has returned finds the key.
+                // that it has returned finds the key. If it finds none, `Busy` still says that nothing was applied.
                 self.execute()?;
                 let key = self.log.failed.clone().ok_or(Failure::Busy)?;
                 self.end(TxOutcome::Failed(key));
@@ -150,6 +162,7 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Replies that the transaction has committed, with the new versions of the keys that it has written.
     fn on_committed(&mut self) {
         self.is_committed = true;
         let mut versions = core::mem::take(&mut self.versions);
@@ -181,8 +194,8 @@ impl Coordinator {
     /// Releases the remaining locks, and then the id.
     pub(super) fn unlock(&mut self) {
         let commits = self.is_committed;
-        // A leader may keep a deferrable release back until its partition's next entry. The values stay in memory for that
-        // long.
+        // A leader may delay a deferrable release, to replicate it together with its next entry. This run and its values stay
+        // in memory until then, so large commits do not allow it.
         let is_deferrable = commits && self.has_small_values();
         let mut releases = Operations::new();
         if let Some(tx) = self.tx {
