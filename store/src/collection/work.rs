@@ -5,6 +5,9 @@
 //! An edit is applied after the *pending* log entries, which are proposed but not applied yet, and may add keys to its ranges.
 //! A scan also visits deleted keys whose history is kept. A large deletion is *deferred* (`is_deleting`): it takes effect at
 //! once, but stores its tombstones later. To *purge* is to free the old versions that a compaction has made unreadable.
+//!
+//! The estimates use two of the collection's fields: `histories`, a tree of all keys with their versions, and `changes`, which
+//! lists the keys that each revision has changed.
 
 use super::purge::PURGE_BATCH_MAX;
 use super::{
@@ -27,7 +30,8 @@ const DELETE_BYTES: usize = 512;
 const COMPARED_PER_BYTE: usize = 16;
 /// The most keys that pending entries are taken to add to a range.
 const ADDED_KEYS_MAX: usize = 4096;
-/// The deleted keys that a scan may visit for each live one, because it skips them only in whole subtrees.
+/// The keys that a scan may visit to find one live key. It skips a subtree of `histories` only if all its keys are deleted, so
+/// it also visits the deleted neighbours of each live key.
 const VISITS_PER_LIVE_KEY: usize = 64;
 /// The least that a put adds to the size of an entry.
 const PUT_BYTES_MIN: usize = 24;
@@ -86,7 +90,7 @@ struct Estimate<'a> {
 
 impl Estimate<'_> {
     /// An upper bound of the keys that a scan of a range visits. A single key counts as 0, since the entry's own size covers
-    /// it.
+    /// it. For example, a range with 2 live keys and a million deleted ones counts as 64 * (1 + 2), plus `added_keys`.
     fn visited_keys(&self, span: &KeyRange) -> usize {
         if span.until == RangeEnd::SingleKey {
             return 0;
@@ -101,23 +105,27 @@ impl Estimate<'_> {
         self.added_keys + with_deleted.min(VISITS_PER_LIVE_KEY * (1 + live))
     }
 
-    /// An upper bound of the keys that a comparison visits. A `note` says that the leader has checked it in advance, at
-    /// `note.revision`, for the keys before `note.rest`.
+    /// An upper bound of the keys that a comparison visits.
+    ///
+    /// A `note` says that the leader has checked it in advance: it held at `note.revision` for the keys before `note.rest`, or for
+    /// all if that is `None`. Applying it then visits only the keys that have changed since, and those from `note.rest` on.
     fn compared_keys(&self, compare: &Compare, note: Option<&CompareNote>) -> usize {
         let all = self.visited_keys(&compare.span);
-        // A note limits the scan to the keys that have changed.
         let Some(note) = note else { return all };
-        // While a deletion is deferred, `changes` lacks some of those keys, so they cannot be counted.
+        // While a deletion is deferred, `changes` lacks some of the changed keys, so they cannot be counted.
         if self.collection.is_deleting() {
             return all;
         }
+        // This counts the changes in the whole collection, not only in the range. The cap keeps the estimate itself cheap.
         let changed =
             self.collection.changes.since(note.revision.saturating_add(1)).take(ADDED_KEYS_MAX).count();
-        // The leader stops checking at a key that violates the comparison. If that key changes, the rest has to be scanned.
+        // `rest` is set if the leader has stopped at a key that violates the comparison. That key may change before the entry is
+        // applied, and the scan then has to go on from it.
         let unchecked = match note.rest.clone() {
             Some(from) => self.visited_keys(&KeyRange { from, ..compare.span.clone() }),
             None => 0,
         };
+        // As in `visited_keys`, finding each changed or added key may visit its neighbours too.
         all.min(unchecked + VISITS_PER_LIVE_KEY * (1 + self.added_keys + changed))
     }
 
@@ -146,7 +154,7 @@ impl Estimate<'_> {
             Op::Txn(nested) => self.txn_bytes(nested),
             Op::Delete { span, .. } => self.visited_keys(span).min(scanned_max) * (READ_BYTES + DELETE_BYTES),
             Op::Range(range) => {
-                // Keys that are deleted now may have been present at an earlier revision.
+                // Revision 0 means the current one. A read of an earlier revision may also return keys that are deleted now.
                 let past_keys =
                     if range.revision == 0 { 0 } else { self.collection.histories.cursor(&range.span).len() };
                 let keys = self.visited_keys(&range.span).max(past_keys).min(scanned_max);
@@ -168,6 +176,7 @@ impl Collection {
     pub fn compare_work_bytes(&self, txn: &Txn) -> usize {
         let estimate = Estimate { collection: self, added_keys: 0, pending_bytes: 0 };
         txn.sum_compares(&|compare| {
+            // A comparison of one key needs no scan, nor does `mod_revision < bound`, which skips the unchanged keys.
             let keys = if compare.scans() { estimate.visited_keys(&compare.span) } else { 0 };
             keys.saturating_mul(compare.key_work_bytes())
         })
@@ -193,15 +202,15 @@ impl Collection {
         self.lease(lease).map_or(0, |lease| DELETE_BYTES * lease.attached.keys)
     }
 
-    /// The work of the first batch of changes that is purged after a compaction at the revision `first`. A replay of the log at
-    /// a start does the whole batch at once.
+    /// The work of a compaction that makes `first` the oldest readable revision. Its changes are purged in batches, and only the
+    /// first batch counts, because a node that replays its log at a start purges that batch at once.
     pub(crate) fn purge_work_bytes(&self, first: Index) -> usize {
         let compacted = first.max(self.compacted);
         let unpurged = self.changes.since(self.purged).take_while(|change| change.revision < compacted);
         let Some((earlier_changes, last)) = unpurged.take(PURGE_BATCH_MAX).enumerate().last() else {
             return 0;
         };
-        // A batch includes all of its last revision.
+        // A batch ends after `PURGE_BATCH_MAX` changes, but not within a revision, so all of `last`'s revision is added.
         DELETE_BYTES * (earlier_changes + self.changes.count(last.revision))
     }
 }
