@@ -23,7 +23,8 @@ pub(crate) struct OutgoingSnapshot {
     pub(crate) id: u64,
     /// Everything up to this position has been sent.
     pub(crate) sent_up_to: Option<SnapshotCursor>,
-    /// Keys that changed after they were sent or were sent only in part, each with the first revision to send.
+    /// The marked keys, and those that were sent only in part. A collection's key has a list of revisions, so each key comes with
+    /// the first revision that has yet to be sent.
     pub(crate) changed: BTreeMap<SnapshotCursor, Index>,
     /// The number of the next chunk.
     pub(crate) next: u32,
@@ -76,8 +77,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Marks all keys and leases of a collection that is added or removed as a whole. Returns false if they are too many and
-    /// some may have been sent, so that the snapshot has to be abandoned.
+    /// Marks all keys and leases of a collection that is added or removed as a whole. Returns whether the snapshot can continue.
+    /// It cannot if they are too many to mark, and it has already passed some of them.
     pub(crate) fn mark_collection(&mut self, name: &Key, collection: &Collection) -> bool {
         let cursor = |key: &Key| SnapshotCursor::CollectionKey(name.clone(), key.clone());
         if collection.item_count() > MARKED_ITEMS_MAX {
@@ -87,7 +88,9 @@ impl OutgoingSnapshot {
             let has_sent_no_lease = self.leases.is_none() && self.parts.rounds == 0;
             return has_sent_no_key && has_sent_no_lease;
         }
-        collection.history_keys(None).for_each(|key| self.mark_changed(cursor(key), 0));
+        // These are all its keys, including the deleted ones that still have old revisions.
+        let (after, first_revision) = (None, 0);
+        collection.history_keys(after).for_each(|key| self.mark_changed(cursor(key), first_revision));
         collection.leases().for_each(|(id, _)| self.mark_lease(name, id));
         true
     }

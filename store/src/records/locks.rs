@@ -4,8 +4,9 @@
 //! those outside collections, have locks. A *holder* is a transaction that has locked such a key during its commit. An exclusive
 //! lock carries a *write intent*: the write that is installed if the transaction commits (`crate::transaction`).
 //!
-//! The exclusive locks are in `Records::locks`. The shared locks and the holders' start times are in `Records::tx_state`. They were
-//! added with `Action::Prepare` in feature level 4, a version of the command set. The older `Action::Lock` has neither.
+//! The exclusive locks are in `Records::locks`. The shared locks, the holders' start times and the keys that have expired under a
+//! lock are in `Records::tx_state`. That was added with `Action::Prepare` in feature level 4, a version of the command set. The
+//! older `Action::Lock` takes only exclusive locks. A *version* of a key or an entry is a number that grows with the log index.
 //!
 //! For example, T locks `a` with the intent to put 5, and then the TTL of `a` runs out. `expire` only notes that. If T commits,
 //! `finish_tx` installs the 5. If T aborts, `finish_tx` deletes `a`.
@@ -42,16 +43,19 @@ impl Records {
 
     /// The transactions that hold locks.
     pub fn lock_holders(&self) -> BTreeSet<TxId> {
+        // `holders` has the transactions of `Action::Prepare`. Those of `Action::Lock` appear only in their locks.
         let prepared = self.tx_state.iter().flat_map(|tx_state| tx_state.holders.keys().copied());
         self.locks.values().map(|lock| lock.tx).chain(prepared).collect()
     }
 
     /// Whether no key is locked.
     pub fn has_no_locks(&self) -> bool {
+        // Every lock, shared or exclusive, adds to this count.
         self.locks_bytes == 0
     }
 
-    /// When the holder of a lock first started, by which older transactions win conflicts. `None` after an [`Action::Lock`].
+    /// The start time of a lock's holder. The older of two transactions wins a conflict. It is `None` if the transaction holds no
+    /// lock, or has used [`Action::Lock`].
     pub fn started_us(&self, tx: &TxId) -> Option<u64> {
         Some(self.tx_state.as_ref()?.holders.get(tx)?.started_us)
     }
@@ -88,7 +92,7 @@ impl Records {
         exclusive_holder.into_iter().chain(sharers.into_iter().flatten().copied())
     }
 
-    /// The result of an action that another transaction's lock prevents.
+    /// `CommandResult::Locked` with the holder, if another transaction's lock prevents this action. `None` if it may run.
     #[inline]
     pub(super) fn find_lock(&self, action: &Action) -> Option<CommandResult> {
         if self.has_no_locks() {
@@ -139,12 +143,14 @@ impl Records {
         let exclusive: PerKey<(Key, Lock)> = self.locks.extract_if(.., |_, lock| lock.tx == *tx).collect();
         for (key, lock) in exclusive {
             self.release_bytes(exclusive_bytes(&key, &lock));
+            // `Intent::Keep` writes nothing, which is all that an abort leaves.
             let intent = if commits { self.unless_expired(&key, lock.intent) } else { Intent::Keep };
             let has_expired = self.take_deferred_expiry(&key);
             // If the key has expired under the lock and this transaction does not write it, it is deleted now.
             if has_expired && intent == Intent::Keep {
                 self.delete_expired(version, &key);
             }
+            // Watchers see the deletion of an expired key as its expiry, and not as a write of the transaction.
             let is_expiry = has_expired && intent == Intent::Delete;
             let cause = if is_expiry { Cause::Expiry } else { Cause::Transaction(Some(*tx)) };
             self.install(version, lock.version, &key, &intent, cause);
@@ -152,6 +158,7 @@ impl Records {
         self.release_shared_locks(version, tx);
     }
 
+    /// Releases a transaction's shared locks. An expired key is deleted if this was its last holder (invariant 3).
     fn release_shared_locks(&mut self, version: Index, tx: &TxId) {
         let Some(tx_state) = &mut self.tx_state else { return };
         let Some(holder) = tx_state.holders.remove(tx) else { return };
@@ -170,7 +177,8 @@ impl Records {
         }
     }
 
-    /// A write that keeps a TTL is a deletion if that TTL has run out under the lock.
+    /// The intent to install for a key: `intent` itself, with one exception. A put that keeps the key's TTL becomes a deletion if
+    /// that TTL has run out under the lock, because the new value would have expired with it.
     pub(super) fn unless_expired(&self, key: &Key, intent: Intent) -> Intent {
         if matches!(intent, Intent::PutKeepingTtl(_)) && self.has_expired(key) {
             Intent::Delete
@@ -184,13 +192,15 @@ impl Records {
         self.tx_state.as_ref().is_some_and(|tx_state| tx_state.expired.contains(key))
     }
 
-    /// Whether an expiry has waited for the key's last lock, which the caller has released (invariant 3). Forgets that expiry.
+    /// Like `has_expired`, and also clears that mark. The caller has just released the key's last lock (invariant 3).
     fn take_deferred_expiry(&mut self, key: &Key) -> bool {
         self.tx_state.as_mut().is_some_and(|tx_state| tx_state.expired.remove(key))
     }
 
-    /// Applies a write intent in the entry with `entry_version`. A new value gets `value_version`, which is that of its lock if
-    /// it had one.
+    /// Applies a write intent, and records the change in the key's history if it has one.
+    ///
+    /// For example, entry 40 locks a key, and entry 45 installs its intent. A new value gets `value_version`, 40, which the
+    /// transaction has learnt when it took the lock. A deletion gets `entry_version`, 45. Without a lock, the two are equal.
     pub(super) fn install(
         &mut self,
         entry_version: Index,
@@ -209,7 +219,8 @@ impl Records {
     fn write_intent(&mut self, entry_version: Index, value_version: Index, key: &Key, intent: &Intent) {
         match intent {
             Intent::Keep => {}
-            // A removal counts from this entry, not from the one that took the lock.
+            // A deleted key leaves no tombstone. Readers notice it only by the version of the partition's last removal, which the
+            // lock's older version might not raise.
             Intent::Delete => self.write(entry_version, key, None),
             Intent::Put(value) => self.write(value_version, key, Some(value.clone())),
             Intent::PutKeepingTtl(value) => self.write_keeping_ttl(value_version, key, Some(value.clone())),
