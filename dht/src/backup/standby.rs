@@ -2,11 +2,11 @@
 //! results into the reply or another round. All state is in the partitions' logs, so any node can coordinate any step.
 //!
 //! A *standby* is a ring that is closed to clients, and applies each new backup of another ring. One attempt to apply a backup
-//! is a *stage*, which has a number. The partitions first store the stage's changes separately, and apply them in bounded
-//! slices once the stage is committed. A partition refuses the steps of an earlier stage.
+//! is a *stage*, which has a number. A partition refuses the steps of an earlier stage.
 //!
 //! The caller decides on the order of the steps. To apply an incremental backup, it sends `Begin`, then the changes in several
-//! `Stage` steps, and then `Apply`. This module repeats the `Apply` until every partition has applied its last slice.
+//! `StandbyStep::Stage` steps, which store them apart from the data, and then `Apply`. One `Apply` installs only a bounded
+//! number of the stored changes, so this module repeats it until no partition has any left.
 //!
 //! Source: `docs/design/standby.md`.
 
@@ -44,8 +44,10 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
     let (phase, operations) = match request {
         StandbyRequest::Inspect => (StandbyPhase::Inspect, on_all_leaders(ctx, &BackupOp::Inspect)),
         StandbyRequest::Read(pages) => {
+            // Each item names a partition, and the position after which its page begins.
             let known = pages.into_iter().filter(|(id, _)| ctx.partitions.contains(*id));
-            let read = |after| GatewayOp::Backup(None, Box::new(BackupOp::StandbyPage(after)));
+            let at_leader = None;
+            let read = |after| GatewayOp::Backup(at_leader, Box::new(BackupOp::StandbyPage(after)));
             (StandbyPhase::Read, known.map(|(id, after)| (id, read(after))).collect())
         }
         StandbyRequest::Step { stage, step } => {
@@ -60,6 +62,7 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
     Ok(Next::Run(Phase::Standby(phase), operations))
 }
 
+/// The operation that logs a step in a partition. It is logged as a step of a restore, whose id carries the stage's number.
 fn operation(stage: u64, step: StandbyStep) -> GatewayOp {
     execute(stage_id(stage), RestoreStep::Standby(step))
 }
@@ -75,7 +78,8 @@ fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Resul
                 check_entries(ctx, core::slice::from_ref(entry))?;
                 ctx.partition(entry.routing_key())
             }
-            // No backup has the ring's internal collection or a reserved name, so there is nothing to delete.
+            // Backups leave out the ring's users and settings (its own collection) and internal (reserved) keys, so no backup
+            // may delete them here.
             StagedChange::Delete(position)
                 if position.routing_key().is_ring_collection() || position.routing_key().is_reserved() =>
             {
@@ -96,6 +100,7 @@ fn stage_changes(ctx: &Context, stage: u64, changes: Vec<StagedChange>) -> Resul
 }
 
 impl StandbyPhase {
+    /// Handles the results of all operations of a round.
     pub(super) fn end(self, ctx: &mut Context, results: Results) -> Result<Next, BackupError> {
         let reply = match self {
             StandbyPhase::Inspect => {
@@ -112,6 +117,7 @@ impl StandbyPhase {
                 let mut pages = Vec::new();
                 for (id, result) in results {
                     let BackupOpResult::Page(page) = backup_answer(result)? else {
+                        // A partition has pages only while it belongs to a standby.
                         return Err(BackupError::Superseded);
                     };
                     pages.push((id, page));
@@ -119,14 +125,14 @@ impl StandbyPhase {
                 StandbyReply::Pages(pages)
             }
             StandbyPhase::Step { stage, mut refused } => {
-                // `Committed` means that a partition has applied a slice and has more changes left, so it gets another round.
                 let mut unfinished = Vec::new();
                 for (id, result) in results {
                     let answer = answer(result)?;
                     if matches!(answer, AttemptResult::Applied(CommandResult::Done { .. })) {
-                        // The members of a ring with data never abandon it for another ring.
+                        // The step is complete. Mark the ring as having data, so that its members never abandon it for another.
                         ctx.members.set_has_data(true);
                     } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed)) {
+                        // Only `Apply` has this result: it has installed some changes, and more are left.
                         unfinished.push((id, operation(stage, StandbyStep::Apply)));
                     } else {
                         refused.push(id);

@@ -1,4 +1,5 @@
-//! Takes one cut at a time, for all snapshots that wait for one, and for the link that has waited longest.
+//! Coordinates the cuts that give clients' snapshots and backups a consistent view of all partitions. It takes one cut at a time,
+//! which serves all waiting snapshots and the backup that has waited longest.
 //!
 //! A *cut* is the states that all partitions had at one instant. In its first phase, each leader begins a *hold*, during which
 //! new writes wait, and *pins* its partitions, which freezes a view of each. In the second phase, the leaders confirm that
@@ -6,11 +7,18 @@
 //! backup in a chain of backups. A *gateway* is the node that has received such a request, and repeats it here until it is
 //! answered.
 //!
+//! The messages of one cut are `Pin`, `Pinned`, `Confirm`, `Confirmed`, and then `Opened` to each gateway. After a hold, a node
+//! *pauses*: it refuses cuts for `PAUSE_FACTOR` times as long, so that writes do not starve.
+//!
+//! A cut can fall into a transaction, whose new values are then still in its *locks*. They belong to the cut only if its commit
+//! decision does, which may be in another partition. So the nodes report their locks and decisions in the first phase, and learn
+//! in the second which of those transactions have committed.
+//!
 //! Invariants:
 //! 1. A snapshot or a link gets only a cut whose second phase began after its request had arrived.
 //! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every partition. All of them
 //!    had their pinned state when that phase began.
-//! 3. Only pins whose locks and decisions were reported in the first phase are confirmed.
+//! 3. A node confirms only the pins that it has reported in the first phase, since other pins may have other locks and decisions.
 
 use super::opening::{LINKS_MAX, REPEAT_INTERVAL};
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, ring_members, send};
@@ -36,6 +44,7 @@ const HOLD_MIN: Duration = Duration::from_millis(80);
 #[derive(Debug)]
 struct Reader {
     gateway: NodeRef,
+    /// The snapshot's TTL and user, which are passed on to the nodes that keep its pins.
     terms: ClientSnapshotTerms,
     /// When the gateway last repeated it.
     asked_at: Time,
@@ -86,7 +95,7 @@ pub(super) struct CutCoordinator {
     /// The oldest first.
     links: VecDeque<LinkRequest>,
     attempt: Option<CutAttempt>,
-    /// The latest snapshots, for a repeated request that has crossed its reply.
+    /// The latest snapshots that were answered. A gateway may repeat its request before that answer arrives, and gets it again.
     opened: VecDeque<ClientSnapshotId>,
     /// The same for the latest link, with the number of its request.
     opened_link: Option<(u64, ChainCut)>,
@@ -119,6 +128,7 @@ impl CutCoordinator {
         } else if self.readers.len() < READERS_MAX {
             self.readers.insert(reader, Reader { gateway, terms, asked_at: ctx.now });
         } else {
+            // The queue is full. The gateway will ask again.
             send(ctx, gateway, CutMessage::Waiting(reader, self.obstacle));
         }
     }
@@ -137,7 +147,7 @@ impl CutCoordinator {
         }
     }
 
-    /// The limit on the holds of the next cut.
+    /// The limit on the holds of the next cut: `HOLD_MIN`, plus twice the time that the first phase is expected to take.
     ///
     /// If a leader fails during the cut, writes wait this long, and the following pause is `PAUSE_FACTOR` times as long. So one
     /// stall must not raise the limit much. For example, if pinning took 5 ms, the limit is 80 + 2 * 5 = 90 ms. If it then takes a
@@ -158,8 +168,8 @@ impl CutCoordinator {
         let nodes = ring_members(ctx).into_iter().filter(|node| ctx.member(node.id).votes(Vote::Possibly));
         let awaited: BTreeMap<_, _> = nodes.map(|node| (node.id, node)).collect();
         let link = (!self.links.is_empty()).then(|| ChainCut { pin: link_pin(cut), nodes: Vec::new() });
-        // Moving a partition adds to its log even during a hold. After a cut has failed because of a change, a link therefore
-        // asks the leaders to postpone their moves.
+        // Moving a partition to other nodes adds to its log even during a hold, which fails the cut with `Changed`. After such a
+        // failure, a link's cut asks the leaders to postpone their moves.
         let postpones_moves = self.obstacle == CutObstacle::Changed;
         let message = match link {
             Some(_) => CutMessage::PinLink(cut, hold, postpones_moves),
@@ -203,8 +213,8 @@ impl CutCoordinator {
         }
         attempt.hold = attempt.hold.min(ctx.now.since(attempt.began));
         self.pin_time = attempt.hold;
-        // A node without room for further snapshots refuses a cut for snapshots (`TooMany`), but not a link's cut. So after such
-        // a refusal, no reader may get around that limit by sharing a link's cut.
+        // A node limits its open cuts, and refuses a further one with `TooMany`. It does not apply that limit to a link's cut. So
+        // after such a refusal, readers must not share a link's cut, or they would get around the limit.
         let admits_readers = attempt.link.is_none() || self.obstacle != CutObstacle::TooMany;
         let readers = admits_readers.then_some(&self.readers).into_iter().flatten();
         let readers: Vec<_> = readers.map(|(id, reader)| (*id, reader.terms)).collect();
@@ -214,10 +224,10 @@ impl CutCoordinator {
         let undecided = undecided_transactions(&pinned);
         for (node, pins) in pinned {
             let confirmation = CutConfirmation {
-                // Tells the reported pins from any that a duplicate of `Pin` has made later (invariant 3).
+                // Identifies the reported pins, in case a duplicate of `Pin` has made the node pin again (invariant 3).
                 nonce: pins.nonce,
-                // Rises whenever this node promises a Paxos ballot that supersedes one of the receiver's. An unchanged count
-                // shows the receiver that this node still follows it, which helps to confirm its leadership.
+                // The receiver has to prove that it still leads, and can use this as this node's vote. The count rises whenever
+                // this node promises a Paxos ballot that supersedes one of the receiver's, so an unchanged count means support.
                 promise_count: ctx.process.promise_count(node.id),
                 // The node reads the new values of these transactions from their locks.
                 committed: pins.locked_by.into_iter().filter(|tx| !undecided.contains(tx)).collect(),
@@ -333,7 +343,8 @@ impl CutCoordinator {
         if self.attempt.is_some() {
             return self.fail(ctx, CutObstacle::NoLeader);
         }
-        // A gateway that has stopped asking would never release its snapshot.
+        // A gateway repeats its request every `REPEAT_INTERVAL`. One that is silent for two of them has probably given up, and
+        // would never release its snapshot.
         self.readers.retain(|_, reader| ctx.now.since(reader.asked_at) <= 2 * REPEAT_INTERVAL);
         self.links.retain(|link| ctx.now.since(link.asked_at) <= 2 * REPEAT_INTERVAL);
         if self.has_waiting_requests() {

@@ -5,17 +5,21 @@
 //! only after a log index, its *floor*. A *listing* gives the watcher the current values as events: at the start of a watch,
 //! and again for a collection whose changes are no longer available.
 //!
-//! The client keeps the watch's *position*: a log index, and a `Progress` for work that a full reply has interrupted. That is a
-//! partly read entry (`passed`), the first name still to be listed (`unlisted_from`), a partly sent collection (`unfinished`),
-//! and the collections that were listed again (`relisted`).
+//! Below, a *change* is an item of the queue, and an *event* is what the watcher gets. The client keeps the watch's *position*: a
+//! log index, and a `Progress` for work that a full reply has interrupted:
+//!
+//! - `passed`: how many changes of the entry after that index have been read.
+//! - `unlisted_from`: the first name that the initial listing has not reached.
+//! - `unfinished`: a collection of which one revision's changed keys (with a `sub_revision`) or a listing (without) is partly sent.
+//! - `relisted`: the collections that were listed again, each with the last log index that its listing includes.
 //!
 //! For example, a first read at index 100 lists `a` and `b`, and stops with `unlisted_from` at `c`. Entry 101 writes `a` and
 //! `d`. The next read reports the change of `a`, skips that of `d`, and then lists `c` and the new value of `d`.
 //!
 //! Invariants:
 //! 1. The events, and the position after them, depend only on replicated state. So any replica can continue from that position.
-//! 2. A page of a listing is read at the end of the log, after the changes of the names before it. A change is therefore either
-//!    in the listing or an event, and never both.
+//! 2. The initial listing continues only when all changes up to the end of the log are read. The changes of names that it has not
+//!    reached are skipped, so a change is either included in the listing or reported, and never both.
 //! 3. A collection is listed at one revision, and the position moves no further until that listing has ended.
 //! 4. A read ends within an entry only if the entry fits no message, or if a collection is unfinished.
 
@@ -80,7 +84,8 @@ impl HistoryReader<'_> {
             return Ok(());
         }
         if *self.index == CURSOR_UNLISTED {
-            // This special index marks a watch that has yet to begin its listing. It needs no earlier changes.
+            // This special index marks a watch that has yet to begin its listing. It needs no earlier changes, so it starts at the
+            // end of the log, with all names unlisted.
             (*self.index, self.progress.unlisted_from) = (self.head, Some(Key::new(b"")));
         }
         self.drop_unfinished_if_unwatched();
@@ -121,8 +126,8 @@ impl HistoryReader<'_> {
     fn read_changes(&mut self) -> Result<bool, PositionLoss> {
         let queue = self.queue;
         let lost = |floor: Floor| PositionLoss::History(floor.loss);
-        // Resuming within an entry skips `passed` changes, which are those of all keys, watched or not. If a trim may have
-        // discarded any of them, skipping that many would lose events.
+        // `after_for` fails only if changes under the watched prefixes were trimmed. Within an entry, that is not enough: `passed`
+        // also counts unwatched changes, and if some of those are gone, skipping that many would pass over unread ones.
         if self.is_within_entry() && *self.index < queue.floor().index {
             return Err(lost(queue.floor()));
         }
@@ -144,6 +149,7 @@ impl HistoryReader<'_> {
                     break;
                 }
             } else if reported_bytes > 0 && reported_bytes + change.size_bytes() > self.budget.entry_bytes {
+                // The rest of the entry needs another message. Its first event always passes, so that the watch advances.
                 self.budget.bytes = 0;
                 break;
             }
@@ -253,6 +259,7 @@ impl HistoryReader<'_> {
         while let Some(Unfinished { collection: name, revision, sub_revision, from }) =
             self.progress.unfinished.take()
         {
+            // A compaction, for example, may have discarded the revision since this work began.
             let has_revision = match sub_revision {
                 Some(sub_revision) => self.send_revision_part(&name, revision, sub_revision, from),
                 None => self.send_listing_page(&name, revision, from),
@@ -312,7 +319,8 @@ impl HistoryReader<'_> {
     }
 
     /// The most bytes of items in one part of a revision, so that their events fit about `entry_bytes`. Each event adds the
-    /// collection's name to its item. For example, a name of 80 bytes triples the smallest item, so a part gets a third.
+    /// collection's name to its item, which matters most for the smallest items. For example, a name of 80 bytes turns an item of
+    /// 40 bytes into an event of about 120, so the items get a third of `entry_bytes`.
     fn part_bytes_max(&self, name: &Key) -> usize {
         let growth_factor = 1 + name.as_bytes().len().div_ceil(ITEM_BYTES_MIN);
         self.budget.entry_bytes / growth_factor

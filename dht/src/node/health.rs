@@ -25,14 +25,16 @@ impl DhtNode {
         }
     }
 
-    /// The partitions in which this node finds no leader, although one serves the other nodes.
+    /// The number of partitions that work for the other nodes but not for this one: those in which its replica has long had no
+    /// leader, and those whose leader it cannot reach. `stuck` has the partitions that their leaders report as stuck.
     fn unserved_count(&self, stuck: &[(PartitionId, NodeRef)]) -> usize {
-        // A stuck partition fails for all nodes, and is reported as stuck instead.
-        let fails_for_all = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
-        // An overdue replica has had no leader, or no progress as the leader, for an operation's deadline.
+        // A replica is *overdue* if it has had no leader, or no progress as the leader, for an operation's deadline. An overdue
+        // leader is therefore stuck. A stuck partition fails for all nodes, so it does not count here.
+        let is_stuck = |p: &Partition| p.log.is_leader() || stuck.iter().any(|(id, _)| *id == p.id);
         let mut unserved: BTreeSet<PartitionId> =
-            self.overdue_replicas().filter(|p| !fails_for_all(p)).map(|p| p.id).collect();
-        // If all claims are known, a partition that no member claims has no leader for the other nodes either.
+            self.overdue_replicas().filter(|p| !is_stuck(p)).map(|p| p.id).collect();
+        // A partition that no member claims has no leader for the other nodes either, so it does not count. After a restart,
+        // that is known only once gossip has brought the claims of all members.
         if !unserved.is_empty() && has_all_claims(&self.ctx) {
             let claimed = claimants(&self.ctx);
             unserved.retain(|id| claimed[id.index()].is_some());
@@ -41,7 +43,7 @@ impl DhtNode {
         unserved.union(&claimed_out_of_reach(&self.ctx)).count()
     }
 
-    /// The lasting faults that the members report.
+    /// The part of the ring's status that lists faults. The other fields are left at their defaults.
     pub(super) fn lasting_faults(&self) -> AvailabilityStatus {
         let ctx = &self.ctx;
         // Both ends may report a link, so its nodes are ordered to make the two reports equal.
@@ -51,18 +53,21 @@ impl DhtNode {
         };
         let relayed_links: BTreeSet<(NodeRef, NodeRef)> =
             reported_items(ctx, |h| &h.relayed).filter_map(link).collect();
+        // A member *refuses* the replicas that it should hold, but has no room for.
         let refused = |(node, health): (NodeRef, &Health)| {
             let count = usize::try_from(health.replicas_refused).ok()?;
             if count > 0 { Some((node, count)) } else { None }
         };
         let stuck: Vec<(PartitionId, NodeRef)> = reported_items(ctx, |h| &h.stuck).collect();
         AvailabilityStatus {
+            // The members whose disks are full, stalled or gone.
             impaired: ctx.live_members().filter_map(|m| Some((m.node, ctx.impairment(m)?))).collect(),
             relayed_links: relayed_links.into_iter().collect(),
             replicas_refused: reports(ctx).filter_map(refused).collect(),
             stopped: reported_items(ctx, |h| &h.stopped).collect(),
-            // The comparison of replicas has found these to differ. In a dispute, no majority shows which is right.
+            // Leaders compare hashes of their partitions' replicas. These replicas have differed from the majority.
             diverged: self.verifier.alarms.recently_diverged(ctx.now),
+            // In these partitions, the replicas differ and no majority shows which is right.
             disputed: self.verifier.alarms.disputed(),
             partitions_unserved: self.unserved_count(&stuck),
             stuck,

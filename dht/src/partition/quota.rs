@@ -9,7 +9,7 @@
 //!
 //! Invariants:
 //! 1. A write is refused only if its collection has reached its quota, so the write that crosses it is applied.
-//! 2. A write that only reads, deletes or compacts is never refused. Nor is one that frees what it adds, such as the release of a lock.
+//! 2. A write that only reads, deletes or compacts is never refused. Nor is one that adds no more bytes than it frees.
 //! 3. The writes to one collection have no effect on the admission to another.
 
 use super::Partition;
@@ -34,18 +34,22 @@ impl Partition {
         if name.as_bytes() == SERVICE_REGISTRY {
             return None;
         } else if !self.log.is_serving() {
-            // A new leader has yet to apply the last writes, and perhaps a new quota.
+            // A new leader has yet to apply its predecessor's last entries, so the collection's size is not known. An
+            // administrative step among them may also set a quota. Writes that may add data wait for that.
             let may_have_quota = collection.quota_bytes().is_some()
                 || self.undecided_actions().any(|action| action.admin_step().is_some());
             return (may_have_quota && !edit.is_allowed_when_full()).then_some(Rejection::Busy);
         }
         let quota_bytes = usize::try_from(collection.quota_bytes()?).unwrap_or(usize::MAX);
         let free_bytes = quota_bytes.saturating_sub(collection.data_bytes());
-        // The retry of the write that crossed the quota must get its result.
+        // A write that was applied already has a result in its gateway's session. Its retry must get that result, even if the
+        // write has itself used up the quota.
         let is_retry =
             || self.records.sessions().get(seq.session).is_some_and(|session| session.has_result(seq.seq));
-        // `proposed_bytes` covers the undecided writes to all collections. If even they leave space, the quota is not reached.
-        if self.proposed_bytes < free_bytes
+        // `proposed_bytes` is a cheap upper bound, since it covers all undecided writes of the partition.
+        let has_certain_room = self.proposed_bytes < free_bytes;
+        // The edits that are "allowed when full" are those that only read, delete or compact (invariant 2).
+        if has_certain_room
             || edit.is_allowed_when_full()
             || is_retry()
             || frees_what_it_adds(&collection, edit)
@@ -60,20 +64,24 @@ impl Partition {
         }
     }
 
-    /// Whether a write is a *release*, which the memory limits let through: it deletes a key, and frees at least what it adds
-    /// to other keys, like the release of a lock in Consul's API. Replacing an existing TTL counts too, since it adds nothing.
+    /// Whether a write is a *release*, which a node accepts even when its memory is full (`replication::memory`). It is either:
+    ///
+    /// - a change of only the TTL of a plain key (one outside collections) that has a TTL already, or
+    /// - an edit that deletes a key, and frees at least what it adds to others, like the release of a lock in Consul's API.
     pub(crate) fn is_release(&self, action: &Action) -> bool {
         if let Action::Change { key, change, .. } = action {
             return change.changes_only_ttl() && self.records.expiring().contains_key(key);
         }
         let Some((collection, edit)) = action.edit() else { return false };
         let Some(txn) = edit.txn() else { return false };
+        // A commit can write plain keys along with its edit. `frees_what_it_adds` does not see those, so they must add nothing.
         txn.success.iter().any(|op| matches!(op, Op::Delete { .. }))
             && !action.adds_plain_data_to_edit()
             && frees_what_it_adds(&self.records.collections().get(collection), edit)
     }
 
-    /// An estimate of how much the undecided entries may add to this collection.
+    /// An estimate of how much the undecided entries may add to this collection: their own size, and their *amplification*, which
+    /// is what the `copy` operations of JSON patches may add beyond that.
     fn undecided_edit_bytes(&self, name: &Key) -> usize {
         let is_own = |action: &&Action| action.edit().is_some_and(|(collection, _)| collection == name);
         self.undecided_actions()
@@ -99,16 +107,18 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
     collection.page(&RangeQuery::of(KeyRange::one(key.clone())), one).ok()?.items.pop()
 }
 
-/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees. A key counts only if the
-/// transaction compares its current revision, so the answer holds whatever the undecided writes do.
+/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees.
+///
+/// An undecided write may change a key's size first. So a key's bytes count as freed only if it is *pinned*: the transaction
+/// succeeds only while the key has its current revision. For example, `a` has 10 bytes and `b` has 50, and both are pinned.
+/// Putting 30 bytes into `a` and deleting `b` adds 30 bytes and frees 60.
 fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
     let Some(txn) = edit.txn() else { return false };
-    // A key is pinned if the transaction succeeds only while the key has its current revision, and so its current size.
-    let pins = txn
+    let equalities = txn
         .compares
         .iter()
         .filter(|compare| compare.relation == Relation::Equal && compare.span.until == RangeEnd::SingleKey);
-    let pinned = pins.filter_map(|compare| {
+    let pinned = equalities.filter_map(|compare| {
         let item = current_item(collection, &compare.span.from)?;
         let current = CompareOperand::ModRevision(item.mod_revision.try_into().ok()?);
         (compare.target == current).then_some((item.key, item.value?.as_bytes().len()))
@@ -123,10 +133,12 @@ fn frees_what_it_adds(collection: &Collection, edit: &CollectionEdit) -> bool {
                 added += value.as_bytes().len();
                 freed += old_bytes.remove(key).unwrap_or(0);
             }
+            // Only the first key of a range is counted. That may underestimate what is freed, which is safe.
             Op::Delete { span, .. } if !span.is_empty() => freed += old_bytes.remove(&span.from).unwrap_or(0),
             Op::Delete { .. } | Op::Range(_) => {}
             Op::Put(_) | Op::Txn(_) | Op::Update(_) => return false,
         }
     }
+    // The pins say nothing about the failure branch, so that must only read.
     added <= freed && txn.failure.iter().all(|op| matches!(op, Op::Range(_)))
 }

@@ -14,9 +14,9 @@
 //! A read arrives at [`Partition::reserve`], and goes on to [`Partition::read_in_turn`] once the leader has confirmed that it
 //! still leads. [`Partition::end_turn`] and [`Partition::expire_reservations`] end turns. The writes wait in `key_lock_queue`.
 //!
-//! A reservation's *name* is either a plain key, or stands for a key (*item*) or a prefix in a collection, which is an
-//! etcd-style key space (`reserved_prefixes`). A *gateway* is the node that forwards the client's request, and each
-//! transmission is an *attempt*.
+//! A transaction can reserve a plain key, or a key (*item*) or a prefix in a collection, which is an etcd-style key space. All three
+//! are encoded as a `Key`, the reservation's *name* (`reserved_prefixes`), so "key" below means any such name. A *gateway* is the
+//! node that forwards the client's request, and each transmission is an *attempt*.
 //!
 //! Invariants:
 //! 1. A reservation delays only younger reservations and younger writes of its key, so there is no deadlock (as in wound-wait
@@ -80,7 +80,7 @@ struct Queue {
     by_age: BTreeMap<u64, Reservation>,
     /// How many of the oldest may have their turns together.
     turns_max: usize,
-    /// Covers all transactions whose turns have expired.
+    /// Covers all transactions whose turns have expired. Their reservations are gone, so `end` recognises a late commit by this.
     expired: Option<AgeRange>,
     /// Whether a transaction in `expired` has sent its commit after all. The key's clients are then slow and have not
     /// vanished, so their turns last longer.
@@ -127,10 +127,10 @@ impl Queue {
             return;
         };
         if reservation.has_turn {
-            // A write returns the key to single turns, and a turn that only read lets more begin (invariant 4). The turn that
-            // ends makes room for one of them, so the limit grows by one less than their number.
             self.turns_max = match end {
+                // The key is being written, so transactions that read it together would conflict.
                 TurnEnd::Writer => 1,
+                // `TURNS_AFTER_READER` turns follow (invariant 4). One of them takes the place of this one, hence the `- 1`.
                 TurnEnd::Reader => self.turns_max.saturating_add(TURNS_AFTER_READER - 1),
             };
         }
@@ -147,7 +147,8 @@ impl Queue {
                 self.expired.get_or_insert(AgeRange { oldest_us: started_us, youngest_us: started_us });
             ages.oldest_us = ages.oldest_us.min(started_us);
             ages.youngest_us = ages.youngest_us.max(started_us);
-            // Clients that are known to be slow are expected to miss a turn that is shorter than the maximum.
+            // An expiry suggests that the client has vanished. The exception is a short turn at a key whose clients are known to
+            // be slow: it began before `is_slow` made the turns longer.
             let may_have_vanished = !self.is_slow || ended.duration >= ctx.config.lock_age_max;
             if may_have_vanished {
                 self.turns_max = self.turns_max.max(TURNS_AFTER_EXPIRY);
@@ -198,7 +199,8 @@ impl Reservations {
         self.queues.get(key).and_then(|queue| queue.by_age.get(&started_us)).is_some_and(|own| !own.has_turn)
     }
 
-    /// Whether older transactions fill all `turns_max` places of a queue that overlaps `key`, which may stand for a prefix.
+    /// Whether older transactions fill all `turns_max` places of a queue that overlaps `key`. `prefix_of` decodes the name of a
+    /// reserved prefix, and is `None` for that of a single key.
     fn is_behind(&self, key: &Key, started_us: u64) -> bool {
         let span = prefix_of(key).map_or_else(|| KeyRange::one(key.clone()), KeyRange::prefix);
         self.overlapping(&span).any(|queue| queue.has_at_least_older(queue.turns_max, started_us))
@@ -209,7 +211,8 @@ impl Reservations {
         self.queues.get(key).is_some_and(|queue| queue.has_at_least_older(LONG_QUEUE_MIN + 1, started_us))
     }
 
-    /// Whether one of the sorted `names` is in `span`, or is a reserved prefix that covers the start of `span`.
+    /// Whether a write of `span` touches what the sorted `names` reserve: one of them is in `span`, or is a prefix that covers its
+    /// start.
     fn any_overlaps(&self, names: &[Key], span: &KeyRange) -> bool {
         let first_from_start = names.get(names.partition_point(|name| *name < span.from));
         if first_from_start.is_some_and(|name| span.contains(name)) {
@@ -294,8 +297,8 @@ fn accepts_long_wait(ctx: &Context, caller: AttemptCaller) -> bool {
     caller.node.id == ctx.me.id || ctx.peer_has(caller.node.id, Capability::LongQueues)
 }
 
-/// Estimates the memory of the reservations that an operation asks for, except the first, which the caller allows for. Only
-/// `PartitionOp::Point`, the read of a log position for a commit, can reserve several keys.
+/// Estimates the memory of the reservations that an operation asks for, without the first, which is admitted if there is any room.
+/// Only `PartitionOp::Point` can have several: it reserves items and prefixes of a collection, and is answered with a log position.
 pub(crate) fn further_reservation_bytes(op: &PartitionOp) -> usize {
     let PartitionOp::Point(read) = op else { return 0 };
     read.reservation.iter().flat_map(|reservation| &reservation.keys).skip(1).map(size_bytes).sum()
@@ -306,7 +309,8 @@ impl Partition {
         !self.pending.reservations.is_empty()
     }
 
-    /// Reserves a key if there is room for that, and begins its read.
+    /// Reserves a plain key if there is room for that, and begins its read. `handle_read` has a quorum confirm this leader, and the
+    /// read then continues in `read_in_turn`. Without a reservation, it waits for no turn there.
     pub(super) fn reserve(
         &mut self,
         ctx: &mut Context,
@@ -318,6 +322,7 @@ impl Partition {
             // The leader's logical clock advances to the latest time that it has seen.
             self.pending.locks.raise_clock(turn.clock_us);
         }
+        // The answer includes the log position (*point*) at which the key was read, which the commit can use.
         let read = KeyRead { key, wants_point: true, value_bytes_max, started_us: Some(turn.started_us) };
         self.handle_read(ctx, caller, ReadTarget::ReservedKey(read))
     }
@@ -329,7 +334,8 @@ impl Partition {
         if is_repeated {
             self.pending.reservations.drop_earlier_attempt(caller, started_us);
         }
-        // A repeated attempt suggests that the gateway has already waited for long.
+        // The gateway repeats a read that gets no response, so a read that will wait for long gets a notice. That is expected far
+        // back in a queue, or if the gateway has already had to repeat it.
         let is_long_wait = is_repeated
             || read.names().iter().any(|name| self.pending.reservations.is_far_behind(name, started_us));
         if is_long_wait && accepts_long_wait(ctx, caller) && self.awaits_turn(&read) {
@@ -373,7 +379,8 @@ impl Partition {
         names.iter().any(|name| reservations.is_behind(name, started_us)) || self.awaits_older_write(read)
     }
 
-    /// Whether an older write of something that the read has reserved is waiting in the queue for locks.
+    /// Whether an older transaction's write of something that the read has reserved is waiting in `pending.locks`, the leader's
+    /// queue of writes that a lock or a reservation delays.
     fn awaits_older_write(&self, read: &TurnRead) -> bool {
         let (reservations, locks) = (&self.pending.reservations, &self.pending.locks);
         let started_us = read.started_us();
@@ -429,6 +436,7 @@ impl Partition {
         let mut expired = BTreeSet::new();
         self.pending.reservations.remove_from_queues(|queue| queue.expire(ctx, &mut expired));
         if !expired.is_empty() || self.pending.locks.has_overdue_request(ctx) {
+            // Reads whose reservations have expired are answered out of turn. Then the delayed writes and the next turns follow.
             self.retry_waiting_reads(ctx, expired);
             self.grant_locks(ctx);
         }

@@ -5,8 +5,9 @@
 //! `trim_logs` and `release_history` free memory.
 //!
 //! *Live data* is the current keys, values and leases. The *headroom* is the memory for data that it leaves free. The *unused*
-//! memory is the headroom minus what requests have borrowed, and minus the room for a write that waits. A *pin* keeps the old
-//! values that a frozen view of a replica needs. These use the headroom:
+//! memory is the headroom minus two temporary claims: what requests have *borrowed* beyond the reserve that is set aside for them,
+//! and the size of a write that waits for memory to be freed. A *pin* keeps the old values that a frozen view of a replica needs.
+//! These use the headroom:
 //!
 //! | use | what it is | limit |
 //! |---|---|---|
@@ -16,8 +17,10 @@
 //! | *reclaimable* memory | old revisions and events (history), and decided log entries | `reclaimable_bytes_max` |
 //!
 //! Reclaimable memory is freed when the headroom gets short. So are the *change logs*, which name the recently changed
-//! keys for watches, down to a minimum. The *registry* is the collection for service discovery, and the *health room* is the
-//! part of the headroom that is kept for changes of its services' health.
+//! keys for watches, down to a minimum.
+//!
+//! A *collection* is an etcd-style key space, and *plain keys* are outside any. The *registry* is the collection for service
+//! discovery. The *health room* is the part of the headroom that is kept so that a full node can still record services' health.
 //!
 //! Source: `docs/design/memory.md`.
 
@@ -33,7 +36,7 @@ use ring::PartitionId;
 use ring::members::{LeaderRank, MemberCondition, Vote};
 use store::{Action, Command, Key, Records, SessionSeq};
 
-/// A write of tiny keys takes up to this many times its own size in memory.
+/// A write of tiny keys takes up to this many times its encoded size in memory.
 const OVERHEAD_FACTOR: usize = 9;
 /// The reservations by which retried transactions queue for keys take at most this fraction of the unused memory.
 const RESERVATIONS_DIVISOR: usize = 16;
@@ -48,9 +51,10 @@ enum WriteRoom {
     Fits,
     /// Freeing history would not help: some member is full, or the live data leaves no room for the write here.
     Full,
-    /// This leader's disk is full, and another member could lead instead.
+    /// This leader's disk has only its reserve left, and another member could lead instead.
     OnlyDiskReserve,
-    /// A smaller member may be full by an estimate, or this process exceeds its memory limit. A retry may succeed.
+    /// A member with less memory than this node is estimated to be full, or this process exceeds its memory limit. A retry may
+    /// succeed.
     Delayed,
     /// It fits once enough history or log has been freed.
     AfterReclaiming {
@@ -83,8 +87,8 @@ impl ReplicaUsage {
         self.unsettled = self.unsettled + now.unsettled - before.unsettled;
     }
 
-    /// Updates the total if a partition has this kind of background work: sending a large revision to a watcher. `unsettled`
-    /// counts the partitions that have any background work.
+    /// Recounts a partition if it is reading a large revision for a watcher. That is background work, so the partition has to be
+    /// in `unsettled`, the number of partitions with such work.
     #[inline]
     pub(super) fn note_unsettled(&mut self, replica: &mut Partition) {
         if replica.has_large_watches() {
@@ -127,7 +131,7 @@ impl Replicas {
         self.usage.cut_bytes
     }
 
-    /// The limit on those pins. Even a full node has room for one cut during which no key changes, so that its data can be
+    /// The limit on the pins of cuts. Even a full node has room for one cut during which no key changes, so that its data can be
     /// exported.
     pub(crate) fn cut_bytes_max(&self, ctx: &Context) -> usize {
         let partitions = usize::try_from(ctx.partitions.count()).unwrap_or(0);
@@ -139,8 +143,8 @@ impl Replicas {
         self.usage.pinned_bytes
     }
 
-    /// The limit on them. Data, indexes and cuts come first, but even a full node has room for a backup during which few
-    /// keys change.
+    /// The limit on `pinned_bytes`. Data, indexes and cuts come first, but even a full node has room for a backup during which
+    /// few keys change.
     pub(super) fn pinned_bytes_max(&self, ctx: &Context) -> usize {
         let free_bytes =
             self.headroom_bytes(ctx).saturating_sub(self.usage.index_bytes + self.usage.cut_bytes);
@@ -165,6 +169,7 @@ impl Replicas {
     ) -> bool {
         let Some(replica) = self.all.get_mut(id) else { return false };
         change(&mut replica.indexes, &replica.records);
+        // The records collect the written keys only while there is an index to update.
         replica.records.report_replaced(!replica.indexes.is_empty());
         self.usage.recount(replica);
         !replica.indexes.are_complete()
@@ -192,7 +197,7 @@ impl Replicas {
         self.usage.live_bytes()
     }
 
-    /// The part of that which is the overhead of leases, TTLs and the allocator.
+    /// The part of `live_bytes` that is the overhead of leases, TTLs and the allocator.
     pub(crate) fn overhead_bytes(&self) -> usize {
         self.usage.overhead_bytes
     }
@@ -236,8 +241,8 @@ impl Replicas {
         self.smaller_members.sample(ctx, &self.all);
     }
 
-    /// Admission control at the leader. Returns why a write is not proposed now, or `None` to let it pass. That is also the
-    /// result if this node does not lead, which the caller checks next.
+    /// Admission control at the leader. Returns why a write is not proposed now, or `None` to let it pass. Each `?` also lets it
+    /// pass: this node then has no replica or does not lead, which the caller checks next.
     ///
     /// `Full` and `QuotaExceeded` refuse the write. The gateway that has sent it retries after `Busy` and `Overloaded`.
     pub(super) fn admit(
@@ -248,7 +253,8 @@ impl Replicas {
         action: &Action,
     ) -> Option<Rejection> {
         let replica = self.all.get(id).filter(|replica| replica.log.is_leader())?;
-        // Besides itself, a write may add what a patch copies, and keep the values that it updates in the history.
+        // A write takes its own size, what its JSON patches may copy (the amplification), and the size of the values that it
+        // updates, which stay in the history beside their new versions.
         let size_bytes =
             action.size_bytes() + action.amplification_bytes() + replica.records.updated_bytes(action);
         // A sidelined leader proposes nothing, because its disk is stalled.
@@ -260,13 +266,15 @@ impl Replicas {
         let smaller_members_fit = self.smaller_members.admit(ctx, &self.all, replica, size_bytes);
         let room = self.room_for_write(ctx, replica, action, size_bytes, smaller_members_fit);
         if room == WriteRoom::Fits || action.is_allowed_when_full() {
-            // A write that is admitted in this way must not count against the health room.
+            // It fits, or is accepted regardless, like a deletion. The health room is measured as a collection's growth beyond its
+            // size after the last such write, so this records that size.
             self.all.get_mut(id)?.renew_health_room(action, size_bytes);
             return None;
         }
         if room == WriteRoom::Full {
             return rejection_when_full(ctx, self.all.get_mut(id)?, action, size_bytes);
         }
+        // The remaining obstacles are temporary, so the write is retried, unless it helps to free memory itself.
         if frees_tombstones(replica, action) {
             return None;
         }
@@ -296,11 +304,13 @@ impl Replicas {
             || has_full_member(ctx, replica)
             || size_bytes + self.health_room_bytes >= headroom_bytes;
         let saves_disk_reserve = should_save_disk_reserve(ctx, replica);
-        // A release is a write that frees as much as it adds, like the release of a lock.
+        // A write waits if it may overfill a smaller member, unless it is a *release*, which frees as much as it adds. A write
+        // that adds data also waits while this process exceeds its memory limit (`is_growth_paused`).
         let is_delayed = (smaller_members_fit == Fit::Doubtful && !replica.is_release(action))
             || (ctx.memory.is_growth_paused && is_growth(replica, action));
-        // The history may record a write as an event with the whole value. The write waits for that room, but for at most half of
-        // the remaining headroom, which trimming can free. So it is never refused for its event.
+        // The history may record even a small change as an event with the key's whole value, which needs room too. That demand is
+        // capped at half of the headroom that the write leaves, so that freeing history can meet it. An event may thus delay its
+        // write, but never has it refused.
         let event_bytes =
             replica.records.recorded_bytes(action).min(headroom_bytes.saturating_sub(size_bytes) / 2);
         let needed_bytes = size_bytes + event_bytes;
@@ -398,7 +408,7 @@ fn should_save_disk_reserve(ctx: &Context, replica: &Partition) -> bool {
     ctx.disk.is_full() && ctx.members_of(&replica.log).any(leads_better)
 }
 
-/// Whether a member that is present has reported that its memory is full.
+/// Whether a member has reported that its memory is full. One with a disk that is declared dead (*absent*) does not count.
 fn has_full_member(ctx: &Context, replica: &Partition) -> bool {
     let mut members = replica.log.members().nodes.iter().filter_map(|node| ctx.members.get(node.id));
     members.any(|member| member.info.is_full && !member.is_absent())
@@ -413,7 +423,8 @@ fn is_growth(replica: &Partition, action: &Action) -> bool {
     !(edits_registry || replica.is_release(action) || replica.records.is_overwrite(action))
 }
 
-/// Whether some member's disk is full, and the members that have space are no quorum.
+/// Whether some member's disk is full, and the members that have space are no quorum. A member `takes_replicas` if it runs and its
+/// disk is in order. If it can vote now, that disk is not stalled, so it must be full.
 fn lacks_disk_space(ctx: &Context, replica: &Partition) -> bool {
     ctx.placement.has_durable()
         && ctx.members_of(&replica.log).any(|member| member.votes(Vote::Now) && !member.takes_replicas())
@@ -421,8 +432,10 @@ fn lacks_disk_space(ctx: &Context, replica: &Partition) -> bool {
 }
 
 /// Whether a write lets more memory be freed than it takes. The tombstones of a collection's latest revision can be compacted
-/// only after another revision, which this write provides. Without this exception, deleting many small keys at once would leave
-/// a full node full.
+/// only after another revision, which this write provides.
+///
+/// For example, a client of a full node deletes 100,000 small keys at revision 7. Their tombstones keep the node full until there
+/// is a revision 8, so a small put has to be admitted.
 fn frees_tombstones(replica: &Partition, action: &Action) -> bool {
     let Some((collection, edit)) = action.edit() else { return false };
     // An undecided entry may provide that revision already.

@@ -4,8 +4,9 @@
 //! a call. It sends *operations* to the partitions' leaders through the node's *gateway*, which holds at most `operations_max`.
 //! The coordinator checks and adds a run's [`Charge`] when it starts, and removes it when it ends.
 //!
-//! A call is charged for its keys when it starts, and for large values before it reads them. The values that it writes
-//! are part of its request, for which the server has charged it. It is *large* if its charge exceeds [`SMALL_BYTES_MAX`].
+//! A call is charged for its keys and for small values when it starts, and for bigger values before it reads them. The values that
+//! it writes are not charged here, because the server counts them as part of the request. A call is *large* if its charge exceeds
+//! [`SMALL_BYTES_MAX`], and otherwise *small*.
 //!
 //! For example, with 100 MiB free, a single large call may take all of it. Further large calls start only while all calls
 //! together stay within 50 MiB. Small calls can always use [`UNCOUNTED_BYTES`].
@@ -21,13 +22,14 @@ use messages::api::{Failure, TxRequest};
 
 /// The reads that one call has in flight. More would only wait in queues, until they seemed to have no quorum.
 pub(super) const READS_IN_FLIGHT_MAX: usize = 2048;
-/// A call is charged in advance for values of this size for each step, plus [`CALL_VALUE_BYTES`]. It reads that much without
-/// asking for the sizes first.
+/// The bytes of values for which each step is charged in advance. A call reads that much without asking for the sizes first.
 pub(super) const STEP_VALUE_BYTES: usize = 1 << 10;
+/// The same, but charged once for each call, on top of its steps.
 pub(super) const CALL_VALUE_BYTES: usize = 16 << 10;
 /// The memory for a key in the transaction's record of reads and writes, its copies and its operation, without the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 1 << 10;
-/// The same for a key that was read in a collection. It needs no operation, and is only copied into the entry that commits.
+/// The same for an *item*, a key of a collection (an etcd-style key space) that the client has read. It needs no operation, and is
+/// only copied into the log entry that commits.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 /// A call that needs more than this is large.
 const SMALL_BYTES_MAX: usize = 256 << 10;
@@ -77,11 +79,11 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    /// Whether there is room for a new call.
+    /// Checks that there are enough memory and operations for a new call.
     ///
     /// # Errors
     ///
-    /// [`Failure::Busy`] if other calls have taken the room, and [`Failure::TooMuchRead`] if data has.
+    /// [`Failure::Busy`] if a retry may find room, and [`Failure::TooMuchRead`] if the stored data alone leaves too little memory.
     pub(super) fn check(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         self.check_memory(ctx, charge)?;
         let (used, share) = if charge.is_large() {
@@ -94,12 +96,14 @@ impl Quota {
         if fits { Ok(()) } else { Err(Failure::Busy) }
     }
 
-    /// The same for a call that has started, and so already has its operations.
+    /// Checks only the memory. A call that has started, and so already has its operations, uses this before it reads more.
     pub(super) fn check_memory(&self, ctx: &mut Context, charge: Charge) -> Result<(), Failure> {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;
-        // `granted_bytes` is what the server's connections and disk hold. The margin is kept for the process's own overhead.
+        // The process needs a margin for its own overhead. Only large calls have to leave that free.
         let margin_bytes = if charge.is_large() { external.margin_bytes } else { 0 };
+        // `call_bytes_max(used)` is what `used` leaves of the node's memory limit, but at least a reserve that data never takes.
+        // `granted_bytes` is what the server's connections and disk hold of that.
         let free_bytes =
             ctx.call_bytes_max(self.core.total_bytes()).saturating_sub(external.granted_bytes + margin_bytes);
         let is_only_large_call = charge.is_large() && large.bytes == 0;
@@ -107,6 +111,7 @@ impl Quota {
             // The exception of invariant 1: it may take all free memory.
             charge.bytes <= free_bytes.saturating_add(UNCOUNTED_BYTES).saturating_sub(small.bytes)
         } else if charge.is_large() {
+            // A further large call must fit into the half that all transactions share.
             charge.bytes <= (free_bytes / 2).saturating_sub(small.bytes + large.bytes)
         } else {
             // Small calls get the uncounted bytes on top of the half that all transactions share (invariant 2).
@@ -116,13 +121,14 @@ impl Quota {
             return Ok(());
         }
         if is_only_large_call {
-            // No other large call will return memory, so old revisions have to be discarded to make room for the retry.
+            // No other large call will return memory. So the node's *history*, its old revisions and events, has to make room for
+            // the retry.
             let lacking_bytes =
                 (charge.bytes + small.bytes).saturating_sub(free_bytes.saturating_add(UNCOUNTED_BYTES));
             // This asks `reclaim` to shrink the history by that much. It is `None` if all history would not be enough.
             ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
         }
-        // Other calls end and history can be discarded, so only live data limits what a later call can get.
+        // Other calls end and history can be discarded, so only the current (live) data limits what a retry can get.
         let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
         if charge.bytes > limit_bytes {
             return Err(Failure::TooMuchRead { size_bytes: charge.bytes, limit_bytes });
@@ -130,8 +136,10 @@ impl Quota {
         Err(Failure::Busy)
     }
 
-    /// Whether the runs in progress could double without delaying a call. Only then may a run keep its charge longer than it must,
-    /// in order to release its locks more cheaply.
+    /// Whether the runs in progress could double and still fit the strictest limits, those for large calls.
+    ///
+    /// Only then may a run let the leaders delay the release of its locks until they have another entry to replicate. That saves
+    /// messages, but the run keeps its charge meanwhile.
     pub(super) fn is_half_free(&self, ctx: &Context) -> bool {
         let Quota { small, large, .. } = self;
         let external = ctx.memory.external;

@@ -3,9 +3,11 @@
 //!
 //! A leader compares hashes of its partition's replicas (see `verify`), in numbered *rounds* of requests, each for one *slice*
 //! of the data. If they differ, it sends all nodes a *report* of the items that do. If a trustworthy majority agrees, the
-//! leader's *verdict* names the replicas that have *diverged*, and each of them is discarded and repaired from a snapshot. The
-//! verdict *blames* those at which the damage may have begun, as opposed to their copies. Without such a majority, the
-//! partition is *disputed* until an operator chooses a replica.
+//! leader announces a *verdict*. Its `Divergence` names that `majority` and the `minority` that has *diverged*, whose replicas are
+//! discarded and repaired from a snapshot. Without such a majority, the partition is *disputed* until an operator chooses a replica.
+//!
+//! A verdict *blames* only the replicas at which the damage may have begun, and the status shows only those. For example, if
+//! B was copied from a damaged A, both are repaired, but only A is blamed.
 
 use super::comparison::can_compare;
 use super::reports::Reports;
@@ -51,7 +53,7 @@ pub(crate) struct Alarms {
     blamed: BTreeMap<(PartitionId, NodeRef), Time>,
     reports: Reports,
     disputes: BTreeMap<PartitionId, Dispute>,
-    /// The disputes that this node last announced.
+    /// The disputes that this node last announced, and when it did.
     announced: PartitionSet,
     announced_at: Time,
 }
@@ -107,6 +109,7 @@ impl Alarms {
                 // That node is about to discard its replica. If it is the leader, an election has to begin.
                 replicas.on_replica_stopped(ctx, id, node.id);
             } else if let Some(source) = repair_source(ctx, replicas, leader, &verdict) {
+                // This node's own replica has diverged, and `source` can replace it.
                 ctx.totals.replicas_diverged += 1;
                 replicas.discard_diverged(ctx, id, source);
             }
@@ -131,13 +134,14 @@ impl Alarms {
         self.reports.iter().map(kept).collect()
     }
 
-    /// The node to ask for a snapshot, which is normally `proposed`.
+    /// The node that this node asks for a snapshot of a partition. That is normally `proposed`, the one that it was about to ask.
     ///
     /// If `proposed` is outside the majority of a recent verdict, it may have diverged without knowing that yet. Another live
     /// member of that majority then takes its place. Returns `None` if this node is the only live member of the majority.
     ///
     /// The request is redirected and not dropped, because it might never be repeated. A lagging follower asks for a snapshot
-    /// only when its leader prompts it, and a repaired replica, which is outside the majority, often leads again at once.
+    /// only when its leader prompts it, and proposes that leader. A repaired replica often leads again at once, and is still
+    /// outside the verdict's majority, so its followers' requests would all be dropped.
     pub(crate) fn snapshot_source(
         &self,
         ctx: &mut Context,
@@ -202,7 +206,8 @@ impl Alarms {
         partitions: &PartitionSet,
     ) {
         if from != ctx.me.id {
-            // For the partitions that this node leads, only its own comparisons count.
+            // This drops the sender's earlier disputes, and adds its present ones. Both steps leave out the partitions that this
+            // node leads, for which only its own comparisons count.
             self.disputes.retain(|id, dispute| dispute.leader != from || leads(replicas, *id));
             let announced =
                 ctx.partitions.all().filter(|id| partitions.contains(*id) && !leads(replicas, *id));
@@ -212,8 +217,8 @@ impl Alarms {
 
     /// Announces the disputes of the partitions that this node leads, and forgets those that no leader repeats.
     ///
-    /// A former leader keeps announcing a dispute until its successor does. Otherwise the other nodes would forget it in
-    /// between, and one that came to lead would move replicas as usual, which could drop the only good one.
+    /// A former leader keeps announcing a dispute until its successor does, or until it expires here. Otherwise the other nodes
+    /// would forget it in between. A leader that knows of no dispute moves replicas as usual, which could drop the only good one.
     pub(super) fn maintain(&mut self, ctx: &mut Context, replicas: &Replicas) {
         let mut own_disputes = PartitionSet::default();
         self.disputes.retain(|id, dispute| {
@@ -249,7 +254,7 @@ fn repair_source(
     Verdict { divergence, is_chosen, .. }: &Verdict,
 ) -> Option<NodeRef> {
     let p = replicas.get(divergence.partition).filter(|p| !p.is_stopped)?;
-    // A replica keeps only the digest of its latest round.
+    // A replica keeps only the hash (digest) of its latest round, so a later round has replaced a missing one.
     let is_outdated = p.hashing.digest(leader, divergence.round).is_none();
     if is_outdated {
         return None;
@@ -258,6 +263,6 @@ fn repair_source(
     let intact = p.log.members().nodes.iter().filter(is_intact);
     // `true` is the greater key, so this picks the leader if that is intact.
     let source = intact.clone().max_by_key(|n| n.id == leader)?;
-    // The majority must still be alive. An operator's choice needs no majority.
+    // The majority must still be alive. If an operator has chosen the replicas to keep (`is_chosen`), one is enough.
     (*is_chosen || intact.count() >= p.log.members().quorum()).then_some(*source)
 }

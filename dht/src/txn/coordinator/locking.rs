@@ -4,16 +4,19 @@
 //! A *participant* is a partition with keys of the transaction. A *write intent* is a key's new value, which its lock stores
 //! until the decision. One participant, the *decision partition* (`decider`), usually needs no locks, because a single entry
 //! there, the *conclusion*, checks and writes its keys and commits. The *steps* are the operations in the client's request, and
-//! `self.log` has the values that the transaction has read and written.
+//! `self.call` is that request. `self.log` is no replicated log, but the transaction's record of what it has read and written.
 //!
 //! The coordinator works in *rounds*: it sends requests, and continues when all have a result. The stages are:
 //!
-//! 1. `AllocatingId`: the decision partition gives the transaction an id.
+//! 1. `AllocatingId`: the transaction gets the id that its locks will carry, which also names the decision partition.
 //! 2. `Locking`: each partition locks its keys and computes their intents, such as the sum for an increment. Usually the
-//!    decision follows at once.
+//!    decision (`decide`, which sends the conclusion) follows at once.
 //! 3. `ReadingLocked`: if a partition could not compute its intents, the coordinator sets `locks_decider` and locks the
 //!    decision partition too. It then reads the missing values, and executes the steps itself.
 //! 4. `WritingIntents`: it sends the resulting intents, and the decision follows.
+//!
+//! `locks_decider` is set from the start if a key has several changes, which no partition computes, and usually if nothing is
+//! written, because there is then no conclusion to check the decision partition's keys.
 
 use super::plan::Participant;
 use super::{Coordinator, CoordinatorOutput, Fetched, Operations, Round, Stage, applied, not_applied};
@@ -40,6 +43,7 @@ impl Coordinator {
     /// Starts the commit, or the locking of a transaction that only reads. If no partition needs locks, the decision follows
     /// at once.
     pub(super) fn lock(&mut self) {
+        // `plan` chooses the decision partition, and fills `participants`.
         if let Err(failure) = self.plan() {
             return self.fail(failure);
         }
@@ -100,8 +104,8 @@ impl Coordinator {
             && !has_decider_answered
             && !self.sends_locks_to_decider()
         {
-            // This read only tests for a quorum. A decision that is sent to a partition without a
-            // quorum has an unknown outcome, and would keep the locks for the whole outage.
+            // Nothing else shows that the decision partition has a quorum, so this read tests that. A conclusion that is sent to
+            // a partition without one has an unknown outcome, and would keep the locks for the whole outage.
             requests.push((self.decider_index(), self.decider, GatewayOp::TxStatus(tx)));
         }
         self.submit(Stage::Locking, requests);
@@ -128,8 +132,8 @@ impl Coordinator {
             if !self.needs_locks(participant) {
                 continue;
             }
-            // Keys that were not read cannot conflict, so they stay free for others while large values are sent. The next round
-            // locks them.
+            // A round with large values is slow. A small participant whose keys were not read can have no conflict to report, so
+            // its keys stay free for others meanwhile, and the next round locks them.
             let is_postponed = sends_large_values && !is_large(participant) && !has_read_keys(participant);
             if !is_postponed {
                 requests.push((index, participant.id, self.lock_request(participant)));
@@ -157,6 +161,8 @@ impl Coordinator {
         let keys = &mut self.participants[index].keys;
         let written = keys.iter().filter(|planned| planned.access != Access::Read);
         self.versions.extend(written.map(|planned| (planned.key.clone(), version)));
+        // `reads` has one record for each key with `wants_value`, in order. The flag stays set if the values were too large to
+        // return, and `on_granted` then reads them.
         for (planned, read) in keys.iter_mut().filter(|planned| planned.wants_value).zip(reads) {
             planned.wants_value = false;
             self.log.replace_read(&planned.key, KeyState::of(read.version, read.value.clone()));
@@ -171,8 +177,10 @@ impl Coordinator {
             return Err(failure);
         }
         if let Some(keys) = changed_keys {
+            // The transaction's reads are stale, so this ends in a conflict.
             self.on_changed(keys);
         } else if !blocked_keys.is_empty() {
+            // The reads may still be valid, so this normally releases the locks and tries again.
             self.on_interrupted(blocked_keys);
         } else if self.stage == Stage::WritingIntents {
             self.decide();
@@ -191,7 +199,7 @@ impl Coordinator {
             if let Some(CommandResult::Evaluated(evaluated)) = answer {
                 participant.evaluation = Some(evaluated.evaluation);
                 if !self.call.request.commit {
-                    // The transaction stays open, so its log keeps the position at which this partition was read.
+                    // This call only reads under locks. A later call commits, and can use the position of that read.
                     self.log.trailer.read_points.insert(participant.id, evaluated.point);
                 }
                 self.record_answer(index, evaluated.point.version, &evaluated.reads);
@@ -200,10 +208,10 @@ impl Coordinator {
                 // This read has only tested the decision partition for a quorum.
                 continue;
             }
-            // A request that has failed for certain has locked nothing. But write intents are sent to
-            // partitions that already have locks from an earlier round.
-            participant.may_hold_locks =
-                self.stage == Stage::WritingIntents || matches!(result, OperationResult::Unknown(_));
+            // The request was not granted. It has locked nothing, unless its outcome is unknown.
+            let may_have_locked = matches!(result, OperationResult::Unknown(_));
+            let was_locked_earlier = self.stage == Stage::WritingIntents;
+            participant.may_hold_locks = was_locked_earlier || may_have_locked;
             if let Some(CommandResult::Conflict(keys)) = answer {
                 refusals.changed_keys.get_or_insert_with(Vec::new).extend_from_slice(keys);
             } else if result == OperationResult::Rejected(Rejection::Locked) {
@@ -218,12 +226,14 @@ impl Coordinator {
 
     /// Continues after a round in which all requested locks were granted.
     fn on_granted(&mut self) {
-        // If a partition has refused a change, or found the values too large, the coordinator has to execute the steps itself.
+        // A partition computes no intents if an update does not fit its key's value, or if the values are too large. The
+        // coordinator then has to execute the steps itself.
         let is_incomplete =
             |participant: &Participant| participant.evaluation.is_some_and(|e| e != Evaluation::Complete);
         self.call.locks_decider |= self.participants.iter().any(is_incomplete);
         let are_steps_executed = self.results.is_some();
-        // `versions` has one entry for each key that may be written.
+        // `versions` has one entry for each key that may be written. Without any, no decision is needed, except for a commit that
+        // must be applied at most once, whose outcome is always logged (`always_concludes`).
         let needs_no_decision = self.versions.is_empty() && !self.kind.always_concludes();
         if self.participants.iter().any(|participant| self.needs_locks(participant)) {
             // These are the postponed participants, or the decision partition.
@@ -238,7 +248,8 @@ impl Coordinator {
                 .filter(|planned| planned.wants_value);
             self.read(Stage::ReadingLocked, unread.map(|planned| planned.key.clone()).collect());
         } else if needs_no_decision && self.call.locks_decider {
-            // Nothing is written, so `confirm` only checks that the transaction has kept its locks.
+            // Nothing is written, and all keys are locked. `confirm` only checks that no other node has aborted the transaction
+            // and released those locks.
             self.confirm();
         } else {
             self.decide();
@@ -251,8 +262,7 @@ impl Coordinator {
             self.log.replace_read(&key, state);
         }
         self.execute()?;
-        // A call that only reads needs no decision. The exception is a commit that must be applied at most once, whose outcome is
-        // always logged (`always_concludes`, see `once`).
+        // As in `on_granted`, a call that only reads needs no decision, unless its outcome is always logged.
         let needs_no_decision = !self.call.request.may_write() && !self.kind.always_concludes();
         let has_failed_step = self.log.failed.is_some();
         if has_failed_step || needs_no_decision {
@@ -282,6 +292,7 @@ impl Coordinator {
                 planned.wants_value = false;
                 // The key is locked, so its version needs no second comparison.
                 planned.seen = ObservedState::Any;
+                // The decision partition has got no intents, so all its writes stay, for the conclusion.
                 planned.access != Access::Read && (is_decider || !has_intent)
             });
         }
