@@ -1,12 +1,15 @@
 //! Reads the events of a collection's revisions, from which watches are served.
 //!
 //! As in etcd, each write makes a *revision*, with one *event* for each key that it has changed. Events are not stored. They
-//! are built from `changes`, which lists the keys of each revision in the order of their *sub-revisions*, and `histories`,
-//! which has the versions of each key. Revisions before `compacted` are gone.
+//! are built from two fields. `self.changes` has one *change* for each revision and key, ordered within a revision by its
+//! *sub-revision*, and `self.histories` has the versions of each key. Revisions before `compacted` are gone.
 //!
-//! `Collection::changes` returns whole revisions, and stops before a *large* one. That is one with many events, or a big
-//! deletion whose tombstones are not all stored yet (see `deletion`). The caller then uses `large_revision_after`, and calls
-//! `read_events` until it has all events. `revision_part` serves readers that take a revision in several replies.
+//! A big deletion takes effect at once, but stores its keys' tombstones later, in the background (`deletion`). Its events cannot
+//! be built while some are *unstored*. A revision is *large* in that time, or if it has many events. There are three ways to read:
+//!
+//! - The method `changes` returns whole revisions, and stops before a large one.
+//! - `large_revision_after` and repeated calls of `read_events` then collect that one in bounded steps, for a single reply.
+//! - `revision_part` instead returns a revision's keys in several replies, and keeps no state between them.
 
 use super::history::JOINT_BIT;
 use super::revision_log::ChangedKey;
@@ -54,7 +57,8 @@ impl Collection {
         let mut bytes = 0;
         let first = ChangedKey { revision, sub_revision, key };
         for change in self.changes.iter_from(&first).take_while(|change| change.revision == revision) {
-            let item = self.event(change, false)?.current;
+            let include_previous = false;
+            let item = self.event(change, include_previous)?.current;
             bytes += item.size_bytes();
             // A part has at least one key, however large, so that the reader advances.
             if items.len() == EVENTS_MAX || (bytes > bytes_max && !items.is_empty()) {
@@ -84,7 +88,8 @@ impl Collection {
             && let Some(first) = changes.next()
         {
             let revision = first.revision;
-            // A revision with one change cannot be large, which saves counting its changes.
+            // This saves the count in `is_large` for the usual revision with one change. During a big deletion it does not apply,
+            // because that may have stored only its first tombstone.
             let is_single = !self.is_deleting() && changes.peek().is_none_or(|next| next.revision > revision);
             if !is_single && self.is_large(revision) {
                 break;
@@ -135,7 +140,7 @@ impl Collection {
     /// Begins to read the first revision after `after`, if it is too large for [`Collection::changes`].
     pub fn large_revision_after(&self, after: Index) -> Option<LargeRevision> {
         let first = self.changes.since(after.saturating_add(1)).next()?;
-        // `changes` reports a compacted start as an error, and reads a small revision itself.
+        // The method `changes` handles both cases: it reports a compacted start as an error, and reads a small revision.
         if after + 1 < self.compacted || !self.is_large(first.revision) {
             return None;
         }
@@ -146,8 +151,8 @@ impl Collection {
         })
     }
 
-    /// Reads further events of a large revision, one for each of `steps`. It reads none until all its tombstones are stored.
-    /// Returns whether the revision is complete.
+    /// Reads up to `steps` further events of a large revision, and subtracts their number from `steps`. It reads none until all
+    /// its tombstones are stored. Returns whether the revision is complete.
     pub fn read_events(
         &self,
         large: &mut LargeRevision,

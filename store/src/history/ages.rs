@@ -15,7 +15,7 @@ use ring::Time;
 
 /// Events that are applied within this time share a sample.
 const RESOLUTION: Duration = Duration::from_millis(100);
-/// With this many, an age between a second and a day is too low by about a fifth at most.
+/// The most samples. With this many, an age between a second and a day is too low by about a fifth at most.
 const SAMPLES_MAX: usize = 64;
 /// Fractions of an age are compared as integers with this many binary places.
 const FRACTION_BITS: u32 = 20;
@@ -55,6 +55,8 @@ impl EventAges {
     /// Removes one sample, whose events get the time of the next. It chooses the sample whose events lose the smallest fraction
     /// of their age.
     fn merge(&mut self, now: Time) {
+        // The oldest event of the sample at `place` may have been applied just after the previous sample, and would get the time
+        // of the next. Adding `RESOLUTION` keeps the divisor above zero.
         let lost_fraction = |place: &usize| {
             let (previous_time, _) = self.samples[place - 1];
             let (next_time, _) = self.samples[place + 1];
