@@ -2,9 +2,10 @@
 //! (`on_result`) and timeouts. The submodule `recovery` cleans up after slow or failed coordinators.
 //!
 //! A *call* is one request of a transaction, and a *run* is one attempt at it. A *job* is a run in progress. Its `Coordinator`
-//! is the state machine of the two-phase commit, and says which operations to send. This module keeps the timers, and hands
-//! those operations to the `Gateway`, which delivers each to its partition's leader, in a *session* that keeps a retried write
-//! from being applied twice. All jobs share a *quota* of memory and pending operations, and a run's *charge* is its part.
+//! is the state machine of the two-phase commit, and says which operations to send. One log entry in one of the transaction's
+//! partitions, the *decider*, commits it. This module keeps the timers, and hands the operations to the `Gateway`, which
+//! delivers each to its partition's leader, in a *session* that keeps a retried write from being applied twice. All jobs share a
+//! *quota* of memory and pending operations, and a run's *charge* is its part.
 //!
 //! For example, a call is admitted by the quota, and its first run meets a conflict. After a random backoff, a second run
 //! starts as a new job, while the first job may still be releasing its locks. The second run commits, and the client gets its
@@ -153,8 +154,8 @@ impl Transactions {
     /// Notes that this node has not run for the time `stalled`. After a long stall, commits with ids are ended (invariant 3).
     pub(crate) fn on_stall(&mut self, ctx: &mut Context, gateway: &mut Gateway, stalled: Duration) {
         let retention = ctx.config.commit_id_retention;
-        // A node that stalls again at once may not have read its sockets yet, so even a short stall then
-        // extends the time in which calls may be old.
+        // This stall began before `suspect_until`, so the calls from before the last long stall may still be unread in their
+        // sockets. Even a short stall then renews the suspicion.
         let is_continued = self.suspect_until.is_some_and(|until| ctx.now <= until + stalled);
         if is_continued || stalled >= retention / LONG_STALL_DIVISOR {
             self.suspect_until = Some(ctx.now + retention / AFTER_STALL_DIVISOR);
@@ -178,9 +179,11 @@ impl Transactions {
         id: RequestId,
         mut request: TxRequest,
     ) {
+        // The *steps* are the call's operations. Their changes get the newest form that all nodes of the ring support.
         for step in &mut request.steps {
             step.change = step.change.take().map(|change| crate::gateway::limits::adapt_change(ctx, change));
         }
+        // `complete_commit` fills in the log position of invariant 3 for a commit that needs one, and refuses an unusable one.
         if let Some(failure) = admission::check(ctx, &request) {
             return ctx.reply(id, Reply::Failed(failure));
         } else if let Some(refusal) = admission::complete_commit(ctx, &mut request) {
@@ -226,7 +229,8 @@ impl Transactions {
         result: OperationResult,
     ) {
         let Some(job) = self.jobs.get_mut(&job_id) else { return };
-        // Start times come from a logical clock, which catches up with the latest time that the partition has seen.
+        // The ages of calls (invariant 2) come from a logical clock. It catches up with the latest time that the partition has
+        // seen, so that the ages from different nodes are comparable.
         if let Some(evaluated) = applied(&result).and_then(CommandResult::evaluated) {
             ctx.tx_clock.observe(ctx.now, evaluated.clock_us);
         }
@@ -277,7 +281,9 @@ impl Transactions {
                 CoordinatorOutput::Submit(op_index, partition, operation) => {
                     self.submit(ctx, gateway, (job_id, op_index), partition, operation);
                 }
-                CoordinatorOutput::Reserve(value_bytes) => job.reserve(ctx, &mut self.quota, value_bytes),
+                CoordinatorOutput::Reserve(value_bytes) => {
+                    job.reserve_memory(ctx, &mut self.quota, value_bytes)
+                }
                 CoordinatorOutput::Inquire(inquiry) => {
                     inquiry.begin(ctx, gateway, job_id);
                     job.inquiry = Some(inquiry);
@@ -286,9 +292,11 @@ impl Transactions {
                 CoordinatorOutput::Reply(reply) => self.reply(ctx, gateway, job_id, reply),
                 CoordinatorOutput::Retry(keys) => self.retry(ctx, job_id, keys),
                 CoordinatorOutput::Restart => {
+                    // The run has met no conflict, but has to be repeated in another way, so there is no backoff.
                     let new_conflicts = 0;
                     self.schedule_run(ctx, job_id, ctx.now, new_conflicts);
                 }
+                // The decider may now drop its record of whether the transaction has committed.
                 CoordinatorOutput::ReleaseId(tx) => gateway.release_decision(ctx, &tx),
             }
         }
@@ -342,6 +350,7 @@ impl Transactions {
         let are_open = gateway.open_sessions(ctx, &coordinator.sessions());
         let tx = if are_open { gateway.allocate_tx_id(coordinator.decider()) } else { None };
         if let Some(tx) = tx {
+            // Before it takes locks, the coordinator need not probe a decider that has just shown to have a quorum.
             coordinator.on_id_allocated(tx, gateway.has_just_answered(ctx, tx.partition));
         } else if waited < ctx.config.operation_deadline {
             self.wake_at(
@@ -368,8 +377,8 @@ impl Transactions {
             let call = &coordinator.call().request;
             self.reports.extend(recorder.report(began, ctx.now, call, coordinator.log(), &reply));
         }
-        // After a conflict, a transaction *reserves* its keys: younger writers queue behind it (`reservations`). It keeps them
-        // while it is open, because its commit is still to come.
+        // After a conflict, a transaction *reserves* its keys: younger writers queue behind it, and its `turn` is its place in
+        // those queues. It keeps the keys only after the reply `Open`, which means that its commit is still to come.
         if !matches!(&reply, Reply::Transacted(response) if response.outcome == TxOutcome::Open) {
             reservations::release(ctx, gateway, &coordinator.call().request, coordinator.call().turn);
         }
@@ -386,7 +395,8 @@ impl Transactions {
         let has_time = job.client.as_ref().is_some_and(|client| ctx.now.since(client.began) < retry_timeout);
         if has_time {
             let factor = job.coordinator.call().request.conflicts.min(BACKOFF_CONFLICTS_MAX) + 1;
-            // The pause is random, so that two contenders do not meet again in the same order.
+            // The pause is random, so that two contenders do not meet again in the same order. It scales with `distance`, the
+            // round trip to half of the ring, because the winner needs longer on a slow network.
             let pause = ctx.random_wait(CONFLICT_BACKOFF.max(ctx.distance() / 2) * factor);
             let new_conflicts = 1;
             self.schedule_run(ctx, job_id, ctx.now + pause, new_conflicts);
@@ -455,6 +465,7 @@ fn new_call(ctx: &mut Context, replicas: &Replicas, request: TxRequest) -> TxCal
         request,
         started_us,
         round_trip: ctx.distance(),
+        // The coordinator sets this when it finds that it has to lock the decider's keys too.
         locks_decider: false,
         overwritten,
         is_contended,
@@ -470,11 +481,11 @@ impl TxJob {
     /// 3). Only this call's arrival counts, so a transaction whose earlier calls came before the stall still commits.
     fn may_have_outlived_its_id(&self, suspect_until: Time) -> bool {
         let request = &self.coordinator.call().request;
-        // `op` is the id of a commit without a *point*. That is a log position from before the commit was first sent, by which
-        // the partition checks a commit itself (`coordinator::once`).
+        // Invariant 3 exempts two kinds of commits that carry a log position. The first kind has the position and its id in
+        // `request.once`, and so has no id in `op`.
         let has_commit_id = request.op.is_some();
-        // The partition also checks a commit that its client has marked as a retry, if that has a *read point*: the position of
-        // an earlier read in the partition that decides.
+        // The second kind is marked as a retry by its client, and has a *read point*: the position of an earlier read in the
+        // decider.
         let is_safe_when_late =
             request.is_retry && request.log.trailer.read_points.contains_key(&self.coordinator.decider());
         // The call was read from its socket at `began - waited`.
@@ -487,12 +498,13 @@ impl TxJob {
 
     /// Raises the job's charge before it reads large values of this size, and tells the coordinator whether there was room.
     /// These values replace those of its earlier reads, so the sizes are not added up.
-    fn reserve(&mut self, ctx: &mut Context, quota: &mut Quota, value_bytes: usize) {
+    fn reserve_memory(&mut self, ctx: &mut Context, quota: &mut Quota, value_bytes: usize) {
         let mut result = Ok(());
         if value_bytes > self.value_bytes {
             // The old charge is taken out first, so that the call does not compete with itself.
             quota.remove(ctx, self.charge.with_values(self.value_bytes));
             result = quota.check_memory(ctx, self.charge.with_values(value_bytes));
+            // The values would also be returned, so they must fit the limit on the response.
             if let Some(limit_bytes) = self.coordinator.call().request.response_bytes_max
                 && value_bytes > limit_bytes
                 && result.is_ok()

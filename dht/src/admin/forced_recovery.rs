@@ -6,10 +6,11 @@
 //! restarts empty.
 //!
 //! Acknowledged writes may be lost, so log indexes and versions must jump above all that the lost replicas may have used. The
-//! upper bits of a log index, its *recovery epoch*, count the recoveries for that purpose.
+//! upper bits of a log index, its *recovery epoch*, count the recoveries for that purpose. The epoch and the random bits below
+//! it are the *recovery ID*. A key's *version* is the index of its log entry plus an offset, which a recovery sets again.
 //!
 //! A *durable* member has a data directory, so it can return with its replicas, unless it is *retired*, which means removed for
-//! good.
+//! good. An operator's removal of a node stays *pending*, and has no effect, while too few nodes are reachable to make it final.
 //!
 //! Invariants:
 //! 1. A partition that has a quorum is never touched.
@@ -87,6 +88,7 @@ impl ForcedRecovery {
     /// Evaluates the survey, orders the recovery of each partition without a quorum, and replies with the report.
     fn finish(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         let Some(PendingRecovery { request, is_dry_run, survey }) = self.pending.take() else { return };
+        // `survey.awaited` has all members that have not replied. `absent` has only nodes that could return with their votes.
         let absent = silent_durable_members(ctx, &survey);
         // Invariant 3: while such a member could return, the command only reports what it would do.
         let is_dry_run = is_dry_run || !absent.is_empty();
@@ -109,7 +111,8 @@ impl ForcedRecovery {
                 continue;
             }
             report.partitions += 1;
-            // The id breaks ties, so that every coordinator picks the same replica.
+            // The latest membership wins, and then the most recent log. The node's id breaks ties, so that every coordinator
+            // picks the same replica.
             let best = survey
                 .replicas(id)
                 .iter()
@@ -135,6 +138,7 @@ impl ForcedRecovery {
                 Message::ForceRecovery { partition: id, lost_membership: membership_index(id), start_index },
             );
         }
+        // The share of the partitions without a quorum, in parts per million.
         let share = ring::to_u64(report.partitions) * 1_000_000 / u64::from(ctx.partitions.count());
         report.share_ppm = u32::try_from(share).unwrap_or(u32::MAX);
         ctx.reply(request, Reply::Recovered(Box::new(report)));
@@ -162,38 +166,46 @@ fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
 
 /// The version with which a partition continues at `start_index`. It is above all that its lost replicas can have issued.
 ///
-/// It is normally taken from the wall clock, which runs faster than any partition's versions (`first_version`). It also has to
-/// exceed the versions of the *witnesses*: the partition's own local replica or, without one, all other local replicas.
+/// Those versions are unknown, so the result is normally taken from the wall clock: `first_version(floor, now_ms)` turns the time
+/// into a version that writes cannot have reached, and that is also above `floor`. But a restore or an earlier recovery may have
+/// put the versions ahead of the clock. The *witnesses* show that: the partition's own local replica or, without one, the local
+/// replicas of all other partitions. The result exceeds their versions too.
 fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_index: Index) -> Index {
     let own = replicas.get(id);
-    // Without a survivor, the other partitions tell how far restores and recoveries have taken the ring.
     let others = if own.is_none() { Some(replicas.iter()) } else { None };
     let witnesses = own.into_iter().chain(others.into_iter().flatten());
     let registry = ctx.partition(&Key::new(SERVICE_REGISTRY));
-    // A ring that is not yet upgraded to feature level 7 does not use the clock. The jump of the log index raises its versions.
+    // Versions from the clock need feature level 7, which a ring enables once all its nodes support it. Until then, the versions
+    // jump together with the log index. `version_at` gives the version that an entry at that index would have.
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
     let raised_version = |p: &Partition| {
         if recovery_id(p.log.chosen()) == recovery_id(start_index) {
-            // This recovery has raised it already. Raising that again for each partition would use up the versions.
+            // This same recovery has just restarted the witness, and raised its versions. If each further partition jumped
+            // above the one before, the jumps would add up and exhaust the versions.
             p.records.version_at(start_index)
         } else {
             first_version(p.records.version_at(p.log.chosen()), now_ms)
         }
     };
-    // `ctx.first_version` is 0 in a ring that was created before feature level 7. An epoch above 1 means that it was recovered
-    // before, which may have taken the lost versions as high as the log index of that time.
-    let may_be_ahead = own.is_none() && ctx.first_version == 0 && recovery_epoch(start_index) > 1;
+    // `ctx.first_version` is where the ring's versions began, and is 0 if the ring was created before feature level 7. An earlier
+    // recovery of such a ring may have made the versions jump with the log index. Without a survivor that shows how far, the new
+    // log index is the only safe floor.
+    let predates_clock_versions = ctx.first_version == 0;
+    let was_recovered_before = recovery_epoch(start_index) > 1;
+    let may_be_ahead = own.is_none() && predates_clock_versions && was_recovered_before;
     let floor = if may_be_ahead { start_index } else { ctx.first_version };
-    // The partition with the registry of services is no witness for others, because its versions get the extra jump below.
+    // The partition with the registry of service discovery is no witness for others, because its versions get the extra jump
+    // below.
     let witnesses = witnesses.filter(|p| p.id == id || p.id != registry);
     let version = witnesses.map(raised_version).fold(first_version(floor, now_ms), Index::max);
     if id != registry {
         return version;
     }
     // The agents that register services watch the upper 32 bits of the registry's revision: a change tells them that their
-    // records may be lost. The clock changes those bits only about once an hour, so they are raised explicitly.
+    // records may be lost. The clock changes those bits only about once an hour, so the epoch, which is at least 1, is added
+    // to them. The lower 32 bits become 0.
     ((version >> u32::BITS) + recovery_epoch(start_index)).saturating_mul(1 << u32::BITS)
 }
 

@@ -6,11 +6,12 @@
 //! *opens* the partitions again. Before that, an inspection checks that no partition is *in use* (has a client's key, lease or
 //! lock), and looks for an interrupted restore. If a client writes before all partitions are closed, `Cancel` opens them empty.
 //!
-//! `raise_revision` is a separate request, which moves one collection to a later revision.
+//! `raise_revision` is a separate request, which moves one collection (an etcd-style key space) to a later revision.
 //!
 //! Invariants:
 //! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the rest.
-//! 2. A closed partition is opened empty only if no restore can have opened a loaded one.
+//! 2. A closed partition is opened empty only if no restore can have opened a loaded one. Clients would otherwise see a ring
+//!    with only a part of the backup.
 
 use super::{Next, Operations, Phase, Results, answer, backup_answer, on_all_leaders};
 use crate::context::Context;
@@ -31,6 +32,7 @@ use store::{Action, CommandResult, Key};
 #[derive(Debug)]
 pub(super) enum RestorePhase {
     Inspect { backup: u64, first_version: Index },
+    // `may_cancel` says whether the partitions may be opened again if one of them refuses to close.
     Begin { restore: RestoreId, may_cancel: bool },
     Cancel,
     LoadOrFinish,
@@ -98,7 +100,9 @@ pub(super) fn finish(ctx: &Context, restore: RestoreId) -> Next {
     run(RestorePhase::LoadOrFinish, on_all_partitions(ctx, restore, &RestoreStep::Finish))
 }
 
+/// Moves a collection to a revision above `above`.
 pub(super) fn raise_revision(ctx: &Context, collection: Key, above: Index) -> Next {
+    // There is no edit to check, only the collection's name.
     if let Some(failure) = limits::check_edit(&ctx.config, &collection, None) {
         return Next::Reply(Err(BackupError::Failed(failure)));
     } else if above >= FIRST_VERSION_MAX {
@@ -120,7 +124,7 @@ impl RestorePhase {
             }
             RestorePhase::Begin { restore, may_cancel } => match applied(results) {
                 Ok(_) => {
-                    // The members of a ring with data never abandon it for another ring.
+                    // Members may abandon an empty ring to join another one. That must not happen once the load has begun.
                     ctx.members.set_has_data(true);
                     Ok(BackupReply::RestoreBegun { restore, is_loaded: false })
                 }
@@ -142,7 +146,16 @@ impl RestorePhase {
     }
 }
 
-/// Decides from the states of all partitions whether to begin a restore, to resume one, or to refuse.
+/// Decides from the states of all partitions whether to begin a restore, to resume one, or to refuse. A restore is *half
+/// finished* if it has opened some partitions, and is still `Loading` in others. The first matching row applies:
+///
+/// | found | outcome |
+/// |---|---|
+/// | a *standby*, a ring that stays closed while it applies another ring's backups | refuse |
+/// | a half-finished restore of the same backup | resume it: the caller skips `load`, and calls `finish` |
+/// | a half-finished restore of another backup, and a partition in use | refuse, and cancel nothing (invariant 2) |
+/// | a partition in use | open any closed partitions, and refuse |
+/// | no partition in use | begin a new restore, which discards what an earlier one has loaded |
 fn on_inspected(
     ctx: &mut Context,
     backup: u64,
@@ -164,11 +177,10 @@ fn on_inspected(
             RestoreState::Standby(_) => return Err(BackupError::Standby),
         }
     }
-    // A restore that is finished in one partition and loading in another was interrupted in its last step (invariant 1).
+    // A half-finished restore has loaded all its entries (invariant 1).
     let half_finished = loading.iter().map(|(_, id)| *id).find(|id| finished.contains(id));
     if let Some(restore) = half_finished {
         if restore.backup == backup {
-            // It has loaded this same backup, so only the remaining partitions have to be opened.
             return Ok(Next::Reply(Ok(BackupReply::RestoreBegun { restore, is_loaded: true })));
         }
         if is_any_in_use {
@@ -180,14 +192,16 @@ fn on_inspected(
         return Ok(run(RestorePhase::Cancel, cancel.collect()));
     }
     let restore = RestoreId { backup, run: ctx.rng.next_u64() };
-    // `Begin` caps the first version at `FIRST_VERSION_MAX`. `BeginHigh` is the same step with a higher cap.
+    // `Begin` caps the first version at `FIRST_VERSION_MAX`. A ring that was raised that far goes on to issue higher versions,
+    // so its backups need `BeginHigh`, the same step with the higher cap `RESTORED_VERSION_MAX`.
     let begin = if first_version > FIRST_VERSION_MAX {
         RestoreStep::BeginHigh { first_version }
     } else {
         RestoreStep::Begin { first_version }
     };
     let operations = on_all_partitions(ctx, restore, &begin);
-    // Cancelling opens partitions empty, so it is ruled out if an earlier restore has left some partition closed (invariant 2).
+    // An earlier restore that is still `Loading` somewhere may open other partitions with their data, or have done so. A
+    // cancellation would open the rest empty (invariant 2).
     Ok(run(RestorePhase::Begin { restore, may_cancel: loading.is_empty() }, operations))
 }
 

@@ -9,8 +9,9 @@
 //! the chunks of all but each partition's last checkpoint (`storage::NeededStreams`), because a stream is built in memory
 //! beside the replica that it replaces. So every replica counts as damaged until its last checkpoint.
 //!
-//! Puts of plain keys (those outside collections) are *collected*, and applied one partition at a time. In the order of the WAL
-//! they alternate between all partitions, and most of their time would go to cache misses.
+//! Puts of plain keys (those outside etcd-style collections) are *deferred*: they stay unapplied in their replicas' logs, and
+//! `apply_deferred` later applies them one partition at a time. In the order of the WAL they alternate between all partitions,
+//! and most of their time would go to cache misses.
 //!
 //! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot. The replay limits
 //! their size.
@@ -28,8 +29,8 @@ use ring::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 
-/// The most bytes of collected puts that wait to be applied.
-const COLLECTED_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of deferred puts that wait to be applied.
+const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
 /// The size of the retained logs is checked whenever this much of the WAL has been read.
 const MEASURE_INTERVAL_BYTES: u64 = 1 << 20;
@@ -97,7 +98,7 @@ pub(crate) struct ReplayedReplica {
     pub(crate) pin: WalPosition,
     pub(crate) is_damaged: bool,
     /// Whether its log has a gap, after which its records are ignored.
-    is_truncated: bool,
+    ends_at_gap: bool,
     /// The bytes that its commands have processed since its checkpoint.
     pub(crate) work_bytes: usize,
 }
@@ -131,7 +132,7 @@ struct ReplayedStream {
 /// The state of a node after the batches read so far.
 #[derive(Debug, Default)]
 pub struct Replay {
-    /// See [`Replay::succeeding`].
+    /// The node that had this data directory before, and has left (see [`Replay::succeeding`]).
     pub(crate) predecessor: Option<NodeId>,
     pub(crate) node: Option<NodeRecord>,
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
@@ -139,12 +140,12 @@ pub struct Replay {
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
     /// The number and the end of the last batch.
     pub(crate) last: WalPosition,
-    /// The batches with lower numbers are obsolete.
+    /// The number of the oldest batch that is still needed, as the last batch states it.
     pub(crate) retain_from: u64,
     /// Whether [`Replay::skip_damage`] was called, so that a gap in a log is no error.
     has_gaps: bool,
-    /// The size of the puts that were collected since all of them were last applied.
-    collected_bytes: usize,
+    /// The size of the puts that were deferred since all of them were last applied.
+    deferred_bytes: usize,
     /// The settings of the node that is starting, if there is one.
     config: Option<Box<Config>>,
 }
@@ -155,8 +156,8 @@ impl Replay {
         Replay { config: Some(Box::new(config.clone())), ..Replay::default() }
     }
 
-    /// The empty WAL of a new node whose directory belonged to `predecessor` until [`RestoreError::HasLeft`]. The
-    /// new node tells its ring that the predecessor is retired, since the ring may still be waiting for it.
+    /// An empty replay, for a new node that takes over the directory of `predecessor`, which has left its ring
+    /// ([`RestoreError::HasLeft`]). The ring may still wait for the predecessor, so the new node announces its retirement.
     pub fn succeeding(predecessor: NodeId) -> Replay {
         Replay { predecessor: Some(predecessor), ..Replay::default() }
     }
@@ -204,7 +205,7 @@ impl Replay {
         if log_bytes <= bytes_max {
             return;
         }
-        // Only applied entries can be truncated.
+        // Only applied entries can be dropped from a log.
         self.apply_deferred();
         let average_bytes_max = bytes_max / self.replicas.len();
         for ReplayedReplica { partition, .. } in self.replicas.values_mut() {
@@ -241,7 +242,8 @@ impl Replay {
         }
     }
 
-    /// Replaces the partition's replica with the stream that this checkpoint completes.
+    /// Replaces the partition's replica with the stream that this checkpoint completes. `stream.start` is the start of the
+    /// checkpoint's batch, and `snapshot` is the state of the Paxos log, without any data.
     fn apply_checkpoint(&mut self, stream: Stream, snapshot: LogSnapshot) {
         let replayed = self
             .streams
@@ -258,39 +260,39 @@ impl Replay {
         let partition = Partition::new(stream.partition, Replica::from_snapshot(snapshot), records);
         self.replicas.insert(
             stream.partition,
-            ReplayedReplica { partition, pin, is_damaged, is_truncated: false, work_bytes: 0 },
+            ReplayedReplica { partition, pin, is_damaged, ends_at_gap: false, work_bytes: 0 },
         );
     }
 
-    /// Continues a replica's log, and applies or collects the entries that are decided.
+    /// Continues a replica's log, and applies or defers the entries that are decided.
     fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
         // Before its first checkpoint, and after a gap, a partition has no log that this could continue.
-        let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.is_truncated) else {
+        let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.ends_at_gap) else {
             return Ok(());
         };
         let entries = || update.entries.iter().map(|(_, entry)| &**entry);
         let bytes = entries().map(|entry| size_of_val(entry) + entry.size_bytes()).sum::<usize>();
-        // Collecting a put only means leaving it unapplied in the log, until `apply_deferred` or the replica's next other entry.
-        let is_collected = !replica.is_damaged && entries().all(is_plain_put);
+        // Deferred puts wait until `apply_deferred`, or until an update of this replica has an entry of another kind.
+        let is_deferred = !replica.is_damaged && entries().all(is_plain_put);
         let continues_log = replica.partition.log.replay(update);
-        replica.is_truncated = !continues_log;
-        if replica.is_truncated && !self.has_gaps {
+        replica.ends_at_gap = !continues_log;
+        if replica.ends_at_gap && !self.has_gaps {
             return Err(RestoreError::Inconsistent);
         }
-        if is_collected {
-            self.collected_bytes += bytes;
+        if is_deferred {
+            self.deferred_bytes += bytes;
         } else {
             replica.apply_decided();
         }
-        if self.collected_bytes > COLLECTED_BYTES_MAX {
+        if self.deferred_bytes > DEFERRED_BYTES_MAX {
             self.apply_deferred();
         }
         Ok(())
     }
 
-    /// Applies the collected puts, which brings every replica up to the batches so far.
+    /// Applies the deferred puts, which brings every replica up to the batches so far.
     pub fn apply_deferred(&mut self) {
-        self.collected_bytes = 0;
+        self.deferred_bytes = 0;
         self.replicas.values_mut().for_each(ReplayedReplica::apply_decided);
     }
 
@@ -310,7 +312,7 @@ impl Replay {
             node: self.node.clone(),
             replicas: self.intact().count(),
             damaged: ids(|replica| replica.is_damaged),
-            truncated: ids(|replica| replica.is_truncated),
+            truncated: ids(|replica| replica.ends_at_gap),
             keys: self.intact().map(|partition| partition.records.len()).sum(),
             bytes: self.intact().map(|partition| partition.records.bytes()).sum(),
             work_bytes: self.replicas.values().map(|replica| replica.work_bytes).sum(),
@@ -322,10 +324,11 @@ impl Replay {
         self.node.as_ref()
     }
 
-    /// Whether the ring may have acknowledged a write.
+    /// Whether the ring may have acknowledged a write. Deferred puts and damaged replicas count, because their keys are not
+    /// visible in the replicas' data.
     pub fn may_have_data(&self) -> bool {
         self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
-            || self.collected_bytes > 0
+            || self.deferred_bytes > 0
             || self.replicas.values().any(|replica| replica.is_damaged || replica.partition.may_have_data())
     }
 
@@ -387,6 +390,7 @@ fn encode_replica(replica: ReplayedReplica, stream_number: u64) -> Vec<WalRecord
         // No stream has the ID 0, so this checkpoint has no chunks, and the replica stays damaged.
         journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log);
     } else {
+        // This writes the chunks and then the checkpoint.
         journal.write_replica(stream, &mut partition.log, &mut partition.records);
     }
     journal.records

@@ -10,8 +10,11 @@
 //! opening. The session's ID is chosen in one of two ways:
 //!
 //! - *Numbered*: the partition chooses it, and the gateway's writes wait for the answer.
-//! - *Named*: the gateway chooses it, and sends writes at once. The session is *unconfirmed* until the answer arrives. A name
-//!   has a *generation*, and a partition refuses old generations so that a late duplicate cannot reopen a closed session.
+//! - *Named*: the gateway chooses it, and sends writes at once. The session is *unconfirmed* until the answer arrives.
+//!
+//! A *name* consists of that ID, the nonce and a *generation*. A late duplicate of an opening must not reopen a closed session,
+//! so a partition remembers the nonce of each gateway's last closed session, and refuses names up to it. When it clears that
+//! list, it refuses all generations so far instead. A live gateway then tries a new name with a higher generation.
 //!
 //! Leaders close the sessions of a gateway that seems to be gone. When that may have happened, the gateway *doubts* its
 //! sessions, and repeats each opening before the next write. See `docs/design/log.md`, "Client sessions".
@@ -91,7 +94,7 @@ pub(super) struct GatewaySession {
     is_opening: bool,
     /// The nonce with which the open session was opened.
     nonce: u64,
-    /// The generation of its name, if this gateway has chosen its ID. A partition refuses names of old generations.
+    /// The generation of its name. `None` for a numbered session.
     generation: Option<u64>,
     /// Whether it has a name, and the partition has yet to confirm that it is open.
     is_unconfirmed: bool,
@@ -121,7 +124,7 @@ impl GatewaySession {
         Some(SessionSeq { session: session_id, seq: self.last_seq, acked_up_to })
     }
 
-    /// Whether the session is known to be open.
+    /// Whether the session is known to be open: it exists, and is neither unconfirmed nor doubted.
     pub(super) fn is_usable(&self) -> bool {
         self.session_id.is_some() && !self.is_doubted && !self.is_unconfirmed
     }
@@ -140,7 +143,7 @@ impl GatewaySession {
         self.is_unconfirmed = true;
     }
 
-    /// Whether the session with this ID is the current one, and may not be open yet.
+    /// Whether the session with this ID is the current one, and is a named one whose opening has not been answered.
     #[inline]
     pub(super) fn is_unconfirmed(&self, session_id: Index) -> bool {
         self.is_unconfirmed && self.session_id == Some(session_id)
@@ -151,7 +154,7 @@ impl GatewaySession {
         self.is_doubted = self.session_id.is_some();
     }
 
-    /// Whether the session with this ID is the current one, even if it is unconfirmed or doubted.
+    /// Whether the session with this ID is the current one. Unlike `is_usable`, this holds for an unconfirmed or doubted one too.
     pub(super) fn is_open_as(&self, session_id: Index) -> bool {
         self.session_id == Some(session_id)
     }
@@ -243,9 +246,10 @@ impl GatewaySession {
         Some(Opening::Numbered(self.nonce))
     }
 
-    /// The partition will never open a session with this name. It refuses all generations up to `generation_floor`.
+    /// Handles the refusal of a name, and ends its session. The partition refuses all generations up to `generation_floor`.
     pub(super) fn on_name_spent(&mut self, name: SessionName, generation_floor: u64) {
-        // A new name is refused for its generation or for its nonce. If the generation was high enough, it was the nonce.
+        // If the generation was high enough, the nonce was refused. That is normal for a confirmed session which has been closed
+        // since. For an unconfirmed one, it means that the partition may refuse this gateway's next nonces too.
         let was_generation_valid = name.generation > generation_floor;
         self.has_refused_nonce |= self.is_unconfirmed(name.session) && was_generation_valid;
         self.on_closed(name.session);
@@ -259,9 +263,11 @@ impl GatewaySession {
             self.is_doubted = false;
             self.is_unconfirmed = false;
         }
-        // A numbered opening returns the current ID if a doubted session still exists, and a higher one for a new session. A lower
-        // one comes from a lagging replica on this node, and is an earlier session with this nonce that has been closed since.
-        // `None` compares below every ID, so a first session is new, and a failure changes nothing.
+        // A named session has its ID already. The ID that a numbered opening returns is compared with the current one:
+        // - higher, or the first: a new session, whose sequence numbers start again;
+        // - equal: the doubted session still exists;
+        // - lower: a lagging replica on this node has found an earlier session with this nonce, which has been closed since;
+        // - `None`, which compares below every ID: the opening has failed.
         let is_new_session = matches!(opening, Opening::Numbered(_)) && session_id > self.session_id;
         if is_new_session {
             self.session_id = session_id;

@@ -6,6 +6,9 @@
 //! for operations that are under way, and announces that it has left. If the remaining nodes have no room, it becomes a member
 //! again instead, unless its process is stopping.
 //!
+//! A handover can end early in two ways. `give_up` makes a stopping node leave with the replicas that it still has. `abort` only
+//! answers the waiting requests with a failure, and does not by itself end the leave.
+//!
 //! Dissolving ends a split brain. If two rings both have data, an operator names the one to discard, and all its members halt.
 //!
 //! Invariants:
@@ -50,7 +53,7 @@ pub(crate) struct Leaving {
     is_stopping_process: bool,
     /// When it gave up handing over its replicas.
     given_up_at: Option<Time>,
-    /// Whether it has left with replicas that another member could have taken.
+    /// Whether it has left before its handover was complete. The replies then have `is_clean: false`.
     is_unfinished: bool,
 }
 
@@ -78,7 +81,8 @@ impl Leaving {
                 ctx.refresh_placement();
             }
             Phase::Leaving => self.since = ctx.now,
-            // Such a node takes part in no partition, so it hands nothing over. `Held` waits for its ring to be upgraded.
+            // Such a node takes part in no partition, so it hands nothing over. A `Held` node runs a release for which its
+            // ring is too old, and waits for the ring's upgrade.
             Phase::Idle | Phase::Joining | Phase::Held | Phase::Left => ctx.phase = Phase::Left,
         }
     }
@@ -94,15 +98,15 @@ impl Leaving {
         self.given_up_at.get_or_insert(ctx.now);
     }
 
-    /// Whether this leaving node lets new nodes join. It does only if the ring goes on: some member is still not leaving after
-    /// `LeaveNotice`, the time in which the news of its leave would have arrived.
+    /// Whether this leaving node lets new nodes join. It does only if the ring goes on, which means that some member stays. All
+    /// members may have been asked to leave together, so it first waits `LeaveNotice` for the gossip about their leaves.
     pub(crate) fn admits_joins(&self, ctx: &Context) -> bool {
         ctx.phase == Phase::Leaving
             && ctx.now.since(self.since) >= ctx.timeout(Timing::LeaveNotice)
             && ctx.members.iter().any(|m| m.info.state == MemberState::Alive)
     }
 
-    /// Fails the pending leave requests, with data still to hand over.
+    /// Answers the pending leave requests with a failure. The node's phase does not change.
     pub(crate) fn abort(&mut self, ctx: &mut Context) {
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Left { is_clean: false });
@@ -156,6 +160,7 @@ impl Leaving {
 
     /// Leaves the ring, whatever is left to hand over. `DhtNode::handle_timeout` then drops the replicas.
     pub(crate) fn leave_now(&mut self, ctx: &mut Context, replicas: &Replicas) {
+        // A replica of a partition that has already dropped this node from its members is not needed any more.
         self.is_unfinished =
             has_more_to_hand_over(ctx, replicas) && replicas.iter().any(|p| p.log.is_member(&ctx.process));
         // Invariant 3: a durable node must not restart as a member. The barrier holds the announcement back until this flag is
@@ -169,7 +174,8 @@ impl Leaving {
         }
     }
 
-    /// Whether the handover has come to a halt because the other nodes have no room or are impaired.
+    /// Whether the handover is stuck for lack of nodes that take replicas: none has moved for an operation's deadline, and some
+    /// other member gossips that it refuses replicas or is impaired.
     fn has_no_takers(&self, ctx: &Context, replicas: &Replicas) -> bool {
         let is_refusing = |h: &Health| h.replicas_refused > 0 || h.impairment.is_some();
         let others = ctx.live_members().filter(|m| m.node.id != ctx.me.id);
@@ -189,6 +195,7 @@ impl Leaving {
         }
     }
 
+    /// A leaving node polls every `CHECK_INTERVAL`, except that a drained one first sleeps until `LeaveLinger` is over.
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
         if ctx.phase != Phase::Leaving {
             return None;
@@ -198,7 +205,8 @@ impl Leaving {
     }
 }
 
-/// Whether this node has replicas, and must not simply drop them.
+/// Whether this node has replicas, and must not simply drop them. It may drop them if no member stays that could take them,
+/// unless it is *durable* (has a data directory) and the ring has data.
 fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
     // A member that the failure detector has declared dead may only be cut off. It counts unless there is a proof of its death.
     let stays = |m: &Member| match m.info.state {
@@ -206,14 +214,14 @@ fn has_more_to_hand_over(ctx: &Context, replicas: &Replicas) -> bool {
         MemberState::Dead => !ctx.process.is_dead(m.info.node.id),
         MemberState::Leaving | MemberState::Left => false,
     };
-    // A durable node's data outlasts the ring's last process, so leaving must not discard it.
+    // A ring of durable nodes can be restarted after its last process has ended, so even its last node must keep the data.
     let keeps_data = ctx.me.id.is_durable() && ctx.members.has_data();
     !replicas.is_empty() && (keeps_data || ctx.members.iter().any(stays))
 }
 
 /// Handles the command to dissolve this node's ring in favour of `other`, a ring with data that is in contact. Without a
-/// `named` ring it is a dry run. `keys` is the sum over all members, so it counts every copy. Returns whether the ring was
-/// dissolved.
+/// `named` ring it is a dry run, whose report gives the operator the ID to name. `keys` is the sum of all members' key counts,
+/// so it counts every copy. Returns whether the ring was dissolved.
 pub(crate) fn on_dissolve_request(
     ctx: &mut Context,
     id: RequestId,

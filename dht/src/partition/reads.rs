@@ -7,6 +7,9 @@
 //! one check. `answer_reads` answers them once a quorum has replied. With three members, a read that a follower has sent needs no
 //! check, because its request shows that it still follows this leader, and the two are a quorum.
 //!
+//! The functions that take a new read return an `AttemptEffect`, which says whether the flush has a check or an entry to send. A
+//! replica's *records* are its data, and `log.chosen()` is the index up to which its log is decided.
+//!
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.
 
@@ -55,24 +58,27 @@ pub(super) enum ReadTarget {
     Key(KeyRead),
     /// A key that a transaction has reserved. It is read at the transaction's *turn*, when older ones are done (`reservations`).
     ReservedKey(KeyRead),
-    /// The current log position, as the *point* that a commit will carry (`points`). For example, a client reads the point 100
-    /// before it first sends its commit. If the partition still has the ids of all commits after 100, and this one is not among
-    /// them, the commit is no repetition. The duration says how much longer than usual those ids are to be kept.
+    /// The current log position, as the *point* that a commit will carry (`points`). A partition keeps the ids of recent commits
+    /// to recognise repeated ones. If a client reads the point 100 before it first sends its commit, the partition needs only
+    /// the ids after 100 to tell. The duration says how much longer than usual those ids are to be kept.
     Point(Duration),
-    /// A point that is returned when its transaction has its turn at some keys of a collection.
+    /// Like `Point`, for a transaction that has reserved keys of a *collection*, a named key space with etcd's data model. The
+    /// reply waits for the transaction's turn at those keys.
     ReservedItems(Box<ItemTurn>),
-    /// A query of the keys outside collections. A *collection* is a named key space with etcd's data model.
+    /// A query of the keys outside collections.
     Keys(Box<KeyQuery>),
     /// A query by a filter.
     Find(Box<FindQuery>),
     /// A read of the changes that are kept for watchers.
     History(Box<HistoryRead>),
+    /// The decision of a two-phase commit, for a partition that has its locks.
     TxStatus(TxId),
+    /// Whether the commit with this client-chosen id is recorded as applied.
     CommitStatus(CommitId),
     /// A query of the collection with this name.
     Query(Key, Box<Query>),
-    /// Like `Query`, for a query that is a transaction. The last field is its cost in bytes, which counts towards the limit on
-    /// `read_cost_bytes` while it waits.
+    /// Like `Query`, for an etcd transaction that only reads. The last field is its cost in bytes. `read_cost_bytes` sums and
+    /// bounds the costs of those that wait, because they all run at once when the check ends.
     Txn(Key, Box<Query>, usize),
     /// The decided index, up to which a follower has to apply the log before it serves a read.
     ReadIndex,
@@ -82,7 +88,8 @@ pub(super) enum ReadTarget {
     Confirm(Index),
     /// Whether the partition has clients' data, and whether a backup is being restored into it.
     RestoreState,
-    /// Where the partition stands, from which an incremental backup learns whether anything has changed.
+    /// The partition's position, and the latest repair of a replica. From these, an incremental backup learns whether anything
+    /// has changed.
     Progress,
     /// The page after this position of the data of a *standby*, a cluster that refuses clients and applies another's backups.
     StandbyPage(Box<Option<BackupPosition>>),
@@ -138,8 +145,8 @@ impl Partition {
         AttemptEffect::ReadQueued
     }
 
-    /// Makes the followers confirm this leader again, unless a read is waiting for that already. This is no election, since a
-    /// *vote* is a reply to an `Accept`. It queues a read whose reply is dropped, so that the check is retried like any other.
+    /// Makes the followers confirm this leader again, unless a read is waiting for that already. It starts no election. It only
+    /// queues a read whose reply is dropped, so that a leadership check is sent, and is retried like any other.
     pub(crate) fn request_votes(&mut self, ctx: &Context) {
         if !self.has_unconfirmed_reads() {
             self.queue_read(AttemptCaller::internal(ctx.me), ReadTarget::ReadIndex);
@@ -283,10 +290,10 @@ impl Partition {
             | ReadTarget::CommitStatus(_) => self.records.is_restoring(),
             // The cluster's own collection, which has the users, stays open.
             ReadTarget::Query(collection, _) => self.records.is_closed(collection),
-            // Its cost has to be released first. It is then checked as a `Query`.
+            // `answer_read` first has to subtract its cost. It then calls itself with a `Query`, which is checked above.
             ReadTarget::Txn(..) => false,
-            // The restore waits until the partition has logged the rules that say which changes are kept for watchers, so this
-            // read must be answered. A closed partition has no events that it could reveal.
+            // A restore uses this read to learn that the partition has logged its settings for keeping changes, and cannot go on
+            // before. A closed partition has no changes that the read could reveal.
             ReadTarget::History(_) => false,
             // These serve backups, restores and the leader itself.
             ReadTarget::Pin(_)

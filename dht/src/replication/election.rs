@@ -2,10 +2,12 @@
 //!
 //! A *ballot* is like a Raft term, and a *promise* like a Raft vote that carries the voter's entries. `Vote` says how sure it has
 //! to be that a member can vote: `Possibly` (not known to be down), `Presumably` (not silent either) or `Now` (running, with no
-//! overdue sync). A replica is *recovering* from a restart until it has caught up with a leader. A node is *sidelined* while its
-//! disk is stalled, and *starved* while its disk has no space for a replica's next entries.
-//! A member is *proved dead* if it is certain never to vote again, and a partition's *target members* are the nodes that should
-//! have its replicas.
+//! overdue sync). A request for *catch-up* asks a peer for newer decided entries. Unlike a ballot, it deposes no leader.
+//!
+//! A replica is *recovering* from a restart until it has caught up with a leader, and is *stopped* if it has violated an
+//! invariant. A node is *sidelined* while its disk is stalled, and *starved* while its disk has no space for a replica's next
+//! entries. A member is *proved dead* if it is certain never to vote again, and a partition's *target members* are the nodes that
+//! should have its replicas.
 //!
 //! `schedule_election` sets a partition's timer. When that fires, the parent module calls, in this order:
 //!
@@ -13,7 +15,9 @@
 //! 2. `may_campaign`, and `delegate_election` if this node cannot win.
 //! 3. `campaign`, which starts a new ballot.
 //!
-//! The `on_*` functions react to news about other nodes. `drive` gives a replica's Paxos log an input, and processes its outputs.
+//! `election_attempts` counts a partition's ballots, and its waits for a quorum, since it last had a leader. The count drives the
+//! backoff. The `on_*` functions react to news about other nodes. `drive` gives a replica's Paxos log an input, and processes its
+//! outputs. After the input `suspect_leader`, those schedule an election.
 
 use super::Replicas;
 use crate::context::Context;
@@ -35,8 +39,8 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 /// A large message postpones the next ballot by `suspect_after`, the failure detector's timeout, for each batch of entries that
 /// it has. At most this many batches count.
 const BATCHES_AWAITED_MAX: u32 = 6;
-/// `election_wait` includes this many syncs. A `Prepare` and a `Promise` each wait for up to two, the one in flight and their
-/// own, and the shortest delay is a third of `election_wait`.
+/// `election_wait` includes this many syncs of the candidate's disk, and of the voter's. The shortest delay, a third of
+/// `election_wait`, then covers two of each: a `Prepare` and a `Promise` each wait for the sync in flight, and then for their own.
 const SYNCS_PER_ELECTION_WAIT: u32 = 6;
 /// `election_wait` is at least this many round trips, so that the shortest delay, a third of it, exceeds one round trip.
 const ROUND_TRIPS_PER_ELECTION_WAIT: u32 = 4;
@@ -74,7 +78,7 @@ impl Replicas {
         let goes_last = ctx.has_just_restarted() && !self.recovering.contains(&id);
         let goes_first = || is_best_candidate(ctx, replica) && !goes_last && !is_new_member(ctx, replica);
         let at = if !replica.log.is_member(&ctx.process) {
-            // A non-member waits to be added, or to learn that it has been removed.
+            // A non-member waits to be added, or to learn that it has been removed. Its timer only makes it ask for catch-up.
             ctx.now + ctx.config.snapshot_timeout
         } else if wait == ElectionDelay::None || (wait == ElectionDelay::RandomUnlessFirst && goes_first()) {
             ctx.now
@@ -94,7 +98,7 @@ impl Replicas {
     }
 
     /// Delays the next ballot, so that a message of `bytes` in the current one has time to arrive. A new ballot would send it
-    /// again.
+    /// again. The `1 +` gives a message of less than one batch its time too.
     pub(super) fn postpone_election(&mut self, ctx: &Context, id: PartitionId, bytes: usize) {
         let batches = u32::try_from(bytes / ctx.config.batch_bytes_max)
             .map_or(BATCHES_AWAITED_MAX, |n| n.min(BATCHES_AWAITED_MAX));
@@ -129,6 +133,7 @@ impl Replicas {
             return false;
         };
         if !ctx.has_quorum(&replica.log, Vote::Possibly) {
+            // The attempt counts, so that the requests for catch-up back off too.
             self.awaiting_quorum.insert(id);
             *self.election_attempts.entry(id).or_default() += 1;
         } else if self.awaiting_quorum.remove(&id) {
@@ -177,25 +182,28 @@ impl Replicas {
     pub(super) fn election_wait(&self, ctx: &Context, id: PartitionId) -> Duration {
         let vote = self.all.get(id).map(|replica| slowest_needed_vote(ctx, replica)).unwrap_or_default();
         let tries = self.election_attempts.get(&id).copied().unwrap_or(0).min(BACKOFF_DOUBLINGS_MAX);
-        // The backoff is for delays that have not been measured.
+        // The measured round trip and syncs set a lower bound. The doubling covers other delays, such as a busy node.
         let backoff = Backoff::doubling(ctx.config.election_wait_max, BACKOFF_DOUBLINGS_MAX).delay(tries);
         backoff.max(vote.round_trip * (ROUND_TRIPS_PER_ELECTION_WAIT + tries))
             + (ctx.sync_latency() + vote.sync) * SYNCS_PER_ELECTION_WAIT
     }
 
     /// Whether this node can win an election. A quorum has to respond. A durable node, one with a journal, also needs a working
-    /// disk and greetings with a quorum. A non-member gets `true`, since `campaign` only asks for catch-up there.
+    /// disk, and a quorum that has accepted its data directory (`has_greeted_quorum`). A non-member gets `true`, since `campaign`
+    /// only asks for catch-up there.
     pub(super) fn may_campaign(&self, ctx: &Context, id: PartitionId) -> bool {
         let Some(replica) = self.all.get(id).filter(|replica| replica.log.is_member(&ctx.process)) else {
             return true;
         };
-        // Silent members do not count either, because a node that is cut off suspects one member a moment before the next.
+        // This is stricter than `await_quorum`. A node that is cut off suspects its leader a moment before the other members,
+        // which are then only silent. If they counted, it would start a ballot that deposes the leader when it returns.
         if !ctx.has_quorum(&replica.log, Vote::Presumably) {
             return false;
         } else if ctx.journal.is_none() {
             return true;
         }
-        // After a restart, a leader gets time to contact this node. An election would reset the timers of the partition's leases.
+        // After a restart, a leader gets time to contact this node. A needless election would restart the timers of the clients'
+        // leases in the partition.
         let wait =
             if self.recovering.contains(&id) { wait_after_restart(ctx, replica) } else { Duration::ZERO };
         !ctx.is_sidelined(&replica.log)
@@ -278,7 +286,7 @@ impl Replicas {
         for id in ids {
             let Some(replica) = self.all.get_mut(id) else { continue };
             if replica.log.is_leader() {
-                // The leader looks at this partition again in a tick, which is due at once.
+                // The *tick* is the leader's timer for unfinished work in its partitions. It is made due at once.
                 self.ticking.insert(id);
                 self.next_tick = Some(ctx.now);
             } else if replica.log.leader().is_none() {
@@ -311,6 +319,7 @@ fn slowest_needed_vote(ctx: &Context, replica: &Partition) -> VoteDelay {
     voters.sort_by_key(|id| (!ctx.member(*id).votes(Vote::Now), VoteDelay::of(ctx, *id).total()));
     // This node's own vote completes the quorum.
     voters.truncate(replica.log.members().quorum() - 1);
+    // A candidate to which this replica has promised needs time to win, even if it is far away.
     voters.extend(Some(replica.log.promised().node).filter(may_vote));
     voters.into_iter().map(|id| VoteDelay::of(ctx, id)).max_by_key(VoteDelay::total).unwrap_or_default()
 }
@@ -321,6 +330,7 @@ fn wait_after_restart(ctx: &Context, replica: &Partition) -> Duration {
         ctx.member(n.id).votes(Vote::Now) && ctx.peers.report(n.id).is_some_and(|r| r.has_kept_running)
     };
     let vote = slowest_needed_vote(ctx, replica);
+    // A generous estimate of the time in which other members elect a leader, and that leader contacts this node.
     let election_time = (ctx.config.election_wait_max + ctx.sync_latency() + vote.total()) * 3;
     if replica.log.members().nodes.iter().any(has_kept_running) {
         // That member knows a leader or elects one, and that leader may be slow or behind a broken link.

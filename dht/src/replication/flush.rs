@@ -7,6 +7,10 @@
 //! node's. The answer confirms a partition only if the peer's last vote there had the same count. Otherwise that vote is
 //! *outdated*, and the leader gets a *fresh* one with an empty `Accept`.
 //!
+//! For example, a follower has voted in the partitions 1 and 2 with the count 7, and then promises another node's ballot in
+//! partition 2. Its next answer has the count 8, which does not say where it has promised, and so confirms neither partition.
+//! An empty `Accept` in partition 1 gets a vote with the count 8, and the answers confirm that partition again.
+//!
 //! In a large ring, the reads of one iteration can involve many peers. The check then goes only to a quorum of each
 //! partition (a *thrifty* check), and to all members if that takes too long. Which peers are asked affects only liveness.
 //!
@@ -81,7 +85,7 @@ impl Replicas {
     ) {
         let has_new_count = ctx.process.on_check_reply(from, check_id, promise_count);
         self.answer_reads(ctx);
-        // The remaining reads may need fresh votes now.
+        // A new count has made this peer's votes outdated. The next flush looks whether the remaining reads need fresh ones.
         self.flush_queue.needs_check |= has_new_count && !self.flush_queue.reading.is_empty();
     }
 
@@ -90,10 +94,11 @@ impl Replicas {
         self.flush_queue.reading.retain(|id| {
             let Some(replica) = self.all.get_mut(*id) else { return false };
             replica.answer_reads(ctx);
-            // Answering a read may have left the replica background work, which has to be scheduled.
+            // A watcher's read of a large revision is continued in the background. This counts that work, so that it is run.
             self.usage.note_unsettled(replica);
             if replica.has_unsent {
-                // The expiry or renewal of a lease waits for a check like a read, and may have led to a proposal now.
+                // The leader expires or renews a client's lease only after a leadership check, so it queues that as a read.
+                // Answering such a read may have proposed an entry.
                 self.flush_queue.proposed.push(*id);
             }
             replica.has_unconfirmed_reads()
@@ -103,7 +108,8 @@ impl Replicas {
 
     /// Replicates all proposals, and sends one leadership check for all new reads.
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
-        // These partitions have held entries back because the link to a follower was full, and it has room again.
+        // These partitions have held entries back because the link to a follower was full, and it has room again. `drive` runs
+        // the closure on the replica, and then processes its Paxos outputs, such as the messages to send.
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.replicate(&ctx.process, out));
         }
@@ -122,6 +128,7 @@ impl Replicas {
             replica.sent_since_tick = true;
             ctx.rounds.record(RoundKind::Accept);
             let out = prepare_outbox(&mut self.out, ctx);
+            // The messages get the trace context of the first traced operation among these entries.
             ctx.trace = replica.trace.take();
             replica.log.replicate(&ctx.process, out);
             self.process_outputs(ctx, id);
@@ -133,8 +140,8 @@ impl Replicas {
         if core::mem::take(&mut self.flush_queue.needs_check) {
             self.send_leadership_check(ctx, CheckKind::First);
             if !self.flush_queue.proposed.is_empty() {
-                // Where this node alone is a quorum, the check has passed at once, and an expiry that waited for it was
-                // proposed.
+                // Where this node alone is a quorum, the reads were answered at once, and may have proposed entries (see
+                // `answer_reads`).
                 self.flush(ctx);
             }
         }
@@ -164,11 +171,11 @@ impl Replicas {
         let mut outdated: Vec<PartitionId> = Vec::new();
         for id in &self.flush_queue.reading {
             let Some(replica) = self.all.get_mut(*id) else { continue };
-            let needs_check = kind == CheckKind::Retry || replica.has_new_reads();
+            let is_in_this_check = kind == CheckKind::Retry || replica.has_new_reads();
             replica.assign_check(check_id);
             if replica.log.needs_fresh_votes(&ctx.process) || lacks_near_vote(ctx, replica) {
                 outdated.push(*id);
-            } else if needs_check {
+            } else if is_in_this_check {
                 checked.push(*id);
                 add_peers(&mut peers, followers(ctx, replica));
             }
@@ -181,6 +188,7 @@ impl Replicas {
             }
             let slowest = peers.iter().map(|peer| ctx.round_trip(peer.id)).max().unwrap_or_default();
             let timeout = 2 * slowest + THRIFTY_GRACE;
+            // A timer that is already running stays, because it watches an older check.
             self.flush_queue.thrifty.get_or_insert(ThriftyCheck {
                 id: check_id,
                 timeout,
@@ -199,7 +207,7 @@ impl Replicas {
         // Reads for which this node's own vote is a quorum can be answered now.
         self.answer_reads(ctx);
         if !self.flush_queue.reading.is_empty() {
-            // The check or its replies may be lost.
+            // The check or its replies may be lost, so the tick has to look at these reads again.
             self.next_tick.get_or_insert(ctx.now + ctx.config.leader_tick_interval);
         }
     }
@@ -224,6 +232,7 @@ pub(super) fn lacks_near_vote(ctx: &Context, replica: &Partition) -> bool {
     if ctx.round_trip_max() < NEGLIGIBLE || !replica.log.is_leader() {
         return false;
     }
+    // Only a follower that is expected to vote promptly is worth the empty `Accept`.
     let is_outdated =
         |n: &NodeRef| !replica.log.can_confirm(&ctx.process, n.id) && ctx.member(n.id).votes(Vote::Promptly);
     let near = followers(ctx, replica).filter(is_outdated).filter_map(|n| ctx.members.round_trip(n.id)).min();

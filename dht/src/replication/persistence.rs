@@ -1,16 +1,20 @@
 //! The replicas of a durable node: what they write, and how they return to their partitions after a restart.
 //!
+//! A replica's *records* are its data, and its *votes* are the promises and accepted entries in its Paxos log. A *damaged*
+//! replica has its log but no usable records. A restarted replica is *recovering* until it has caught up with a leader.
+//!
 //! The *journal* collects the next batch of the write-ahead log (WAL). A replica is *dirty* if it has a vote to write, and *lazy*
-//! if it has only a new decided index, which can wait. A *damaged* replica has its log but no usable records. A replica is
-//! *independent* if it is not an unconfirmed copy of another, so that its agreement counts when replicas are compared.
+//! if it has only a new decided index, which can wait. A whole replica is written as a *stream* of chunks with its records, and
+//! then a *checkpoint* with the state of its log.
+//!
+//! A background *comparison* looks for replicas that differ from the others. A copy may have inherited its source's damage, so
+//! the agreement of two replicas is evidence only if they are *independent*: not copied, or confirmed by a comparison since.
 //!
 //! | topic | functions |
 //! |---|---|
 //! | writing | `track` notes a change, `write_updates` adds it to the batch, and `handle_synced` tells the Paxos log of the sync |
 //! | restarting | `restore` adds a replica from the WAL, and `on_member_restarted` helps another node to find its leaders |
 //! | repairing | `drop_records` and `discard_diverged` make a replica damaged, and `request_repairs` asks for snapshots |
-//!
-//! A replica's *records* are its data, and its *votes* are the promises and accepted entries in its Paxos log.
 //!
 //! Invariants:
 //! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
@@ -61,7 +65,7 @@ pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
 }
 
 impl Replicas {
-    /// Adds a replica that was read from the WAL.
+    /// Adds a replica that was read from the WAL, or has just been repaired.
     pub(crate) fn restore(&mut self, ctx: &mut Context, mut replica: Partition, is_damaged: bool) {
         let id = replica.id;
         if is_damaged {
@@ -74,6 +78,7 @@ impl Replicas {
         }
         self.usage.recount(&mut replica);
         self.all.insert(id, replica);
+        // The timer fires at once, but `may_campaign` holds a recovering replica back for a while (invariant 1).
         self.schedule_election(ctx, id, ElectionDelay::None);
     }
 
@@ -96,12 +101,14 @@ impl Replicas {
         replica.provenance = Provenance::CopyOf(source);
         replica.replay_decided();
         write_new_replica(ctx, &mut replica);
-        self.restore(ctx, replica, false);
+        let is_damaged = false;
+        self.restore(ctx, replica, is_damaged);
         true
     }
 
-    /// Frees the records of a member that lags and has no room for them beside a snapshot. It keeps its votes, like a
-    /// damaged replica. Returns false if those still have to be written, or if the records are in use.
+    /// Frees the records of a lagging replica, because this node has no memory for both them and the snapshot that will replace
+    /// them. The replica becomes damaged. Returns false instead if its log has unwritten changes, if it leads, or if it was
+    /// stopped for violating an invariant.
     pub(crate) fn drop_records(&mut self, ctx: &mut Context, id: PartitionId) -> bool {
         let Some(replica) = self.get(id) else { return false };
         if replica.log.has_unwritten_state() || replica.log.is_leader() || replica.is_stopped {
@@ -115,10 +122,11 @@ impl Replicas {
     pub(crate) fn discard_diverged(&mut self, ctx: &mut Context, id: PartitionId, source: NodeRef) {
         self.keep_only_votes(ctx, id);
         if let (Some(journal), Some(log)) = (&mut ctx.journal, self.damaged.get_mut(&id)) {
-            // A checkpoint without any chunks of records makes a restart load the replica as damaged.
+            // No stream has the ID 0, so this checkpoint has no chunks, and a restart loads the replica as damaged.
             journal.write_checkpoint(Stream { partition: id, id: 0, start: journal.head }, log);
         }
-        // The repaired replica then asks for its leader before it campaigns. An idle leader would not contact it.
+        // A partition in this set skips one election, and asks the other members for catch-up instead. So the repaired replica
+        // finds an idle leader, which would not contact it, and does not depose that leader.
         self.awaiting_quorum.insert(id);
         self.notices.extend([PartitionNotice::Changed(id), PartitionNotice::NeedsSnapshot(id, source)]);
     }
@@ -126,7 +134,8 @@ impl Replicas {
     /// Turns a replica into a damaged one: frees its records, and keeps its log.
     fn keep_only_votes(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(mut replica) = self.remove(ctx, id) else { return };
-        // It learns of its leader again with the snapshot, which ends the election that is then scheduled.
+        // The log becomes a follower without a leader. Its outputs are dropped, because a damaged replica sends nothing
+        // (invariant 2). It learns of the leader again with the snapshot.
         replica.log.resign(&mut Outbox::default());
         replica.log.suspect_leader(&mut Outbox::default());
         self.end_election(id);
@@ -148,8 +157,8 @@ impl Replicas {
             .collect()
     }
 
-    /// The log index at which each former replica was removed. It is stored, so that older snapshots are rejected after a
-    /// restart too.
+    /// The partitions from whose members this node was removed, each with the log index of the removal. They are stored, so that
+    /// an older snapshot cannot bring such a replica back after a restart either.
     pub(crate) fn removals(&self) -> Vec<(PartitionId, Index)> {
         self.removed_at.iter().map(|(id, index)| (*id, *index)).collect()
     }
@@ -163,7 +172,7 @@ impl Replicas {
         self.recovering.len() + self.damaged.len()
     }
 
-    /// Adds the changes of the replicas to the batch. One that has only a new decided index waits until that is due.
+    /// Adds the log changes of the dirty replicas to the batch, and those of the lazy ones if the journal says that they are due.
     pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
         if core::mem::take(&mut journal.is_lazy_due) {
             for id in journal.lazy.drain(..) {
@@ -180,6 +189,7 @@ impl Replicas {
             if let Some((update, point)) = replica.log.take_update() {
                 replica.written_in = journal.head.batch;
                 journal.records.push(WalRecord::Log { partition, update });
+                // The point marks how far this update goes, and returns to `handle_synced` when the batch is on disk.
                 journal.next.points.push((partition, point));
             }
         }
@@ -189,10 +199,11 @@ impl Replicas {
     pub(super) fn handle_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         let Some(replica) = self.all.get_mut(id) else { return };
         if replica.log.is_leader() || replica.log.has_announced_entries() {
+            // This node's vote counts from now on, and may decide entries, which `drive` then applies. That can also happen at
+            // a follower, if the leader has *announced* that its own vote for those entries is on disk.
             self.drive(ctx, id, |replica, ctx, out| replica.log.on_synced(&ctx.process, point, out));
         } else {
-            // The sync can decide entries only at a leader, or at a follower to which the leader has announced its own vote.
-            // Here it has no output to process.
+            // The sync decides nothing here, so there is no output to process.
             replica.log.on_synced(&ctx.process, point, &mut self.out);
         }
     }
@@ -205,10 +216,12 @@ impl Replicas {
             self.drive(ctx, id, |replica, ctx, out| replica.log.on_member_restarted(&ctx.process, node, out));
             self.schedule_tick(ctx, id);
         }
+        // The client sessions that the member opened before its restart will never be used again.
         self.close_all_dead_sessions(ctx);
     }
 
-    /// Asks one live node per damaged replica for a snapshot. The members that the replica knows may be outdated.
+    /// Asks one random live node per damaged replica for a snapshot. The members that the replica knows may be outdated, so the
+    /// *target members*, the nodes that should hold the partition now, are candidates too.
     pub(crate) fn request_repairs(&mut self, ctx: &mut Context) {
         for (id, log) in &self.damaged {
             let known = log.members().nodes.iter().copied().chain(ctx.target_members(*id));

@@ -246,11 +246,12 @@ impl Comparisons {
             led().filter(|p| Some(p.id) > last_asked).chain(led().filter(|p| Some(p.id) <= last_asked));
         let mut requests = HashRequests::default();
         for p in in_turn {
-            if self.state_since(p, self.cycle_began) != ComparisonState::Pending {
+            let is_done_in_this_cycle = self.state_since(p, self.cycle_began) != ComparisonState::Pending;
+            if is_done_in_this_cycle {
                 continue;
             }
             let comparison = self.running.entry(p.id).or_insert_with(|| Comparison::new(ctx, p));
-            // There is nothing to compare if fewer than two members still take part.
+            // The *participants* are the members that have hashed every slice so far. One alone has nothing to be compared with.
             if comparison.participants().len() < 2 {
                 self.conclude(ctx, alarms, p);
                 continue;
@@ -312,15 +313,17 @@ impl Comparisons {
         if !is_slice_done {
             return false;
         }
-        // A replica that differs should be repaired soon. In a known dispute, hurrying would repair nothing.
+        // `is_suspect` means that hashes have differed, so a replica should be repaired soon. In a known dispute, hurrying would
+        // repair nothing.
         if comparison.is_suspect && !alarms.is_disputed(p.id) {
             self.urgent_until = ctx.now + URGENT_FOR;
         }
-        // More slices have to be hashed.
+        // The cursor is the start of the next slice to hash, and `None` after the last.
         if comparison.cursor.is_some() {
             return true;
         }
-        // It has begun in the middle, where an earlier leader had stopped, so it has yet to see the whole state.
+        // A resumed comparison began in the middle, where an earlier leader had stopped. Only a pass over the whole state can be
+        // judged, so it starts again from the first slice, unless all members have dropped out.
         if comparison.is_resumed && comparison.participants().len() > 0 {
             comparison.restart(ctx, p);
             return true;
@@ -329,6 +332,7 @@ impl Comparisons {
         if comparison.examination.listers.is_empty() {
             comparison.begin_examination(ctx);
         }
+        // No slice is left to list. If all hashes were equal, there never was one.
         if comparison.examination.next_cursor().is_none() {
             self.conclude(ctx, alarms, p);
         }
@@ -352,7 +356,8 @@ fn led_replica(replicas: &Replicas, id: PartitionId) -> Option<&Partition> {
 
 /// Adds a round's hashes to the comparison of `p`. Returns false if the slice has to be repeated.
 fn add_hashes(ctx: &Context, p: &Partition, comparison: &mut Comparison, round: &ComparisonRound) -> bool {
-    // Only the leader's own digest says where the next slice begins, so no hash counts without it.
+    // This node hashes the slice too, and its *digest* has the hash and the slice's end. Only that says where the next slice
+    // begins, so no hash counts without it.
     let own = p.hashing.digest(ctx.me.id, round.id);
     let next = own.and_then(|digest| digest.next.clone());
     let answer_of =

@@ -3,7 +3,8 @@
 //! A transaction is a series of *calls*, each with some operations, its *steps*. The last call commits. Between calls, the
 //! client keeps the *transaction log* (`TxLog`) of what it has read and written. A key that a step names and that log lacks is
 //! a *new key*. The log also has a *read point* for each partition: the position in that partition's replicated log at which an
-//! earlier call has read.
+//! earlier call has read. `request.log` is the log as the client has sent it, and `self.log` also has what this call's steps
+//! have added. `self.results`, the steps' results, is `Some` once they are executed.
 //!
 //! Each copy of the commit request is a *sending*, and the client may *declare* one as a repetition. One written key's
 //! partition, the *decision partition*, records the commit's id, and forgets it after a minute or two. To *deny* a commit is to
@@ -24,8 +25,9 @@
 //! 2. It is denied only after its id is fenced, and with proof that the id was not forgotten. The proof is the read point, or
 //!    without one a key that the commit would have written and that is still unchanged.
 //!
-//! Any other commit with an id is denied only after an [`Inquiry`] has asked the decision partition for that id. The answer is
-//! reliable for as long as the partition keeps ids.
+//! A declared repetition that cannot run, or meets a conflict, goes through `resolve`, `on_resolved` and perhaps `on_reread`.
+//! Any other commit with an id is denied only after an [`Inquiry`] has asked the decision partition for that id (`deny_with_id`).
+//! The answer is reliable for as long as the partition keeps ids.
 
 use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied};
 use crate::gateway::GatewayOp;
@@ -63,12 +65,14 @@ impl Coordinator {
             // Its steps write nothing, in any sending.
             return self.outputs.push_back(CoordinatorOutput::Reply(denial));
         }
+        // The inquiry returns these results with the reply "committed", if it finds the id.
         let mut results = self.results.take().unwrap_or_default();
         if request.has_new_keys() {
             // If another sending has committed, it may have read other values of the new keys, so these results are not its
             // own.
             results = Vec::new();
         }
+        // A look-up is only a read, and is enough if no further sending can commit. Otherwise the fence has to prevent that.
         let question = if sendings == OtherSendings::MayStillCommit {
             Question::Fence(id)
         } else {
@@ -81,7 +85,7 @@ impl Coordinator {
     /// Whether the client has declared a repetition, and an earlier sending may have written something.
     pub(super) fn is_repetition(&self) -> bool {
         let request = &self.call.request;
-        // Results exist once the steps are executed. The log then shows what they really write.
+        // Once the steps are executed, the log shows what they really write.
         let writes = if self.results.is_some() {
             self.log.written_keys().next().is_some()
         } else {
@@ -97,14 +101,16 @@ impl Coordinator {
 
     /// Whether a repetition may run like a first sending, because it would fail if an earlier sending had been applied.
     ///
-    /// This holds if it overwrites a version that it has read, since a version never recurs. A key that it
-    /// creates is no proof, since that can be deleted again. With read points, the partition itself can tell.
+    /// This holds if it overwrites a key that it has read at some version: an earlier sending would have changed that version,
+    /// and a version never recurs. A key that it creates is no proof, since that can be deleted again. It also holds with read
+    /// points, from which the partition sees whether it may have forgotten the id.
     pub(super) fn may_commit_again(&self) -> bool {
         let mut entries = self.log.entries.values();
         entries.any(|entry| entry.write.is_some() && matches!(entry.seen, ObservedState::Version(_)))
             || self.has_read_points()
     }
 
+    /// Whether each partition that may have recorded the id has a read point.
     fn has_read_points(&self) -> bool {
         self.possible_deciders().into_iter().all(|partition| self.read_point(partition).is_some())
     }
@@ -114,16 +120,17 @@ impl Coordinator {
         let request = &self.call.request;
         let writes: BTreeSet<&Key> = request.possible_writes().collect();
         let first_written = self.log.written_keys().next();
-        // This repeats how the module `plan` chooses the decision partition. With new keys, it chooses before the steps are
-        // executed. Otherwise it chooses afterwards, which is when `results` is set.
+        // This repeats how the module `plan` chooses the key whose partition decides.
         let keys: Vec<&Key> = if request.has_new_keys() {
+            // The key is chosen from the request alone, before the steps are executed, so all sendings choose the same.
             self.deciding_key(|| writes.iter().copied()).into_iter().collect()
         } else if self.results.is_some() {
+            // Without new keys, the steps write the same keys in all sendings, and the lowest of those decides.
             first_written.into_iter().collect()
         } else {
             // The steps could not be executed, because a value that the transaction log omits has changed. So it is unknown
-            // which of them an earlier sending has written. The lowest written key decides, so any possible write up to the
-            // lowest one in the transaction log may have been that key.
+            // which key was the lowest that an earlier sending wrote. For example, if earlier calls have written `m`, and the
+            // steps may write `c` and `x`, it was `c` or `m`.
             writes.into_iter().take_while(|key| first_written.is_none_or(|first| *key <= first)).collect()
         };
         keys.into_iter().map(|key| self.partition(key)).collect()
@@ -134,7 +141,9 @@ impl Coordinator {
         let id = self.kind.repeated_id().expect("a repetition has an id");
         let fence = |partition| {
             let read = self.read_point(partition);
-            (0, partition, GatewayOp::Execute(Action::Fence { id, read }))
+            // `on_resolved` does not need to tell the results apart, so all have the same index.
+            let op_index = 0;
+            (op_index, partition, GatewayOp::Execute(Action::Fence { id, read }))
         };
         self.submit(Stage::Resolving, self.possible_deciders().into_iter().map(fence).collect());
     }
@@ -145,13 +154,16 @@ impl Coordinator {
         if any_is(CommandResult::Committed) {
             self.on_committed_earlier();
         } else if let Some((_, result)) = round.iter().find(|(_, result)| applied(result).is_none()) {
+            // A fence was not confirmed, so that partition may have the id, or may still accept a sending.
             return Err(Failure::Unknown { waited: result.waited() });
         } else if !self.has_read_points() {
             // The id may have been forgotten. A written key that is still unchanged would prove otherwise.
             self.read(Stage::Rereading, self.log.written_keys().cloned().collect());
         } else if any_is(CommandResult::Forgotten) {
+            // Ids after the read point were forgotten. Unlike with `Unknown`, asking again would not help.
             return Err(Failure::CommitUnknown);
         } else {
+            // No sending was applied, and none can be any more. The conflict makes the client run its transaction again.
             self.end(TxOutcome::Conflict(self.conflict_keys.clone()));
         }
         Ok(())
