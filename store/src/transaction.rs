@@ -94,7 +94,8 @@ impl ObservedState {
 
     /// Whether a later read that returns `now` proves that the key did not change in between.
     ///
-    /// If an absent key has a higher deletion index, it may have existed in the meantime.
+    /// A key that is absent in both reads may have been created and deleted in between. That raises the partition's deletion
+    /// index, so `Absent(5)` then `Absent(9)` proves nothing, while `Absent(5)` twice does.
     pub fn still_holds(self, now: ObservedState) -> bool {
         match (self, now) {
             (ObservedState::Version(earlier), ObservedState::Version(later)) => earlier == later,
@@ -103,7 +104,8 @@ impl ObservedState {
         }
     }
 
-    /// Whether the key is in this state now. That is sufficient for a transaction that also locks it.
+    /// Whether the key's `record` is in this state now. Unlike [`ObservedState::still_holds`], this ignores whether an absent
+    /// key has existed in between, which does not matter to a transaction that locks the key from now on.
     pub fn matches(self, record: Option<RecordRef<'_>>) -> bool {
         match (self, record) {
             (ObservedState::Version(seen), Some(record)) => seen == record.version,

@@ -7,7 +7,8 @@
 //! For example, revision 50 deletes the 10,000 keys under `a/`, and stores only the first tombstone. If revision 51 writes
 //! `a/x`, it first stores that key's tombstone of revision 50. `continue_deletions` stores all others in the background.
 //!
-//! The *log of revisions* lists the keys that each revision has changed, ordered by *sub-revision* and then by key.
+//! A *tombstone* is the version in a key's history that marks its deletion. The *log of revisions* lists the keys that each
+//! revision has changed, ordered by *sub-revision* (the number of the change within the revision) and then by key.
 //!
 //! Invariants:
 //! 1. No result of a command or a read depends on how many of the tombstones are stored.
@@ -52,7 +53,8 @@ impl Collection {
                 first_keys.push(key.clone());
             }
         }
-        // `pending.index` is the revision that is being written, so one of the keys has been written in it already.
+        // `pending.index` is the revision that is being written. If one of the keys has it already, the same transaction both
+        // writes and deletes that key, which is an internal error.
         if newest_revision >= pending.index {
             self.violate("a key changed twice in one revision");
         } else if totals.keys <= IMMEDIATE_KEYS_MAX {
@@ -72,6 +74,7 @@ impl Collection {
         first: Key,
         totals: KeyTotals,
     ) {
+        // `self.stored` totals the keys whose last stored version has a value, so it falls by just the totals of `first`.
         let stored_before = self.stored;
         // This puts the revision into the log of revisions (invariant 2).
         self.delete(pending, &first);
@@ -102,8 +105,8 @@ impl Collection {
             for key in &keys {
                 self.store_tombstone(key, observer);
             }
-            // Storing the last tombstone of a deletion removes that deletion. If the list is now empty, or begins with a
-            // deletion that has another tombstone, this one is done.
+            // `store_tombstone` removes a deletion from the list when it stores its last tombstone. Each deletion has its own
+            // `tombstone`, so this one is done if the list is now empty, or begins with a different one.
             let Some(unfinished) = self.histories.deletions.first_mut() else { continue };
             if unfinished.tombstone != tombstone {
                 continue;
@@ -111,6 +114,7 @@ impl Collection {
             if let Some(next) = next_slice {
                 unfinished.next = next;
             } else {
+                // It still counts keys without a tombstone, but none is left to find. Dropping it keeps the loop finite.
                 self.histories.deletions.remove(0);
                 self.violate("a deletion has fewer keys than it counted");
             }

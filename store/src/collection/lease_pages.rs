@@ -20,8 +20,8 @@ use std::collections::VecDeque;
 
 /// The length of a full page of leases, or of the keys of one.
 pub const LEASE_PAGE_LEN: usize = if cfg!(test) { 4 } else { 8192 };
-/// With fewer leases, a collection keeps no record of those that end, because one page has them all. It is less than a page, so
-/// that a list of two pages can lose some leases while it is read.
+/// With fewer leases, a collection keeps no record of those that end, because one page has them all. The limit is below a
+/// page, so that the record survives if a list of just over one page loses some leases while it is read.
 const LEASES_MIN: usize = LEASE_PAGE_LEN * 7 / 8;
 /// The most changes that one page searches for keys that have left their lease.
 const CHANGES_MAX: usize = 8 * LEASE_PAGE_LEN;
@@ -67,6 +67,7 @@ fn add_removed<T: Ord + Clone>(
 }
 
 impl Collection {
+    /// Remembers a lease that has ended, for readers that are still listing the leases. Keeps the last `LEASE_PAGE_LEN` of them.
     pub(super) fn record_ended_lease(&mut self, id: LeaseId, granted: Index, ended: Index) {
         let recent = &mut self.ended_leases.0;
         if self.leases.len() < LEASES_MIN {
@@ -82,10 +83,12 @@ impl Collection {
 
     /// A page of the leases that existed after the log entry with the version `index`, which this replica has applied.
     pub fn leases_at(&self, index: Index, after: Option<LeaseId>) -> Vec<LeaseId> {
-        let left = self.leases_after(after).filter(|(_, lease)| lease.granted <= index);
+        let surviving = self.leases_after(after).filter(|(_, lease)| lease.granted <= index);
         let ended = self.ended_leases.0.iter().filter(|lease| (lease.granted..lease.ended).contains(&index));
-        let page = left.take(LEASE_PAGE_LEN).map(|(id, _)| id).collect();
-        add_removed(page, after, ended.map(|lease| lease.id), |_| true)
+        let page = surviving.take(LEASE_PAGE_LEN).map(|(id, _)| id).collect();
+        // `ended` has only leases that existed at `index`, so they need no further test.
+        let has_existed = |_: &LeaseId| true;
+        add_removed(page, after, ended.map(|lease| lease.id), has_existed)
     }
 
     /// A page of the keys that a lease had at a revision.

@@ -51,11 +51,14 @@ impl Records {
         if let Some(conflict) = self.find_changed(keys) {
             return conflict;
         }
+        // No earlier entry has locked the keys, so their new values get this entry's version, and the transaction has no ID.
+        let (entry_version, value_version, tx) = (version, version, None);
         for (key, _, intent) in keys {
-            self.install(version, version, key, intent, Cause::Transaction(None));
+            self.install(entry_version, value_version, key, intent, Cause::Transaction(tx));
         }
         if let Some(commit_id) = commit_id {
-            self.commits.record(version, commit_id, true);
+            let is_committed = true;
+            self.commits.record(version, commit_id, is_committed);
         }
         CommandResult::Done { version, value: None }
     }
@@ -71,7 +74,8 @@ impl Records {
         CommandResult::Done { version, value: None }
     }
 
-    /// Records that a transaction commits, unless it was aborted first. This entry's `seq` is the transaction's ID.
+    /// Records that a transaction commits, unless it was aborted first. `seq` is this entry's number in its client
+    /// session, and also serves as the transaction's ID.
     pub(super) fn decide(
         &mut self,
         version: Index,
@@ -80,7 +84,7 @@ impl Records {
         commit_id: Option<CommitId>,
     ) -> CommandResult {
         let decision_key = (seq.session, seq.seq);
-        // The sequence number is new, so an existing decision can only be an abort.
+        // A session applies each number only once, so no earlier `Decide` has stored a decision here. It can only be an abort.
         if self.decisions.contains_key(&decision_key) {
             return CommandResult::Aborted;
         }
@@ -91,15 +95,17 @@ impl Records {
         }
         self.decisions.insert(decision_key, Decision::Committed(participants.to_vec()));
         if let Some(commit_id) = commit_id {
-            self.commits.record(version, commit_id, true);
+            let is_committed = true;
+            self.commits.record(version, commit_id, is_committed);
         }
         CommandResult::Done { version, value: None }
     }
 
-    /// Records that the commit with this ID is aborted, unless it has an outcome. Returns the outcome that
-    /// counts.
+    /// Records that the commit with this ID is aborted, unless it has an outcome already. Returns the ID's outcome.
     pub(super) fn resolve(&mut self, version: Index, commit_id: CommitId) -> CommandResult {
-        let was_committed = self.commits.record(version, commit_id, false);
+        let is_committed = false;
+        // `record` keeps an outcome that the ID already has, and returns the one that it has afterwards.
+        let was_committed = self.commits.record(version, commit_id, is_committed);
         if was_committed { CommandResult::Committed } else { CommandResult::Aborted }
     }
 }

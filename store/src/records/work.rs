@@ -4,6 +4,10 @@
 //!
 //! Work is counted in bytes, each of which takes at most about 4 ns. A key that is visited counts as a fixed number of
 //! bytes. An estimate takes far less time than the command, and is 0 for one that costs no more than its own size.
+//!
+//! A command concerns either *plain keys*, which keep only their latest value, or a *collection*, an etcd-style key space with
+//! leases and a history of revisions. An *edit* is a change of a collection, and `collection::work` estimates its parts. A
+//! *purge* frees the old versions that a compaction has made unreadable.
 
 use super::Records;
 use crate::admin::AdminStep;
@@ -31,7 +35,11 @@ impl Records {
     pub fn work_bytes(&self, command: &Command) -> usize {
         let bytes = match command {
             Command::Execute { action: Action::Change { change: Change::Put { .. }, .. }, .. } => 0,
-            Command::Execute { action, .. } => self.action_work_bytes(action, 0),
+            Command::Execute { action, .. } => {
+                // This estimate is for the state as it is, with no earlier entry left to apply.
+                let pending_bytes = 0;
+                self.action_work_bytes(action, pending_bytes)
+            }
             Command::Expire { keys } => REMOVAL_BYTES * keys.len(),
             Command::ExpireLease { collection, lease, .. } => {
                 self.collections.get(collection).revoke_work_bytes(*lease)
@@ -39,6 +47,7 @@ impl Records {
             Command::Compact { collection, first } => {
                 self.collections.get(collection).purge_work_bytes(*first)
             }
+            // A restore loads into a hidden collection with the `staged_name`. This discards that collection.
             Command::ExpireRestore { collection, .. } => self.removal_work_bytes(&staged_name(collection)),
             Command::FinishTx { .. } => VISIT_BYTES * self.locks.len(),
             Command::ForgetCommits { up_to } => REMOVAL_BYTES * self.count_commits_up_to(*up_to),
@@ -65,9 +74,11 @@ impl Records {
                 change.work_bytes(self.records.get(key).and_then(|record| record.value), pending_bytes)
             }
             Action::Edit { collection, edit } => self.edit_work_bytes(collection, edit, pending_bytes),
+            // The commit of a transaction. Only its part in a collection is counted.
             Action::ConcludeOnce(conclusion) => {
                 conclusion.collection.as_ref().map_or(0, |part| self.part_work_bytes(part, pending_bytes))
             }
+            // This compacts the collection's whole history.
             Action::RaiseRevision { collection, .. } => {
                 self.collections.get(collection).purge_work_bytes(u64::MAX)
             }
@@ -76,9 +87,11 @@ impl Records {
                 step: AdminStep::Load { .. } | AdminStep::SetQuota { .. } | AdminStep::SetKeyQuota { .. },
                 ..
             } => 0,
+            // An operator's other steps may discard the collection, its hidden copy, or both.
             Action::Administer { collection, .. } => {
                 self.removal_work_bytes(collection) + self.removal_work_bytes(&staged_name(collection))
             }
+            // A *standby* partition refuses clients, and only applies the changes that these steps bring.
             Action::Restore { step: RestoreStep::Standby(step), .. } => {
                 REMOVAL_BYTES * self.standby_work_keys(step)
             }
@@ -120,7 +133,7 @@ impl Records {
         }
     }
 
-    /// The work of removing a whole collection. With `staged_name`, that is the hidden copy which a restore is loading.
+    /// The work of removing a whole collection, with all versions of its keys.
     fn removal_work_bytes(&self, collection: &Key) -> usize {
         REMOVAL_BYTES * self.collections.get(collection).version_count()
     }
@@ -154,9 +167,10 @@ impl Change {
                 2 * stored_bytes()
             }
             Change::AddDelOnList { remove, .. } => {
-                // Each item of the list takes a logarithmic search among the items to remove. Those have at least two bytes each,
-                // which bounds their number, and the `+ 1` keeps `ilog2` from getting 0.
-                let search_steps = (remove.as_bytes().len() / 2 + 1).ilog2();
+                // An encoded item has at least two bytes.
+                let removed_items_max = remove.as_bytes().len() / 2;
+                // Each item of the list takes a logarithmic search among the items to remove. `+ 1` keeps `ilog2` from getting 0.
+                let search_steps = (removed_items_max + 1).ilog2();
                 input_bytes_max().saturating_mul(2 + usize::try_from(search_steps).unwrap_or(usize::MAX))
             }
             Change::Patch { patch, .. } => patch_work_bytes(patch, input_bytes_max()),
@@ -166,16 +180,18 @@ impl Change {
 
 /// The work of patching a document of this size, and of validating the result.
 fn patch_work_bytes(patch: &Patch, document_bytes: usize) -> usize {
-    let (passes, budget) = match patch {
-        // A `move` searches the document twice, but the patch's own budget counts only one search. So both numbers are doubled.
+    let (passes, patching_bytes_max) = match patch {
+        // A JSON Patch passes over the document once per operation, and is refused after `WORK_BYTES_MAX`. But a `move` makes
+        // two passes, of which that limit counts only one. So both numbers are doubled.
         Patch::Operations(list) => (2 * list.items().map_or(0, Iterator::count), 2 * WORK_BYTES_MAX),
+        // A merge patch may pass over the document once for each of its levels.
         Patch::Merge(value) => (value.shape().depth, WORK_BYTES_MAX),
     };
-    // More than two passes mean several operations (or a nested merge). A later operation may also pass over what earlier ones
-    // have copied into the document.
+    // A single operation counts as two passes. With more, a later one also passes over what earlier `copy` operations have added
+    // to the document, which is at most `amplification_bytes`. For a merge patch, that is 0.
     let copied_bytes = if passes > 2 { patch.amplification_bytes() } else { 0 };
     let grown_bytes = document_bytes.saturating_add(copied_bytes);
-    let patching_bytes = grown_bytes.saturating_mul(passes).min(budget);
+    let patching_bytes = grown_bytes.saturating_mul(passes).min(patching_bytes_max);
     let validation_bytes = grown_bytes.saturating_mul(VALIDATION_PASSES);
     patching_bytes.saturating_add(validation_bytes)
 }

@@ -9,8 +9,9 @@
 //! overwritten and `c` is created after the cut, the pin saves the old `a` and "absent" for `c`. A [`CutView`] reads those two
 //! from the pin, and all other keys from the current state. Backups use the same `Pin` type, with `is_of_backup` set.
 //!
-//! A transaction stores its write in a key's lock before it commits. *Resolving* a pin's locks gives each locked key that write
-//! if the transaction had committed at the cut.
+//! A transaction stores its write in a key's lock before it commits, and another partition may record that it has committed.
+//! So the node that coordinates the cut collects each pin's summary, and then has the pins *resolve* their locks: a locked key
+//! gets the lock's write if the transaction had committed at the cut.
 //!
 //! Invariant: after its locks are resolved, a pin gives the same state of each key whenever it is read.
 //!
@@ -41,8 +42,8 @@ impl Records {
         // A cut's number takes the place of a backup's. `round` counts the attempts of a backup, and is not used here.
         let mut pin = self.pin_plain_keys(PinId { backup: cut, round: 0 }, index);
         // Only the coordinator needs these lists, so the pin does not keep them.
-        let kept = PinSummary { locked_by: Vec::new(), commits: Vec::new(), ..pin.summary };
-        let summary = core::mem::replace(&mut pin.summary, kept);
+        let without_lists = PinSummary { locked_by: Vec::new(), commits: Vec::new(), ..pin.summary };
+        let summary = core::mem::replace(&mut pin.summary, without_lists);
         self.pins.reserve_exact(1);
         self.pins.push(pin);
         summary
@@ -59,6 +60,7 @@ impl Records {
                 continue;
             }
             let position = BackupPosition::Key(key.clone());
+            // The key as the lock's write leaves it, which is `None` for a deletion. It replaces the key's saved state.
             let entry = pin.resolve(&position, &[lock.tx]);
             pin.saved_bytes += entry.as_ref().map_or(0, BackupEntry::size_bytes);
             pin.saved.insert(position, entry);
@@ -74,7 +76,8 @@ impl Records {
         self.pins.iter().find(|pin| pin.is_of_cut(cut)).map(|pin| CutView { records: self, pin })
     }
 
-    /// The oldest revision at which a snapshot reads the collections.
+    /// The oldest revision at which a snapshot reads the collections. That is a pin's `version_max`, the highest revision that
+    /// the partition could have at the cut.
     pub fn oldest_cut_revision(&self) -> Option<Index> {
         self.pins.iter().filter(|pin| !pin.is_of_backup).map(|pin| pin.summary.version_max).min()
     }
@@ -97,6 +100,7 @@ impl Pin {
     }
 }
 
+/// The record in a pin's saved entry, or `None` if the key was absent at the cut.
 fn saved_record(entry: Option<&BackupEntry>) -> Option<RecordRef<'_>> {
     let BackupEntry::Key { value, version, .. } = entry? else { return None };
     Some(RecordRef { version: *version, value: Some(value.into()) })
@@ -151,8 +155,8 @@ impl<'a> CutView<'a> {
     }
 
     /// The clients' collections from the name `start` on. Each comes with the revision at which to read it to see the cut, or
-    /// with `None` if it is known to have been empty then. The whole result is `None` if a collection may have been dropped
-    /// since.
+    /// with `None` if it is empty and has not changed since the cut. The whole result is `None` if a collection may have been
+    /// dropped since.
     pub fn collections_from(
         self,
         start: &Key,
@@ -160,7 +164,8 @@ impl<'a> CutView<'a> {
         let collections = &self.records.collections;
         let cut_revision = self.pin.summary.version_max;
         let of_clients = collections.all.range(start.clone()..).filter(|(name, _)| is_of_clients(name));
-        // A dropped collection leaves no name behind, so the list could lack one that existed at the cut.
+        // `dropped` is the highest revision of any dropped collection. Such a collection leaves no name behind, so the list
+        // could lack one that existed at the cut.
         if collections.dropped > cut_revision {
             return None;
         }
