@@ -18,8 +18,7 @@ use store::admin::AdminStep;
 use store::restore::RESTORED_VERSION_MAX;
 use store::{Action, CommandResult, Key};
 
-/// Checks the collection's name and the step, and returns the commands to run. `ring_has` says whether all nodes have been
-/// upgraded far enough to understand a command.
+/// Checks the collection's name and the step, and returns the commands to run.
 pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<Next, BackupError> {
     if let Some(failure) = limits::check_edit(&ctx.config, collection, None) {
         return Err(BackupError::Failed(failure));
@@ -27,6 +26,7 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     {
         return Err(BackupError::VersionTooHigh);
     } else if matches!(step, AdminStep::SetKeyQuota { .. }) && !ctx.ring_has(Capability::KeyQuotas) {
+        // `ring_has` is false while some node may run a release that does not understand the command.
         return Err(BackupError::UpgradeNotFinished);
     }
     // The partition's result does not say why it has aborted a step, so the error follows from the kind of step.
@@ -35,10 +35,9 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     } else {
         BackupError::CollectionRestoreEnded
     };
-    // A load is split into log entries of limited size. A restore ends with the newer command that keeps clients' locks in the
-    // collection, if all nodes understand it.
     let steps = if let AdminStep::Load { restore, entries } = step {
         check_entries(ctx, &entries)?;
+        // Each batch becomes a log entry of limited size.
         let mut batches = split_by_size(entries, ctx.config.batch_bytes_max);
         // A load without entries is still logged, because it keeps the hidden copy from being discarded.
         batches.resize_with(batches.len().max(1), Vec::new);
@@ -46,6 +45,7 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     } else if let AdminStep::FinishRestore { restore, may_overwrite } = step
         && ctx.ring_has(Capability::RestoresKeepLocks)
     {
+        // This newer form of the step lets clients keep the locks that they hold in the collection.
         vec![AdminStep::FinishKeepingLocks { restore, may_overwrite }]
     } else {
         vec![step]
@@ -59,6 +59,7 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
 pub(super) fn end(if_aborted: &BackupError, results: Results) -> Result<BackupReply, BackupError> {
     let mut revision = 0;
     for (_, result) in results {
+        // `answer` turns a failed operation into an error. A command that was answered should have the result of its log entry.
         let AttemptResult::Applied(result) = answer(result)? else { return Err(BackupError::Lost) };
         if let CommandResult::Done { version, .. } = result {
             revision = revision.max(version);

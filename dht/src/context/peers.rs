@@ -20,7 +20,9 @@ const OLDER_PEERS_MAX: usize = 16_384;
 pub(crate) struct PeerReport {
     /// The number of that boot.
     pub(crate) boot: u64,
+    /// The token of that boot.
     pub(crate) token: u64,
+    /// The member's revision of the state below.
     pub(crate) revision: u64,
     /// The release that it runs.
     pub(crate) version: String,
@@ -28,7 +30,8 @@ pub(crate) struct PeerReport {
     pub(crate) feature_level_max: Level,
     /// Whether it is willing to lead partitions, or is stopping or has a slow disk.
     pub(crate) willingness: Willingness,
-    /// Whether this boot of the member began before this node's last shutdown.
+    /// Whether this boot of the member began before this node's last shutdown. Such a member knows a leader or elects one, so
+    /// this node waits longer before it starts an election after its restart.
     pub(crate) has_kept_running: bool,
 }
 
@@ -44,22 +47,23 @@ pub(crate) struct Acknowledgement {
 /// The state of the greetings with one member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerState {
+    /// Its latest state. A greeting counts as a report only if its sender has checked its own directory against this node's mark.
     pub(crate) report: Option<PeerReport>,
     /// The latest mark that it has reported. A durable node stores this.
     pub(crate) mark: Option<BootMark>,
-    /// The boot token in its latest greeting.
+    /// The boot token in its latest greeting, even if that did not count as a report. So right after a restart of the member,
+    /// this is newer than the tokens in `report` and `acked`.
     pub(crate) token: u64,
     /// What it has acknowledged of this node's state.
     pub(crate) acked: Acknowledgement,
-    /// When a greeting showed that this node's directory has the mark that the member remembers of it, and so is no old copy as
-    /// far as that member knows.
+    /// When this node first checked its own directory against the mark that the member remembers, and found it to be no old copy.
     pub(crate) verified_at: Option<Time>,
     /// When this node last sent it a greeting.
     pub(crate) greeted_at: Option<Time>,
 }
 
-/// An operator's request to remove a member for good (`kvnode remove`), which waits because this node may be the one that is
-/// cut off. No other node knows of it.
+/// An operator's request to remove a member for good (`kvnode remove`), which has not taken effect. The member may only
+/// seem dead because this node itself is cut off, so the request waits at this node. No other node knows of it.
 #[derive(Debug)]
 pub(crate) struct PendingRemoval {
     pub(crate) node: NodeRef,
@@ -72,6 +76,7 @@ pub(crate) struct PendingRemoval {
 /// The state of the greetings with all members, and this node's own state that they carry.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
+    // What this node knows about the others.
     pub(crate) states: BTreeMap<NodeId, PeerState>,
     /// The nodes that speak an older peer protocol than the newest, each with its version.
     older: BTreeMap<NodeId, Protocol>,
@@ -81,6 +86,8 @@ pub(crate) struct Peers {
     pub(crate) pending_removals: BTreeMap<NodeId, PendingRemoval>,
     /// The nodes to which a message was dropped, because they have to be greeted first.
     pub(crate) to_greet: Vec<NodeRef>,
+
+    // The state that this node's greetings carry, together with `retired`.
     /// The ring's *feature level*: the version of the command set that all its nodes may use.
     pub(crate) feature_level: Level,
     /// Whether this node's process is about to exit.

@@ -4,12 +4,13 @@
 //! one replica inside the WAL, written as a *stream* of chunks. The WAL before the oldest checkpoint can be deleted.
 //!
 //! `WalWriter::poll` calls `rewrite_oldest` for each batch. A checkpoint is produced like the snapshot for a new member, while
-//! the replica keeps changing, so it needs no frozen copy and pauses nothing.
+//! the replica keeps changing, so it needs no frozen copy and pauses nothing. The *journal* (`ctx.journal`, which only a node
+//! with a disk has) collects the records of the next batch, and its field `rewrite` is the stream of the unfinished checkpoint.
 //!
 //! Rewriting starts when the WAL exceeds 1.5 times the live data, plus `wal_slack_bytes`. A batch then gets a fixed amount of
 //! checkpoint data, and two more bytes for each byte of log. So the log grows by at most half the live data while all replicas
-//! are written once. Even if nothing can be freed before that, the WAL stays below 1.5 + 0.5 + 1 = 3 times the live data, plus
-//! the slack.
+//! are written once. For example, with 100 MB of live data, rewriting starts at 150 MB, and adds 100 MB of checkpoints and at
+//! most 50 MB of log. So even if nothing is freed before it ends, the WAL stays below 3 times the live data, plus the slack.
 //!
 //! A replica is also written again when its logged commands were expensive, so that a restart need not repeat them, and when
 //! its checkpoint is in or before a damaged part of the WAL.
@@ -24,9 +25,10 @@ const CHUNK_OVERHEAD_BYTES: usize = 256;
 /// The least that a batch spends on checkpoints. With less, they would be mostly the padding to whole sectors.
 const BUDGET_BYTES_MIN: usize = 1024;
 
-/// Adds chunks to the batch, which has `written_bytes` of other data, while the WAL is too long. Checkpoints
-/// from after the batch `last_change` stay, since writing them again would free nothing. Those from before
-/// the batch `intact_from` are written again at any length.
+/// Adds chunks of checkpoints to the next batch, which has `written_bytes` of other data, if any checkpoint is due.
+///
+/// `last_change` is the number of the last batch that had more than such checkpoints. `intact_from` is the number of the first
+/// batch after all damaged parts of the WAL.
 pub(super) fn rewrite_oldest(
     ctx: &mut Context,
     replicas: &mut Replicas,
@@ -47,6 +49,7 @@ pub(super) fn rewrite_oldest(
         if let Some(replica) = replicas.get_mut(stream.partition) {
             let chunk_bytes = budget.min(ctx.config.snapshot_chunk_bytes_max);
             let Some(chunk) = replica.records.next_chunk(snapshot_id(stream), chunk_bytes) else {
+                // The snapshot has ended early, for example because a large collection was replaced. A later batch starts over.
                 journal.rewrite = None;
                 return;
             };
@@ -54,6 +57,8 @@ pub(super) fn rewrite_oldest(
             let is_last = chunk.is_last();
             journal.write_chunk(stream, chunk);
             if is_last {
+                // This record adds the Paxos state and completes the checkpoint. The replica's messages that need a sync wait for
+                // the batch `written_in`.
                 journal.write_checkpoint(stream, &mut replica.log);
                 replica.written_in = journal.head.batch;
             }
@@ -73,7 +78,7 @@ fn budget_for_events(ctx: &Context, replicas: &mut Replicas) -> usize {
     let Some(stream) = ctx.journal.as_ref().and_then(|journal| journal.rewrite) else { return 0 };
     let Some(replica) = replicas.get_mut(stream.partition) else { return 0 };
     let bytes = replica.records.take_new_event_bytes(snapshot_id(stream));
-    // A replica that catches up can apply any number of entries at once.
+    // The cap keeps the batch bounded, because a replica that catches up can apply any number of entries at once.
     bytes.saturating_mul(3).min(ctx.config.wal_batch_bytes_max.saturating_mul(2))
 }
 
@@ -89,11 +94,13 @@ fn next_stream(
     if journal.rewrite.is_some() {
         return journal.rewrite;
     }
-    // `pin` is where the oldest checkpoint begins, so the WAL is needed from there on.
-    let (pin, oldest) = journal.oldest_pin()?;
-    let is_too_long =
-        journal.head.position.saturating_sub(pin.position) > length_max && pin.batch <= last_change;
-    let partition = if is_too_long || pin.batch < intact_from {
+    // The WAL is needed from the start of the oldest checkpoint to `head`, where the next batch begins.
+    let (oldest_start, oldest) = journal.oldest_pin()?;
+    let is_too_long = journal.head.position.saturating_sub(oldest_start.position) > length_max;
+    // If even the oldest checkpoint is newer than the last change, the WAL has only current checkpoints, and cannot shrink.
+    let can_shrink = oldest_start.batch <= last_change;
+    let is_damaged = oldest_start.batch < intact_from;
+    let partition = if (is_too_long && can_shrink) || is_damaged {
         oldest
     } else {
         slowest_to_replay(ctx, journal, replicas)?
@@ -111,7 +118,7 @@ fn next_stream(
 /// The replica whose log since its checkpoint takes the most work to replay, if all together take too much. Work is CPU time
 /// expressed in bytes. Only the work beyond a replica's size counts, because a checkpoint costs that size.
 fn slowest_to_replay(ctx: &Context, journal: &Journal, replicas: &Replicas) -> Option<PartitionId> {
-    // This runs in every loop iteration, and most of those write nothing.
+    // A quick exit, because this runs in every iteration of the event loop. Most of those add no record to the batch.
     if journal.records.is_empty()
         || journal.replay_work.values().sum::<usize>() <= ctx.config.replay_work_bytes_max
     {

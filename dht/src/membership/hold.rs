@@ -37,9 +37,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// The progress of a hold.
 #[derive(Debug)]
 struct Wait {
-    /// The members of which a majority has to answer, with this node if it is one of them.
+    /// The members of which a majority has to answer. `Wait::begin` chooses them, and they may be live or down. A live member
+    /// has to answer even if it is no voter.
     voters: Vec<NodeRef>,
-    /// The end of the first round of waiting. Until then, a member that seems dead may still answer.
+    /// The end of the *round*, a fixed wait from the start of the hold. Until then, a member that seems dead may still answer.
     round_end: Time,
     next_check: Time,
     /// The members without a greeting that the last `Event::Held` has named to the operator.
@@ -52,7 +53,7 @@ pub(crate) struct Hold {
     wait: Option<Wait>,
 }
 
-/// Whether a held node handles this message from its ring.
+/// Whether a held node handles this message from its ring. It takes part in membership and routing, but not in replication.
 pub(crate) fn admits(message: &Message) -> bool {
     matches!(
         message,
@@ -101,19 +102,21 @@ impl Hold {
             return on_old_member(ctx, old);
         }
         wait.voters.retain(|node| !has_gone(ctx, *node));
+        // A member has answered once this node has a `report`, the state from its greeting.
         let is_silent = |node: &NodeRef| node.id != ctx.me.id && ctx.peers.report(node.id).is_none();
-        let silent: Vec<NodeRef> = wait.counted_voters(ctx).filter(is_silent).collect();
-        let has_majority = 2 * silent.len() < wait.counted_voters(ctx).count();
+        let silent_voters: Vec<NodeRef> = wait.counted_voters(ctx).filter(is_silent).collect();
+        let has_majority = 2 * silent_voters.len() < wait.counted_voters(ctx).count();
         // Invariant 2. Every live member must have answered. If some voters are down, a majority is enough, but only after they
         // have had one round to answer.
         let is_round_over = ctx.now >= wait.round_end;
-        let have_enough_answered = silent.is_empty() || (has_majority && is_round_over);
+        let have_enough_answered = silent_voters.is_empty() || (has_majority && is_round_over);
         if !live.iter().any(is_silent) && have_enough_answered {
             return raise(ctx);
         }
-        let unanswered = live.into_iter().filter(|node| is_silent(node) && !silent.contains(node));
-        let awaited: Vec<NodeRef> = silent.iter().copied().chain(unanswered).collect();
-        // The first report goes out at once. Later ones wait for the end of the round, and need a change.
+        let silent_non_voters =
+            live.into_iter().filter(|node| is_silent(node) && !silent_voters.contains(node));
+        let awaited: Vec<NodeRef> = silent_voters.iter().copied().chain(silent_non_voters).collect();
+        // The first event for the operator goes out at once. Later ones wait for the end of the round, and need a changed list.
         if wait.reported.as_ref().is_none_or(|reported| *reported != awaited && is_round_over) {
             wait.reported = Some(awaited.clone());
             ctx.emit(Event::Held { level: ctx.peers.feature_level, silent: awaited });
@@ -122,10 +125,12 @@ impl Hold {
 }
 
 impl Wait {
+    /// Has this node greet the members, and chooses the voters.
     fn begin(ctx: &mut Context) -> Wait {
         // The revision counts the changes of this node's state. In a large ring, only a new one makes this node greet every
         // member.
         ctx.peers.revision += 1;
+        // A *durable* member has a data directory. It is *absent* while it is declared dead, and may return at any time.
         let others = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_absent()).map(|m| m.info.node);
         let mut voters: Vec<NodeRef> = others.filter(|node| node.id != ctx.me.id).chain([ctx.me]).collect();
         // If there are durable members, only they count. The others have no disk, so they are gone if the whole ring has
@@ -154,8 +159,9 @@ fn has_gone(ctx: &Context, node: NodeRef) -> bool {
 fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
     greetings::raise_feature_level(ctx, Level::OLDEST);
-    // Below level 5, no operator can have chosen the rule. It is changed only while the ring has no more nodes than copies:
-    // every node then holds every partition, so no data moves.
+    // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from level 5 on, so below it
+    // no choice is overwritten. The rule is changed only if the ring has no more nodes than copies: every node then holds every
+    // partition, so no data moves.
     if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
         ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
     }

@@ -61,12 +61,20 @@ impl DhtNode {
             Message::Join { info, replication_factor, has_ring } => {
                 // A node may ask only for its own admission, and a request that has reached its own sender is ignored.
                 if info.node == from && from.id != ctx.me.id {
-                    let admits = self.leaving.admits_joins(ctx);
-                    self.joining.on_join(ctx, &self.replicas, info, replication_factor, has_ring, admits);
+                    // This is true only at a leaving node whose ring goes on without it.
+                    let admits_while_leaving = self.leaving.admits_joins(ctx);
+                    self.joining.on_join(
+                        ctx,
+                        &self.replicas,
+                        info,
+                        replication_factor,
+                        has_ring,
+                        admits_while_leaving,
+                    );
                 }
             }
-            // Each later form of the acceptance carries more of the ring's settings. Those that are missing get their
-            // defaults.
+            // Later releases have added forms of the acceptance that carry more of the ring's settings (`JoinTerms`). Those that
+            // a form lacks get their defaults.
             Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, JoinTerms::default()),
             Message::JoinAcceptedAtLevel(grant, feature_level, founder_profiles) => self.on_join_accepted(
                 from,
@@ -173,6 +181,7 @@ impl DhtNode {
             Message::AttemptReply { operation, attempt, result } => {
                 self.gateway.on_attempt_reply(ctx, from, operation, attempt, result);
             }
+            // A slow transaction reports that it is still running, so that recovery does not take its locks for abandoned.
             Message::TxProgress(tx) => self.tx_recovery.on_progress(ctx, &tx),
             // A transaction no longer needs the keys that it had reserved after a conflict.
             Message::EndTurn { started_us, partitions } => {
@@ -182,7 +191,9 @@ impl DhtNode {
             }
 
             // --- Watches, and reads of many keys ---
-            // Long polls for a client's watch. While keys are watched, leaders do not defer the last entry of a transaction.
+            // Long polls for a client's watch: for changed keys, or for the events of a recorded history. A leader normally
+            // delays the entry that releases a transaction's locks, to send it with its next one. `on_keys_watched` and
+            // `on_keys_swept` suspend that delay, because the reader would have to wait for it.
             Message::ChangePoll(poll) => {
                 if ctx.ring.is_some() {
                     self.replicas.on_keys_watched(ctx);
@@ -212,6 +223,7 @@ impl DhtNode {
             }
             Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
             Message::Cut(message) => {
+                // A *link* is one backup in a chain of incremental ones. It begins with a cut too, and can go on once that is open.
                 if let Some(link) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
                     self.backups.on_link_opened(ctx, &mut self.gateway, link);
                 }
@@ -221,8 +233,10 @@ impl DhtNode {
             // A *freshness check* asks how far this node's replicas have voted, so that the sender can tell whether its own
             // are current. That bounds the age of *stale reads*, which ask no quorum.
             Message::FreshnessCheck { check_id } => {
-                freshness::on_check(ctx, &self.replicas, from, check_id, None)
+                let expected_digest = None;
+                freshness::on_check(ctx, &self.replicas, from, check_id, expected_digest)
             }
+            // The same check, with a hash of the reply that the sender expects. If that is right, the reply is `FreshnessMatch`.
             Message::FreshnessDigest { check_id, digest } => {
                 freshness::on_check(ctx, &self.replicas, from, check_id, Some(digest))
             }
@@ -255,11 +269,13 @@ impl DhtNode {
             // The snapshot that follows must not be refused, because no other copy of the partition stays in the ring.
             Message::LastCopy { partition } => self.snapshots.on_last_copy(ctx, partition),
             Message::SnapshotRequest { partition } => {
-                // A leader asks for a snapshot only if it has discarded its replica, so an election has to begin.
+                // The sender is normally a lagging follower. If it is the leader, it has discarded its replica, and this call
+                // begins an election. Otherwise the call does nothing.
                 self.replicas.on_replica_stopped(ctx, partition, from.id);
                 self.snapshot_sender.request(ctx, partition, from, Purpose::CatchUp);
             }
             Message::SnapshotAbort { partition, transfer } => {
+                // Either side can abort a transfer, so this node may be its receiver or its sender.
                 self.snapshots.on_abort(from.id, (partition, transfer));
                 self.snapshot_sender.on_abort(ctx, &mut self.replicas, from.id, (partition, transfer));
             }
@@ -271,9 +287,9 @@ impl DhtNode {
                 let id = (partition, transfer);
                 let is_complete =
                     self.snapshot_sender.on_ack(ctx, &mut self.replicas, from, id, chunks, installed_at);
-                // The partition may now be able to take the next step of its move.
                 if is_complete {
                     self.replicas.close_dead_sessions(ctx, partition);
+                    // The partition may now be able to take the next step of its move.
                     self.rebalancer.enqueue(ctx, partition);
                 }
             }
@@ -296,6 +312,8 @@ impl DhtNode {
             Message::LocalCollections { listing, local } => {
                 self.listings.on_reply(ctx, from.id, listing, *local)
             }
+            // A *survey* asks all nodes which replicas they have. A forced recovery and the removal of a node each run one, and
+            // ignore the replies to the other's.
             Message::RecoverySurvey { survey } => survey::answer(ctx, &self.replicas, from, survey),
             Message::RecoverySurveyReply { survey, summaries, is_last } => {
                 let reply = SurveyReply { from, survey, summaries, is_last };
@@ -337,7 +355,7 @@ impl DhtNode {
         }
     }
 
-    /// Drops the state that belongs to this node's previous ring.
+    /// Drops the state that belongs to this node's previous ring, when it goes on in another one.
     pub(super) fn forget_ring(&mut self) {
         self.gateway.forget_ring(&mut self.ctx);
         self.subscriber.forget_ring(&mut self.ctx);
@@ -351,7 +369,7 @@ impl DhtNode {
         self.greetings.schedule(&self.ctx, Duration::ZERO);
     }
 
-    /// Replies to all pending requests after this node has stopped for good.
+    /// Drops the replicas and fails all pending requests, when this node has stopped for good and enters no other ring.
     pub(super) fn end_ring(&mut self) {
         self.replicas.clear(&mut self.ctx);
         self.leaving.abort(&mut self.ctx);
@@ -363,6 +381,7 @@ impl DhtNode {
     /// react once to all changes of the member table and of the placement of partitions.
     pub(super) fn drain_queues(&mut self) {
         for _ in 0..DRAIN_STEPS_MAX {
+            // The context for distributed tracing belongs to one item, and must not carry over to the next.
             self.ctx.trace = None;
             if !self.handle_queued_item() {
                 break;
@@ -380,18 +399,22 @@ impl DhtNode {
     #[inline(never)]
     fn handle_queued_item(&mut self) -> bool {
         if let Some((message, trace)) = self.ctx.loopback.pop_front() {
+            // A message that this node has sent to itself.
             self.ctx.trace = trace;
             let me = self.ctx.me;
             self.dispatch(me, message);
         } else if let Some((partition, entry, answer)) = self.ctx.local_results.pop_front() {
+            // A local follower has applied one of this gateway's writes, so the leader's reply is not needed.
             self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
         } else if let Some((op_id, index)) = self.gateway.follower_reads.pop_front() {
+            // The leader has returned only its decided index, and the local replica serves the read if it has got that far.
             self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, index);
         } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
             self.on_operation_done(waiter, result);
         } else if let Some(notice) = self.replicas.notices.pop() {
             self.on_partition_notice(notice);
         } else if let Some(partition) = self.ctx.lock_waits.pop() {
+            // A request has begun to wait for a lock, whose holder may have to be aborted.
             self.tx_recovery.on_lock_wait(&self.ctx, partition);
         } else if let Some(output) = self.ctx.members.poll_output() {
             self.drain_member_outputs(output);
@@ -407,6 +430,7 @@ impl DhtNode {
         match waiter {
             Waiter::Client(id) => {
                 if is_acknowledged_write(&result) {
+                    // Gossip spreads this, and keeps the ring from being replaced by a new, empty one.
                     ctx.members.set_has_data(true);
                 }
                 ctx.reply(id, client_reply(result));
@@ -422,6 +446,7 @@ impl DhtNode {
             Waiter::Coordinator(job, op_index) => {
                 self.tx.on_result(ctx, &mut self.gateway, job, op_index, result)
             }
+            // An *inquiry* checks that no other copy of a commit was applied, before the client hears that its commit has failed.
             Waiter::Inquiry(job) => self.tx.on_inquiry_result(ctx, &mut self.gateway, job, &result),
             Waiter::TxRecovery(partition, tx, checked_at) => {
                 self.tx_recovery.on_tx_status(ctx, &mut self.replicas, (partition, tx, checked_at), &result);
@@ -444,6 +469,7 @@ impl DhtNode {
                 let node = Components { ctx, replicas: &mut self.replicas, gateway: &mut self.gateway };
                 self.stale_reads.on_linearizable(node, read, result);
             }
+            // An empty write that lets a partition forget the outcomes of finished transactions.
             Waiter::DecisionAck(ack) => self.gateway.on_decisions_acknowledged(ctx, &ack, &result),
             // These are the gateway's own operations, for which no other component waits.
             Waiter::Session(_) | Waiter::Ack => {}
@@ -455,17 +481,21 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         match notice {
             PartitionNotice::NeedsSnapshot(partition, from) => {
+                // The source is `from`, unless a comparison of the replicas has found that its data differs from the majority's.
                 if let Some(source) = self.verifier.alarms.snapshot_source(ctx, partition, from) {
                     self.snapshots.request_snapshot(ctx, &self.replicas, partition, source);
                 }
             }
+            // Its members or its leader have changed. The local replica may now be a *stray*, which the placement excludes.
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);
                 self.rebalancer.schedule_stray_check(ctx);
                 self.gateway.on_partition_changed(ctx, &self.replicas, partition);
                 self.freshness.on_partition_changed(ctx, &self.replicas, partition);
             }
+            // `node` is taking over from a live leader, so the gateway sends it the pending writes.
             PartitionNotice::Successor(partition, node) => self.gateway.on_successor(ctx, partition, node),
+            // This leader holds locks or decisions of transactions, which recovery has to watch.
             PartitionNotice::Transactions(partition) => self.tx_recovery.enqueue(ctx, partition),
         }
     }
@@ -575,7 +605,7 @@ impl DhtNode {
             // forgotten it.
             ctx.members.retire(ctx.now, id);
         } else if id.is_durable() {
-            // An absent durable member may have kept its replicas, but its leaderships have to move back to it.
+            // A durable member may have kept its replicas while it was down, but its leaderships have to move back to it.
             ctx.recheck_placement();
         }
     }
@@ -584,7 +614,8 @@ impl DhtNode {
     fn check_predecessors(&mut self, node: NodeRef) {
         let ctx = &mut self.ctx;
         let is_predecessor = |other: &NodeRef| other.addr == node.addr && other.id != node.id;
-        // A memory-only process returns from a restart with a new id at its old address.
+        // A memory-only process returns from a restart with a new id at its old address. `record_restart` keeps it from leading
+        // for a while.
         if !node.id.is_durable() && ctx.members.iter().any(|m| is_predecessor(&m.info.node)) {
             ctx.record_restart(node);
         }
@@ -627,17 +658,21 @@ impl DhtNode {
             return;
         }
         self.next_load_report = self.ctx.now + LOAD_REPORT_INTERVAL;
+        // Tries to prove dead the members whose address another member has taken.
         self.death_proofs.probe_replaced(&mut self.ctx);
         self.maintain_sessions();
         let ctx = &mut self.ctx;
         self.greetings.maintain(ctx);
+        // Takes over the layout from the local replica that stores it, in case its announcement was lost.
         layout_record::adopt_applied(ctx, &self.replicas);
         self.removals.maintain(ctx, &mut self.replicas);
         self.backups.maintain(ctx, &mut self.gateway);
+        // The claims show which dead members no partition has any longer. Those are marked as replaced.
         self.claim_history.update(ctx);
         self.claim_history.mark_replaced(ctx, &self.replicas);
         self.rates.maintain(ctx.now);
         self.finds.maintain(ctx, &mut self.replicas);
+        // Asks for snapshots of the replicas whose data was damaged on disk.
         self.replicas.request_repairs(ctx);
         self.balance_and_report_load();
         self.ctx.refresh_placement();
@@ -676,6 +711,7 @@ impl DhtNode {
         let replica_count = u32::try_from(self.replicas.iter().count()).unwrap_or(u32::MAX);
         // Some memory is kept free, so that registered services can change their health even on a full node.
         self.replicas.reserve_health_room(ctx);
+        // From these samples, a leader estimates how full the members with less memory are.
         self.replicas.sample_sizes(ctx);
         let is_full = self.check_fullness();
         let ctx = &mut self.ctx;
@@ -720,13 +756,15 @@ impl DhtNode {
             &disputed,
         );
         let load = self.balancer.load(ctx, &self.replicas);
+        // This raises the reported memory limit while this node also accepts replicas into its reserve.
         let load = self.snapshots.room.reported(load, self.replicas.overhead_bytes());
+        // In a large ring, this repeats the previous figures for some rounds if they have changed little, to save gossip.
         self.monitor.figures(ctx, Figures { keys, bytes, load })
     }
 }
 
-/// Whether the reply to a client says that its write was applied. A node without replicas learns only from this that its ring
-/// has data, and so must not be founded again if its replicas are lost.
+/// Whether the reply to a client says that its write was applied. For a node without replicas, that is the only local sign that
+/// its ring has data.
 fn is_acknowledged_write(result: &OperationResult) -> bool {
     let OperationResult::Answered(AttemptResult::Applied(answer)) = result else { return false };
     matches!(answer, CommandResult::Done { .. })

@@ -9,8 +9,9 @@
 //! The leader calls [`Partition::renew_health_room`] for each write that it admits normally, and
 //! [`Partition::check_health_room`] for one that it would refuse.
 //!
-//! A node with a replica of the registry reserves memory for each of its records, which other writes may not use. The leader
-//! keeps a size limit for each of the two collections: its size after the last write that was admitted normally, plus its room.
+//! The room of `services` is `BASE_ROOM_BYTES`. The registry has that too, plus `RECORD_ROOM_BYTES` for each of its records,
+//! which every node with a replica of it keeps free of other writes ([`Partition::health_room_bytes`]). The leader keeps a size
+//! limit for each of the two collections: its size after the last write that was admitted normally, plus its room.
 //! The leader compares that limit with the collection's size, and not with the node's free memory, because concurrent writes to
 //! other leaders can overfill a node.
 //!
@@ -19,7 +20,7 @@
 //!
 //! Invariants:
 //! 1. While the ring is full, one leader lets each of the two collections grow by no more than its room.
-//! 2. A registration gets none of the registry's room. In `services`, it cannot be told from a recovery.
+//! 2. A registration gets none of the registry's room. It can use that of `services`, where it looks just like a recovery.
 //!
 //! Source: `docs/design/registry.md`, "A full ring".
 
@@ -54,11 +55,12 @@ struct HealthLimit<'a> {
     /// The limit in force, which is a field of [`HealthLimits`].
     stored: &'a mut Option<usize>,
     /// The limit that would be set now: the collection's present size plus its room.
-    fresh_bytes: usize,
+    renewed_bytes: usize,
 }
 
 impl Partition {
-    /// The memory that this replica reserves for changes of health. A restore has to fit without it.
+    /// The memory that this replica reserves for changes of health, which is 0 unless it has the registry. During a restore it
+    /// reserves none, so that the restored data can use all memory.
     pub(crate) fn health_room_bytes(&self) -> usize {
         let records = self.records.collections().get(&Key::new(SERVICE_REGISTRY)).len();
         if self.records.is_restoring() { 0 } else { records * RECORD_ROOM_BYTES }
@@ -71,9 +73,9 @@ impl Partition {
             SERVICES => (0, &mut self.pending.health_limits.services),
             _ => return None,
         };
-        let fresh_bytes =
+        let renewed_bytes =
             self.records.collections().get(name).data_bytes() + reserved_bytes + BASE_ROOM_BYTES;
-        Some(HealthLimit { stored, fresh_bytes })
+        Some(HealthLimit { stored, renewed_bytes })
     }
 
     /// Sets a collection's limit again after a write that was admitted normally, so that this write uses none of the room.
@@ -84,10 +86,10 @@ impl Partition {
         if let Some((collection, edit)) = action.edit() {
             // An edit such as a deletion is admitted in a full ring too. It must not move an existing limit, or each deletion
             // would grant the whole room again.
-            if let Some(HealthLimit { stored, fresh_bytes }) = self.health_limit(collection)
+            if let Some(HealthLimit { stored, renewed_bytes }) = self.health_limit(collection)
                 && (stored.is_none() || !edit.is_allowed_when_full())
             {
-                *stored = Some(fresh_bytes + undecided_bytes);
+                *stored = Some(renewed_bytes + undecided_bytes);
             }
         } else if action.admin_step().is_some() || action.restores_partition() {
             // An operator's step on a whole collection, or a restore, can replace its contents. The next write sets the limits
@@ -105,42 +107,48 @@ impl Partition {
             return Some(Rejection::Full);
         }
         let is_serving = self.log.is_serving();
-        let Some(HealthLimit { stored, fresh_bytes }) = self.health_limit(name) else {
+        let Some(HealthLimit { stored, renewed_bytes }) = self.health_limit(name) else {
             return Some(Rejection::Full);
         };
         if !is_serving {
-            // A new leader has yet to apply the last registrations.
+            // A new leader has yet to apply the last entries, so it does not know the collection's size. `Busy` is retried.
             return Some(Rejection::Busy);
         }
-        // Deletions shrink the collection and leave its limit, so they add to the room, but by no more than `FREED_BYTES_MAX`.
-        let bytes_max = stored.unwrap_or(fresh_bytes).min(fresh_bytes + FREED_BYTES_MAX);
+        // A leader without a limit sets its first one here. Deletions shrink the collection but not its limit, so they add to
+        // the room. The `min` lowers the limit once they have added `FREED_BYTES_MAX`.
+        let bytes_max = stored.unwrap_or(renewed_bytes).min(renewed_bytes + FREED_BYTES_MAX);
         *stored = Some(bytes_max);
         let collection = self.records.collections().get(name);
         let free_bytes = bytes_max.saturating_sub(collection.data_bytes());
-        if size_bytes > free_bytes || name.as_bytes() == SERVICE_REGISTRY && registers(&collection, edit) {
+        if size_bytes > free_bytes
+            || name.as_bytes() == SERVICE_REGISTRY && is_registration(&collection, edit)
+        {
             Some(Rejection::Full)
         } else {
-            // If the write fits only without the undecided ones, it gets `Busy` and is retried. Those may turn out to replace
-            // values, and so to take none of the room.
+            // The write fits by itself. If it does not fit together with those that are proposed but not applied, it gets `Busy`
+            // and is retried, because they may turn out to replace values, and so to take none of the room.
             (size_bytes + self.proposed_bytes > free_bytes).then_some(Rejection::Busy)
         }
     }
 }
 
 /// Whether an edit of the registry adds or enlarges a host, an instance or a check.
-fn registers(registry: &Collection, edit: &CollectionEdit) -> bool {
+fn is_registration(registry: &Collection, edit: &CollectionEdit) -> bool {
     let Some(txn) = edit.txn() else { return false };
+    // An etcd-style transaction runs one of two branches, and it is not known yet which.
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         Op::Put(Put { key, value, .. }) => {
             let old_bytes = current_item(registry, key).and_then(|item| Some(item.value?.as_bytes().len()));
             let new_bytes = value.as_ref().map_or(0, |value| value.as_bytes().len());
+            // Whether the key is new, or its value grows by more than `bytes`.
             let grows_beyond = |bytes| old_bytes.is_none_or(|old| new_bytes > old + bytes);
             match key.as_bytes().splitn(4, |byte| *byte == b'/').collect::<Vec<_>>()[..] {
                 // The record of an instance or a host has no health, so any growth is a registration.
                 [b"catalog", b"service" | b"node", ..] => grows_beyond(0),
                 // Maintenance mode adds a check, but counts as a change of health.
                 [b"catalog", b"check", _, id] if is_maintenance(id) => false,
-                // An existing record of a check may grow by the size of a new state.
+                // These records hold a check's state (`check`, `report`) or say how to run it (`probe`). An existing one may
+                // grow by the size of a new state.
                 [b"catalog", b"check" | b"report", ..] | [b"probe", ..] => grows_beyond(STATE_BYTES_MAX),
                 // Other records, such as heartbeats, come and go with health. They may be created if they are small.
                 _ => new_bytes > RECORD_ROOM_BYTES,

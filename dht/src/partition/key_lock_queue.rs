@@ -5,9 +5,11 @@
 //! *gateway*, the node that the client has contacted, which repeats it in further *attempts* until it has an answer.
 //!
 //! A transaction locks *plain keys* (those outside the etcd-style collections) while it commits, and is then their *holder*.
-//! Its *age* counts from its start on a logical clock, so a lower `started_us` is older. A *reservation* lets a retried
-//! transaction delay younger writes of a key (see `reservations`). A *claim* is a lock that is not held yet, but that an
-//! undecided entry or an older waiting request asks for.
+//! Its *age* counts from its start on a logical clock, so a lower `started_us` is older. Three things make a request wait:
+//!
+//! - The lock of a holder, which the replica's state (`records`) shows.
+//! - A *claim*: a lock that is not held yet, but that an undecided entry or an older waiting request asks for.
+//! - A *reservation*, with which a transaction that is retried after a conflict delays younger writes of a key (`reservations`).
 //!
 //! For example, transaction 20 holds `a`, and 30 and then 10 ask for it. The queue is 10, 30. When the release of 20's locks is
 //! proposed, the request of 10 is proposed right behind it, and its claim keeps 30 waiting.
@@ -49,8 +51,8 @@ struct LockRequest {
     caller: AttemptCaller,
     seq: SessionSeq,
     action: Action,
-    /// The *items*, which are keys of a collection, that it writes. They have no locks, but can be reserved. The ranges are of
-    /// the names that items have in the table of reservations.
+    /// The *items*, which are keys of a collection, that it writes. They have no locks, but can be reserved. The table of
+    /// reservations gives each item a name of its own, and these are ranges of such names.
     written_items: Vec<KeyRange>,
     seniority: Seniority,
     /// When it first arrived.
@@ -97,14 +99,15 @@ impl LockQueue {
         Some(position)
     }
 
-    /// Takes out the waiting request that this attempt repeats, if there is one. The later of the two attempts becomes its caller.
+    /// Takes out the waiting request that this attempt repeats, if there is one. Attempts are numbered from 1 and may arrive out
+    /// of order. The one with the higher number becomes the request's `caller`, which gets the answer.
     fn take_repeated(&mut self, ctx: &mut Context, caller: AttemptCaller) -> Option<LockRequest> {
         if caller.attempt <= 1 {
             return None;
         }
         let position = self.renew(ctx.now, caller)?;
         let mut request = self.waiting.remove(position);
-        // The gateway can report a certain outcome only if each attempt is answered, so the earlier one is rejected.
+        // An attempt without an answer might have been applied, for all that the gateway knows. So the earlier one is rejected.
         let busy = AttemptResult::Rejected(Rejection::Busy);
         match caller.attempt.cmp(&request.caller.attempt) {
             Ordering::Greater => {
@@ -188,8 +191,8 @@ impl Partition {
         self.grant_or_enqueue(ctx, caller, request)
     }
 
-    /// Whether an action is proposed without a look at the queue. A step of a commit (an action with `accesses`) never is,
-    /// because `grant` has to put the leader's clock into its entry.
+    /// Whether an action is proposed without a look at the queue. A step of a commit never is, because `grant` has to put
+    /// the leader's clock into its entry. Only such a step has `accesses`: its keys, and its transaction's start and clock.
     fn skips_lock_queue(&self, action: &Action, written_items: &[KeyRange]) -> bool {
         let queue = &self.pending.locks;
         let is_idle = queue.waiting.is_empty()
@@ -202,7 +205,8 @@ impl Partition {
         (is_idle && writes_one_key) || has_nothing_to_wait_for
     }
 
-    /// Brings the logical clocks up to date with an arriving action, and returns its rank in the queue.
+    /// Returns an arriving action's rank in the queue. First it raises this leader's logical clock to the times of the applied
+    /// entries and of the action, and passes the result to `ctx.tx_clock`, the clock of the whole node.
     fn assign_seniority(&mut self, ctx: &mut Context, action: &Action) -> Seniority {
         let queue = &mut self.pending.locks;
         let accesses = action.accesses();
@@ -231,6 +235,7 @@ impl Partition {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         } else if caller.waits_for_locks {
             self.pending.locks.waiting.insert(position, request);
+            // This has transaction recovery look at the partition, since it may have to abort a holder (invariant 1).
             ctx.lock_waits.push(self.id);
         } else {
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
@@ -247,7 +252,8 @@ impl Partition {
             .is_some_and(|session| seq.seq > session.acked_up_to && !session.has_result(seq.seq))
     }
 
-    /// Whether the entry that opens this operation's session is still undecided.
+    /// Whether the entry that opens this operation's session is still undecided. A gateway may send writes right behind that
+    /// entry. They are new, although `is_unapplied` finds no session for them.
     fn is_opening(&self, seq: SessionSeq) -> bool {
         self.records.sessions().get(seq.session).is_none()
             && self.log.undecided().any(|(_, entry)| {
@@ -267,7 +273,8 @@ impl Partition {
         is_conflict
     }
 
-    /// The holders that block a lock. One that is finishing does not count, because its release precedes any later entry.
+    /// The holders that would still block a lock when a new entry is applied. One that `is_finishing` does not count, because
+    /// its release precedes that entry in the log.
     fn lasting_blockers(&self, key: &Key, mode: LockMode) -> impl Iterator<Item = TxId> {
         self.records.blockers(key, mode).filter(|tx| !self.is_finishing(*tx))
     }
@@ -277,7 +284,7 @@ impl Partition {
         self.pending.proposals.contains(&ProposalKey::FinishTx(tx)) || self.has_deferred_finish(tx)
     }
 
-    /// Whether any request waits for a lock, or may wait for a reservation.
+    /// Whether a write waits in this queue, a read waits for a locked key (`pending.blocked`), or any key is reserved.
     pub(crate) fn has_lock_waits(&self) -> bool {
         !self.pending.locks.waiting.is_empty() || !self.pending.blocked.is_empty() || self.has_reservations()
     }
@@ -328,8 +335,9 @@ impl Partition {
     /// Proposes a request that need not wait any longer, and records the locks that its entry will take as claims.
     fn grant(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
         let LockRequest { caller, seq, mut action, .. } = request;
-        // The entry carries the present time of the logical clock to the replicas and the coordinator. Otherwise a request from
-        // a node with a faster clock would stay the youngest.
+        // The entry carries the present time of the logical clock to the replicas and to the node that runs the transaction, so
+        // that their clocks catch up. Otherwise requests from nodes with slower clocks would keep looking older, and overtake
+        // one from a node with a faster clock.
         action.raise_clock(self.pending.locks.clock_us.max(ctx.tx_clock.next_us(ctx.now)));
         // Only the first phase of a commit keeps its locks. Any other action releases them within its own entry, so no later
         // request has to wait for them.
@@ -345,7 +353,8 @@ impl Partition {
         effect
     }
 
-    /// Proposes the release of a transaction's locks. The entries of the next holders are decided together with it.
+    /// Proposes the release of a transaction's locks, and right behind it the requests that have waited for them, so that one
+    /// round of Paxos decides all of those entries.
     pub(super) fn finish_tx(
         &mut self,
         ctx: &mut Context,
@@ -355,6 +364,7 @@ impl Partition {
     ) -> AttemptEffect {
         let effect = self.propose(ctx, caller, Command::FinishTx { tx, commits });
         if effect == AttemptEffect::Proposed {
+            // The transaction's new values are now final, so the reads that waited for its outcome can be answered.
             if commits {
                 self.unblock_reads(ctx, tx);
             }
@@ -363,7 +373,8 @@ impl Partition {
         effect
     }
 
-    /// Serves the requests and the reservations whose keys have become free, the oldest first.
+    /// Proposes the waiting requests whose keys have become free, the oldest first. `begin_turns` then answers the reads of
+    /// retried transactions that have waited to reserve those keys.
     pub(super) fn grant_locks(&mut self, ctx: &mut Context) {
         self.propose_unblocked(ctx);
         self.begin_turns(ctx);
@@ -391,7 +402,8 @@ impl Partition {
             if must_wait {
                 self.pending.locks.waiting.push(request);
             } else if let Some(rejection) = self.check_quota(&request.seq, &request.action) {
-                // The quota is checked again, because the check at its arrival did not count the other waiting edits.
+                // The collection's quota is checked again, because the check at the request's arrival did not count the other
+                // waiting writes to that collection.
                 request.caller.respond(ctx, AttemptResult::Rejected(rejection));
             } else {
                 self.grant(ctx, request);
@@ -421,7 +433,7 @@ impl Partition {
 
     /// Rejects the requests that have waited for `wait_max`. Also turns away requests for locks that their gateway has not
     /// repeated for `silence_max`. Their gateway may be dead, and a lock that was granted to it would block its key until
-    /// recovery aborts the transaction.
+    /// recovery aborts the transaction. They get `Busy`, which a gateway that is still alive retries.
     pub(crate) fn reject_late_writes(
         &mut self,
         ctx: &mut Context,

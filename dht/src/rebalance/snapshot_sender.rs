@@ -8,10 +8,10 @@
 //! The transfers to one node share a *lane*, the stream of snapshot messages to it, and take turns chunk by chunk. The lane's
 //! *window* limits the bytes that are not acknowledged. A *probe* is an empty chunk that asks for an ack.
 //!
-//! Partitions with the fewest copies start first. A *first copy* is a snapshot of a partition that has no copy on a node that
-//! stays in the cluster. All lanes may share one network link, so no other learner's transfer starts while a first copy waits
-//! or runs. A *last copy* is the urgent kind of first copy: the present members have no disks and are leaving or down, so the
-//! data would be lost without it. If a leaving member has the data on its disk, the snapshot is only a first copy.
+//! Partitions with the fewest copies start first. For example, all members of a partition may be leaving the cluster. The
+//! snapshot is then a *first copy*: the first on a node that stays. All lanes may share one network link, so no other learner's
+//! transfer starts while a first copy waits or runs. If those members have no disks either, the data would be lost without it.
+//! Such a first copy is called a *last copy*, which matters only in `transfer` (invariant 3).
 //!
 //! A key that is written after it was sent has to be sent again, so writes can *outrun* a transfer by adding data as fast as it
 //! is sent. The transfer may then *build ahead*: it builds all remaining chunks in memory, before the link has room for them.
@@ -56,14 +56,16 @@ const WINDOW_FACTOR_MAX: usize = 8;
 const BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// The remaining time is estimated once this much has arrived.
 const ESTIMATED_FROM_BYTES: u64 = 128 << 10;
-/// A transfer survives a silence of this many times `snapshot_timeout`. That can be long, because a side that gives up says so.
+/// A transfer survives a silence of this many times `snapshot_timeout`. Waiting so long is cheap, because a side that gives up
+/// sends `SnapshotAbort`, which ends the wait.
 const OUTAGE_TIMEOUTS: u32 = 15;
 /// Chunks are built ahead until they take this many times the *headroom*, the memory that is still free for new data.
 const AHEAD_PER_HEADROOM: usize = 2;
 /// The chunks are dropped when new data has shrunk the headroom so far that they take more than this many times their limit.
 const AHEAD_EXCESS_FACTOR: usize = 2;
 
-/// How long the other side of a transfer may be silent: `OUTAGE_TIMEOUTS` timeouts, of which one is extended for round trips.
+/// How long the other side of a transfer may be silent: `OUTAGE_TIMEOUTS` timeouts. The last of them is `Timing::SnapshotChunk`,
+/// which also allows for the round trip to that node.
 pub(super) fn silence_max(ctx: &Context, id: NodeId) -> Duration {
     ctx.config.snapshot_timeout * (OUTAGE_TIMEOUTS - 1) + ctx.timeout(Timing::SnapshotChunk(id))
 }
@@ -85,10 +87,11 @@ fn window_bytes(ctx: &Context, to: NodeId) -> usize {
 /// The chunks use up the headroom, so their limit falls as they grow. For example, with a headroom of 90 MB and no chunks, the
 /// limit is 180 MB, but only 60 MB may be built: that leaves a headroom of 30 MB, and so a limit of 60 MB.
 fn room_ahead_bytes(ctx: &Context, replicas: &Replicas, ahead_bytes: usize, ahead_bytes_max: usize) -> usize {
-    // The chunks also have to fit into the unused part of the budget for old revisions and retained logs. The memory beyond
-    // that budget is for the writes that arrive while those are being freed.
+    // *Reclaimable* memory holds old revisions and retained log entries, which the node frees when they exceed a budget. The
+    // chunks also have to fit into the unused part of that budget, because the memory beyond it is needed for new writes.
     let unused_budget_bytes =
         replicas.reclaimable_bytes_max(ctx).saturating_sub(replicas.reclaimable_bytes());
+    // Each byte that is built closes the gap to the limit by 1, and lowers the limit by `AHEAD_PER_HEADROOM`.
     let bytes_to_limit = ahead_bytes_max.saturating_sub(ahead_bytes) / (1 + AHEAD_PER_HEADROOM);
     unused_budget_bytes.min(bytes_to_limit)
 }
@@ -138,10 +141,11 @@ struct Destination {
     lane: SnapshotLane,
     /// The transfers that were asked for and have not started.
     wanted: BTreeMap<PartitionId, WantedSnapshot>,
-    /// The partition after the one that started last. The search among those of equal rank begins there, so that none starves.
-    next_in_turn: PartitionId,
+    /// The partition after the one that started last. The search in `wanted` begins there, so that none of equal rank starves.
+    search_from: PartitionId,
+    /// The transfers that have started, and that the receiver has not installed yet.
     running: BTreeMap<PartitionId, OutgoingTransfer>,
-    /// The transfers that may have a chunk to send.
+    /// The running transfers that may have a chunk to send, in the order in which they send one. The others only wait for acks.
     turns: VecDeque<PartitionId>,
     backoffs: BTreeMap<PartitionId, TransferBackoff>,
     /// When the first transfer was asked for. The estimate of the remaining time uses the rate since then.
@@ -153,7 +157,7 @@ impl Destination {
         Destination {
             lane: SnapshotLane::new(to),
             wanted: BTreeMap::new(),
-            next_in_turn: first,
+            search_from: first,
             running: BTreeMap::new(),
             turns: VecDeque::new(),
             backoffs: BTreeMap::new(),
@@ -166,12 +170,13 @@ impl Destination {
         let to = self.lane.to.id;
         let window_bytes = window_bytes(ctx, to);
         while ctx.links.has_room(to, Class::Snapshot) {
-            // A lost chunk still takes its part of the window, so it can be sent again when no new one may be built.
-            let may_build = self.lane.window_used_bytes < window_bytes;
-            if may_build && self.turns.len() < INTERLEAVED_MAX {
+            // A full window stops only new chunks. A lost chunk is counted in the window already, so it can still be sent again.
+            let has_window_room = self.lane.window_used_bytes < window_bytes;
+            if has_window_room && self.turns.len() < INTERLEAVED_MAX {
                 self.start_next(ctx, replicas, has_first_copies);
             }
-            let can_send = |id: &PartitionId| self.running.get(id).is_some_and(|t| t.can_send(may_build));
+            let can_send =
+                |id: &PartitionId| self.running.get(id).is_some_and(|t| t.can_send(has_window_room));
             let Some(turn) = self.turns.iter().position(can_send) else { return };
             let Some(id) = self.turns.remove(turn) else { return };
             let Some(transfer) = self.running.get_mut(&id) else { return };
@@ -215,7 +220,7 @@ impl Destination {
             if let Some(p) = replicas.get_mut(id).filter(|p| !p.is_stopped)
                 && (purpose == Purpose::CatchUp || (p.log.is_leader() && !p.log.members().contains(to.id)))
             {
-                self.next_in_turn = PartitionId(id.0 + 1);
+                self.search_from = PartitionId(id.0 + 1);
                 self.running.insert(id, OutgoingTransfer::begin(ctx, p, purpose));
                 return self.turns.push_back(id);
             }
@@ -224,15 +229,16 @@ impl Destination {
 
     /// The waiting transfer with the lowest rank, among those that may start.
     fn most_wanted(&self, has_first_copies: bool) -> Option<(PartitionId, Purpose)> {
-        let in_turn = self.wanted.range(self.next_in_turn..).chain(self.wanted.range(..self.next_in_turn));
+        let in_search_order =
+            self.wanted.range(self.search_from..).chain(self.wanted.range(..self.search_from));
         // A lagging member is not held back by first copies, because its partition's quorum may depend on it.
         let may_start =
             |purpose| !has_first_copies || purpose == Purpose::FIRST_COPY || purpose == Purpose::CatchUp;
-        let all = in_turn.map(|(id, wanted)| (*id, wanted.purpose));
+        let all = in_search_order.map(|(id, wanted)| (*id, wanted.purpose));
         all.filter(|(_, purpose)| may_start(*purpose)).min_by_key(|(_, purpose)| purpose.rank())
     }
 
-    /// Whether this node responds, and is to get the first copy of some partition.
+    /// Whether the receiver responds, and is to get the first copy of some partition.
     fn takes_first_copy(&self, ctx: &Context) -> bool {
         let mut purposes =
             self.running.values().map(|t| t.purpose).chain(self.wanted.values().map(|w| w.purpose));
@@ -247,7 +253,8 @@ impl Destination {
         }
     }
 
-    /// Ends a transfer and notifies the receiver. Unless it was only interrupted, it may not start again until after a pause.
+    /// Ends a transfer and notifies the receiver. It may start again only after a pause, unless the fault is `Interrupted`, as
+    /// when the receiver is suspected.
     fn fail(&mut self, ctx: &mut Context, replicas: &mut Replicas, id: PartitionId, fault: TransferFault) {
         let Some(transfer) = self.running.get(&id).map(|t| t.id) else { return };
         // A receiver that has refused the transfer has dropped it already.
@@ -256,6 +263,7 @@ impl Destination {
         }
         self.remove(replicas, id);
         if let Some(p) = replicas.get_mut(id) {
+            // The log no longer has to keep the entries that would follow this snapshot.
             p.log.remove_learner(self.lane.to.id);
         }
         if fault != TransferFault::Interrupted {
@@ -461,6 +469,8 @@ impl SnapshotSender {
         if destination.lane.acked_bytes > acked_bytes_before {
             self.acked_at = Some(ctx.now);
         }
+        // Once the snapshot is installed, a fault in `result` no longer matters. Until then, the ack may have shown a chunk to be
+        // lost, which gives the transfer something to send again.
         let Some(index) = installed_at else {
             if let Err(fault) = result {
                 destination.fail(ctx, replicas, id, fault);

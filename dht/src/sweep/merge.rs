@@ -39,6 +39,7 @@ pub(super) fn first_keys(
     span: &KeyRange,
     budget: PageBudget,
 ) -> SweepPage {
+    // Lets the CPU's cache misses of all replicas overlap.
     replicas.iter().for_each(|p| p.records.prefetch_for_read());
     let merge = Merge { ctx, replicas, query, span, budget };
     if query.target.is_reversed() {
@@ -47,6 +48,8 @@ pub(super) fn first_keys(
     } else if let Some(snapshot) = query.snapshot {
         merge.run(|p| {
             let pinned = p.at_cut(snapshot.cut).into_iter().flat_map(|view| view.keys_from(&span.from));
+            // The locks were resolved at the cut, and the page does not use `removed`, the partition's last deletion. A key that
+            // was created after the cut comes without a `record`.
             pinned.map(|(key, record)| (key, KeyView { record, lock: None, removed: 0 }))
         })
     } else {
@@ -82,34 +85,37 @@ impl<'a> Merge<'a> {
                 sources.push((p, first, keys));
             }
         }
+        // A slice is measured in bytes of work, and reading one key counts as `STEP_WORK_BYTES`.
         let skipped_max = SKIPPING_SLICES_MAX * self.ctx.config.find_slice_bytes() / STEP_WORK_BYTES;
         let (mut heap, mut page, mut bytes) = (BinaryHeap::from(heap), SweepPage::default(), 0);
+        // `plan` reports how the page was read: each of these replicas is scanned, and none uses an index.
         page.plan.scans = u32::try_from(self.replicas.len()).unwrap_or(u32::MAX);
         while let Some((_, source)) = heap.pop() {
-            let (p, first, keys) = &mut sources[source];
+            let (p, head, keys) = &mut sources[source];
+            let (key, state) = &*head;
             if to_u64(page.found.len()) >= self.budget.keys_max
                 || bytes >= self.budget.bytes_max
                 || page.plan.keys_read >= self.budget.keys_max + to_u64(skipped_max)
             {
                 // In reverse, `next` is an exclusive upper bound, so it has to lie just above the first unread key.
-                page.next = Some(if is_reversed { first.0.successor() } else { first.0.clone() });
+                page.next = Some(if is_reversed { key.successor() } else { Key::clone(key) });
                 break;
             }
             page.plan.keys_read += 1;
-            if let Some(found) = self.found(p, first.0, &first.1) {
+            if let Some(found) = self.page_entry(p, key, state) {
                 bytes += to_u64(super::entry_bytes(&found));
                 page.found.push(found);
             }
             if let Some(next) = advance(keys) {
                 heap.push((heap_key(next.0), source));
-                *first = next;
+                *head = next;
             }
         }
         page
     }
 
     /// A key as an entry of the page. `None` if it has no value, like one that did not exist at the snapshot's cut.
-    fn found(&self, p: &Partition, key: &Key, state: &KeyView<'_>) -> Option<Found> {
+    fn page_entry(&self, p: &Partition, key: &Key, state: &KeyView<'_>) -> Option<Found> {
         let value = state.record.and_then(|record| record.value);
         // A locked key without a value stays in the page, because a committed transaction may be creating it.
         if value.is_none() && !state.is_write_locked() {

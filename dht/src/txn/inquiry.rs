@@ -14,8 +14,10 @@
 //! for a denial can end. A ring that was full for this sending may have room for one that is still on its
 //! way. The question is then a log entry that *fences* the id, so that the partition refuses later sendings.
 //!
-//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept. A commit may also carry a
-//! *point*, a log position from before its first sending (`coordinator::once`). Its denial is always fenced, and holds for ever.
+//! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept.
+//!
+//! A commit may also carry a *point*, a position in the decision partition's log that the client has obtained before the first
+//! sending (`coordinator::once`). The denial of such a commit is always fenced, and holds even after the id is forgotten.
 //!
 //! Source: `docs/design/commits.md`.
 
@@ -36,7 +38,7 @@ pub(super) enum Question {
     LookUp(CommitId),
     /// Fences an id for as long as it is kept.
     Fence(CommitId),
-    /// Fences a commit with a point.
+    /// Fences a commit that carries a point. The ticket has its id and that point.
     FenceOnce(OnceTicket),
 }
 
@@ -55,11 +57,11 @@ pub(super) struct Inquiry {
 impl Inquiry {
     /// Asks the partitions. `job` is the number under which the caller gets their answers, and passes them to `on_result`.
     pub(super) fn begin(&self, ctx: &mut Context, gateway: &mut Gateway, job: u64) {
-        // `Action::Resolve` fences the id for as long as it is kept. `Action::Fence` would last longer, but
-        // makes the partition's slow transactions conflict.
         let operation = match self.question {
             Question::LookUp(id) => GatewayOp::CommitStatus(id),
-            Question::Fence(op) => GatewayOp::Execute(Action::Resolve { op }),
+            // `Action::Resolve` records the id as aborted unless it has committed, which is the fence. The similar
+            // `Action::Fence` would last longer, but makes the partition's slow transactions conflict.
+            Question::Fence(id) => GatewayOp::Execute(Action::Resolve { op: id }),
             Question::FenceOnce(ticket) => GatewayOp::Execute(Action::FenceOnce(ticket)),
         };
         for partition in &self.deciders {
@@ -70,16 +72,18 @@ impl Inquiry {
     /// Handles one partition's answer. Returns the reply to the client, once it is known.
     pub(super) fn on_result(&mut self, result: &OperationResult) -> Option<Reply> {
         self.deciders.pop_first();
+        // A fence is answered with the result of its log entry (`applied`), and a look-up with a status.
         if applied(result) == Some(&CommandResult::Committed)
             || *result == OperationResult::Answered(AttemptResult::TxStatus(TxStatus::Committed))
         {
             let committed = TxResponse::ended(TxOutcome::Committed(Vec::new()));
             return Some(TxResponse { results: core::mem::take(&mut self.results), ..committed }.into());
         } else if applied(result) == Some(&CommandResult::Forgotten) {
+            // The partition may have forgotten the id, so an earlier sending may have committed.
             self.reply = Reply::Failed(Failure::CommitUnknown);
         } else if !matches!(result, OperationResult::Answered(_)) {
-            // This partition may have the id. A conflict would make the client run its transaction again,
-            // while this failure speaks only for this sending.
+            // The partition has not answered, and may have recorded the id. Reporting a conflict would make the client run its
+            // transaction again. This failure says only that this one sending was not applied.
             self.reply = Reply::Failed(not_applied(result));
         }
         if self.deciders.is_empty() { Some(self.reply.clone()) } else { None }

@@ -1,18 +1,18 @@
 //! Tracks what a starting node has heard from its join addresses, and decides from that whether it may create a ring (a cluster),
 //! or accept an invitation to one.
 //!
-//! The *join addresses*, or seeds, come from `--join`, and a node learns more from rings that it has met. A node may create
-//! (*bootstrap*) a ring if `--join` is empty or has its own address. It first waits on *probation*, without serving clients, in
-//! case a ring exists already. A *rejoin probe* is an existing ring's invitation to join it.
+//! The *join addresses* (`Joining::seeds`) are the *configured* ones from `--join`, and *learned* ones, at which this node has
+//! met a ring. A node may create (*bootstrap*) a ring if `--join` is empty or has its own address. It first waits on *probation*,
+//! without serving clients, in case a ring exists already. A *rejoin probe* is an existing ring's invitation to join it.
 //!
-//! The join addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from elsewhere may
+//! The configured addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from elsewhere may
 //! come from a foreign ring.
 //!
 //! For example, A has the join addresses A and B. While B is silent, A starts its probation over, because B may have a ring with
 //! data. Once B refuses A's request to join with `NotReady`, which means "I am in no ring", the probation can end.
 //!
 //! Invariants:
-//! 1. A joining node follows a rejoin probe from another address only if none of its join addresses is in a ring.
+//! 1. A joining node follows a rejoin probe from another address only if none of its configured addresses is in a ring.
 //! 2. A node without data may be a restarted member that is cut off from its ring. So it bootstraps only once every
 //!    join address has said that it is in no ring.
 //! 3. A node bootstraps no ring while it is in contact with one that it cannot join, even if it waits for no join address.
@@ -35,21 +35,21 @@ const LOCKOUT_QUIET: Duration = Duration::from_secs(5);
 struct SeedState {
     /// Its last refusal of a join request, and when that arrived.
     refusal: Option<(JoinRefusal, Time)>,
-    /// Whether it accepts connections; `None` until the transport has tried.
+    /// Whether some process listens there and accepts connections; `None` until the transport has tried.
     is_occupied: Option<bool>,
 }
 
 /// The configured join addresses, and the state of all join addresses.
 #[derive(Debug, Default)]
 pub(super) struct SeedStates {
-    /// Without this node's own address.
+    /// The addresses from `--join`, without this node's own.
     configured: Vec<SocketAddr>,
     /// Whether the configuration allows this node to bootstrap a ring.
     may_bootstrap: bool,
     /// When the join addresses were first asked.
     asked_since: Option<Time>,
     by_address: BTreeMap<SocketAddr, SeedState>,
-    /// Whether the probation was extended for a join address.
+    /// Whether `wait_for_seeds` has ever started the probation over.
     pub(super) has_waited: bool,
     /// The awaited join addresses that were last reported to the operator.
     reported: Option<Vec<SocketAddr>>,
@@ -104,21 +104,25 @@ impl Joining {
         }
     }
 
-    /// Whether a node that is not a member yet may ask to join the ring of the node at `prober`.
+    /// Whether a node that is not a member yet may accept the rejoin probe from the address `prober`, and ask to join its ring.
+    /// It may if `prober` is a join address, or if no configured address is in a ring (invariant 1).
     pub(super) fn may_follow_probe(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let states = &self.seed_states;
-        let is_overdue = states.asked_since.is_some_and(|at| ctx.now.since(at) >= probation_period(ctx));
-        // An address of which nothing is known may be in a ring, but it delays this node by one probation at
-        // most.
-        let is_outside = |addr: &SocketAddr| match states.may_be_in_ring(ctx, *addr) {
+        let has_waited_enough =
+            states.asked_since.is_some_and(|at| ctx.now.since(at) >= probation_period(ctx));
+        // An address of which nothing is known may be in a ring, but it delays this node by one probation at most.
+        let is_in_no_ring = |addr: &SocketAddr| match states.may_be_in_ring(ctx, *addr) {
             Some(may_be_in_ring) => !may_be_in_ring,
-            None => is_overdue,
+            None => has_waited_enough,
         };
-        self.seeds.contains(&prober) || states.configured.iter().all(is_outside)
+        self.seeds.contains(&prober) || states.configured.iter().all(is_in_no_ring)
     }
 
-    /// Whether this member is in the ring that it was meant for, even if that has no data yet, so that a probe from `prober` is no
-    /// reason to move. That holds if it may not bootstrap, a live member is at one of its join addresses, and `prober` is not.
+    /// Whether this member is in the ring that `--join` has sent it to, and so stays there although a ring with data invites it
+    /// from the address `prober`.
+    ///
+    /// For example, C has `--join A`, and is in a ring with A, which is alive. C ignores an invitation from X. It would not if X
+    /// were in its `--join` too, or if C itself were: then C may have bootstrapped its ring, and the other one may be the real one.
     pub(super) fn is_with_seed(&self, ctx: &Context, prober: SocketAddr) -> bool {
         let SeedStates { configured, may_bootstrap, .. } = &self.seed_states;
         let mut members = ctx.members.iter().map(|m| m.info.node);
@@ -130,21 +134,22 @@ impl Joining {
     /// Extends the probation, because a ring was just in contact whose release or security settings do not match (invariant 3).
     pub(super) fn on_locked_out(&mut self, ctx: &Context) {
         if ctx.phase == Phase::Probation {
+            // The probation ends at the later of `probation_until` and `defer_until`.
             self.defer_until = self.defer_until.max(ctx.now + LOCKOUT_QUIET);
         }
     }
 
-    /// Starts the probation over while a join address may be in a ring.
+    /// Starts the probation over while a join address may be in a ring, and reports the awaited addresses to the operator.
     pub(super) fn wait_for_seeds(&mut self, ctx: &mut Context) {
         let states = &mut self.seed_states;
         let is_durable = ctx.me.id.is_durable();
         let is_awaited = |addr: &SocketAddr| {
             let is_occupied = states.by_address.get(addr).is_some_and(|s| s.is_occupied == Some(true));
-            // A node without a data directory does not wait for a learned address at which no process listens. That address had
-            // only an empty ring of one node, which has ended with its process.
-            let is_expected = is_durable || is_occupied || states.configured.contains(addr);
+            // Every address counts, with one exception: a node without a data directory (not *durable*) ignores a learned
+            // address at which no process listens. That address had only an empty ring of one node, which ended with its process.
+            let must_answer = is_durable || is_occupied || states.configured.contains(addr);
             // Invariant 2. Only `NotReady` says that an address has no ring with data.
-            is_expected && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
+            must_answer && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
         };
         let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
         // A name that does not resolve yet may belong to a ring too.
@@ -154,7 +159,7 @@ impl Joining {
         let period = probation_period(ctx);
         self.probation_until = ctx.now + period;
         states.has_waited = true;
-        // A shorter wait is normal while nodes start together.
+        // The first probation is not reported, because such a wait is normal while nodes start together.
         if ctx.uptime() >= period && states.reported.as_ref() != Some(&awaited) {
             states.reported = Some(awaited.clone());
             ctx.emit(Event::AwaitingSeeds(awaited));
