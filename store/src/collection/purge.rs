@@ -4,18 +4,20 @@
 //! each revision has changed. An old revision passes three stages:
 //!
 //! 1. It is *compacted* when reads no longer reach it. `compact` only moves a number.
-//! 2. It is *purged* when a log entry has taken it into a batch. Every entry that touches the collection purges one batch. An
-//!    empty collection is dropped only when all is purged, so the batches must be the same at every replica and in every
-//!    release.
+//! 2. It is *purged* when the replicas agree that it can go: an entry of the replicated log has moved `purged` past it. Every
+//!    entry that touches the collection purges one batch. An empty collection is dropped only when all is purged, so the
+//!    batches must be the same at every replica and in every release.
 //! 3. It is *freed* when this replica has dropped its versions. That is local work, which a large batch leaves for later.
 //!
 //! For example, a compaction covers 5,000 changes. Its own entry purges about 2,000 of them, and two further entries purge the
 //! rest.
 //!
-//! A large deletion is *deferred* while it has taken effect, but its tombstones are not all stored yet. A collection is
-//! *settled* when it has no tombstones left to store and no purged history left to free.
+//! A deletion stores a *tombstone* as the next version of each key. A deletion of many keys takes effect at once, but stores
+//! its tombstones in later steps, and is *deferred* until then. A collection is *settled* when it has no tombstones left to
+//! store and no purged history left to free.
 //!
-//! Invariant: nothing is freed while a deletion is deferred, so the log of revisions names every key that has something to free.
+//! Invariant: nothing is freed while a deletion is deferred. Freeing finds its keys through `changes`, which lacks a deleted
+//! key until its tombstone is stored.
 
 use super::write::Observer;
 use super::{CHANGE_BYTES, Collection, HistoryLimits, IMMEDIATE_KEYS_MAX, KEY_BYTES};
@@ -34,17 +36,18 @@ const BULK_REVISIONS_MAX: usize = 64;
 pub(super) struct Purge {
     /// The revisions before this one are purged.
     before: Index,
-    /// The compaction revision at the time of the purge. The versions that are visible at it stay.
+    /// The collection's `compacted` at the time of the purge, which is the oldest readable revision. Each key keeps the version
+    /// that a read at that revision sees.
     compacted: Index,
 }
 
 impl Collection {
-    /// Compacts the history before `first`. The latest revision can be compacted only if the collection has
-    /// no keys or leases.
+    /// Compacts the history before `first`. The latest revision stays readable while the collection has keys or leases.
+    /// Otherwise it can be compacted too, which allows the collection to be dropped.
     pub(crate) fn compact(&mut self, first: Index) {
         let is_in_use = !self.is_empty() || !self.leases.is_empty();
-        let last = if is_in_use { self.revision } else { self.revision + 1 };
-        self.compacted = self.compacted.max(first.min(last));
+        let first_max = if is_in_use { self.revision } else { self.revision + 1 };
+        self.compacted = self.compacted.max(first.min(first_max));
     }
 
     /// The revision to compact at, if the history exceeds `max`. Its size is known only while the collection is settled.
@@ -55,6 +58,7 @@ impl Collection {
         let excess = self.excess_revisions(max)?;
         let first_kept = match self.changes.nth_revision(excess) {
             Some(revision) => revision,
+            // All revisions are in excess, but the latest is kept.
             None => self.changes.last()?.revision,
         };
         if first_kept > self.compacted { Some(first_kept) } else { None }
@@ -67,6 +71,7 @@ impl Collection {
             // A tenth of the limit is left free, so that the next write does not need another compaction.
             return Some(revisions - max.revisions / 10 * 9);
         }
+        // The keys' current versions, each with its entry in `changes`, are not history.
         let current_bytes = self.data_bytes() + CHANGE_BYTES * self.len();
         if self.bytes().saturating_sub(current_bytes) <= max.bytes {
             return None;
@@ -84,11 +89,12 @@ impl Collection {
             && self.changes.since(self.purged).next().is_some_and(|first| first.revision < self.compacted)
     }
 
-    /// Purges one batch of compacted history. `observer` learns of each key whose last version is freed.
+    /// Purges one batch of compacted history. `observer` learns of each deleted key of which no version is left.
     pub(crate) fn purge(&mut self, observer: &mut dyn Observer) {
         if self.needs_purge() {
             self.purge_before(self.end_of_batch(), observer);
         } else {
+            // No change is left between the two revisions.
             self.purged = self.compacted;
         }
     }
@@ -98,8 +104,8 @@ impl Collection {
         let mut count = 0;
         for change in self.changes.since(self.purged).take_while(|change| change.revision < self.compacted) {
             count += 1;
-            // Tombstones that are not stored yet count too, so that the batch is the same at every replica. They are added once,
-            // with the first change of their revision.
+            // Replicas store deferred tombstones at their own pace. So those that `changes` still lacks count too, or the
+            // batches would differ. They are added once, at the first change of their revision (`sub_revision` 0).
             if change.sub_revision == 0 {
                 count += self.histories.unstored_at(change.revision);
             }
@@ -110,8 +116,9 @@ impl Collection {
         self.compacted
     }
 
-    /// Purges the revisions before `before`. A settled collection frees up to `IMMEDIATE_KEYS_MAX` of their changes at once.
-    /// Any other frees nothing now, because of the invariant or because earlier purges are waiting.
+    /// Purges the revisions before `before`, and queues them to be freed. A settled collection frees up to `IMMEDIATE_KEYS_MAX`
+    /// of their changes at once. An unsettled one frees nothing now, because a deletion is deferred (see the invariant) or
+    /// because earlier work is waiting.
     pub(super) fn purge_before(&mut self, before: Index, observer: &mut dyn Observer) {
         let mut steps = if self.is_settled() { IMMEDIATE_KEYS_MAX } else { 0 };
         self.purged = before;
