@@ -1,4 +1,4 @@
-//! Frees the memory that a node spends on the past, when its data needs the room.
+//! Frees old log entries and old versions of data, when a node needs their memory for its current data.
 //!
 //! There are four kinds of such memory. The last two are called *history*:
 //!
@@ -8,10 +8,11 @@
 //! - An operator's *rule* selects keys whose changes are kept as *events*, in one *queue* for each partition. A *trim* discards
 //!   the oldest events of a queue.
 //!
-//! A timer runs a *pass* while the node is over its limit. It shortens the change logs, then the retained log, then history.
+//! All four share a *budget*, which is a part of the memory that the current data leaves unused. A timer runs a *pass* while
+//! they exceed it. The pass shortens the change logs, then the retained log, then history.
 //!
-//! Each node enforces its own limit, as leader or follower. It trims its logs by itself. History is
-//! replicated state, so the node asks the partition's leader for a compaction or a trim.
+//! Each node enforces its own budget, as leader or follower. It shortens its logs by itself. History is replicated state, so
+//! the node asks the partition's leader for a compaction or a trim, through its *gateway*, which routes requests to leaders.
 //!
 //! Invariants:
 //! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`], and the
@@ -45,8 +46,8 @@ const COMPACTIONS_MAX: usize = 64;
 /// Enough log for the elections of a rolling restart in every partition.
 const SPARED_LOG_BYTES_MAX: usize = 4 << 20;
 
-/// The log that a node keeps although its data alone exceeds the limit, as it can after an upgrade. Without any, each restart
-/// of another member would take a snapshot of every partition.
+/// The bytes of retained log that a node may keep beyond its budget, if its data alone exceeds the memory limit, as it can
+/// after an upgrade. Without any log, each restart of another member would take a snapshot of every partition.
 fn spared_log_bytes(ctx: &Context, replicas: &Replicas) -> usize {
     if replicas.live_bytes() <= ctx.data_bytes_max() {
         return 0;
@@ -62,7 +63,7 @@ struct Oversized {
     excess_bytes: usize,
 }
 
-/// The compactions that this node has asked for.
+/// The compactions and trims that this node has asked for, and the timer of its passes.
 #[derive(Debug, Default)]
 pub(crate) struct Reclaim {
     /// The partition of each one that is not answered yet.
@@ -71,6 +72,7 @@ pub(crate) struct Reclaim {
 }
 
 impl Reclaim {
+    /// When the next pass is due. `None` while this node is within its budget, or is not an active member of a cluster.
     pub(crate) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
         let is_over = replicas.reclaimable_bytes()
             > replicas.reclaimable_bytes_max(ctx) + spared_log_bytes(ctx, replicas)
@@ -81,6 +83,10 @@ impl Reclaim {
         Some(self.next_pass.max(ctx.now))
     }
 
+    /// Runs a pass, if one is due.
+    ///
+    /// For example, with a budget of 400 MB and small change logs, the pass aims at 300 MB. If history has 100 MB, the retained
+    /// log is cut to 200 MB. If history has 280 MB, the log is cut to its guaranteed quarter, 75 MB, and history to 225 MB.
     pub(crate) fn handle_timeout(
         &mut self,
         ctx: &mut Context,
@@ -91,30 +97,31 @@ impl Reclaim {
             return;
         }
         self.next_pass = ctx.now + PASS_INTERVAL;
-        let bytes_max = replicas.reclaimable_bytes_max(ctx);
-        // A write or a transaction that lacked memory has recorded its need in these two fields, and `bytes_max` has just taken
-        // that into account. One that still lacks room records it again when it is retried.
+        let budget = replicas.reclaimable_bytes_max(ctx);
+        // A write or a transaction that lacked memory has recorded its need in these two fields, which has lowered `budget` for
+        // this pass. They are reset, because one that still lacks room records its need again when it is retried.
         replicas.deferred_bytes = 0;
         ctx.memory.history_bytes_max = None;
         // The change logs always keep their minimum, which does not count as reclaimable, and get up to a quarter of the budget.
-        trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + bytes_max / 4));
-        if replicas.reclaimable_bytes() <= bytes_max {
+        trim_change_logs(ctx, replicas, ctx.change_log_bytes_max().min(CHANGE_LOG_BYTES_MIN + budget / 4));
+        if replicas.reclaimable_bytes() <= budget {
             return;
         }
-        // Going a quarter below the limit makes passes rare.
+        // `target` is what the retained log and history may keep together. Going a quarter below the budget makes passes rare.
         let change_bytes = replicas.change_log_bytes().saturating_sub(CHANGE_LOG_BYTES_MIN);
-        let target = (bytes_max / 4 * 3).saturating_sub(change_bytes);
+        let target = (budget / 4 * 3).saturating_sub(change_bytes);
         // Truncating the log only forces a snapshot transfer, while compacting history makes clients fail. So the log
         // gets what history leaves, but at least a quarter.
         let history_bytes = replicas.reclaimable_bytes() - replicas.log_bytes() - change_bytes;
         let log_bytes_max =
             target.saturating_sub(history_bytes).max(target / 4) + spared_log_bytes(ctx, replicas);
-        // If the trimming has stopped early to bound its work, the next pass continues it before any history is given up.
+        // `trim_logs` returns false if it has stopped early to bound its work. The next pass then continues with the logs
+        // before any history is given up.
         if !replicas.trim_logs(log_bytes_max) {
             return;
         }
-        // Entries that cannot be trimmed are about to be decided or delivered, and history is not given up
-        // for them.
+        // History leaves the log at most a quarter. If the log is larger, either history is small anyway, or the entries could
+        // not be dropped yet because they are about to be decided or delivered. History is not given up for those.
         let history_max = target - replicas.log_bytes().min(target / 4);
         self.compact(ctx, replicas, gateway, ctx.partitions.all(), history_max);
     }
@@ -135,6 +142,7 @@ impl Reclaim {
             held.iter().flat_map(|p| p.records.collections().iter()).map(|(_, c)| c.history_bytes());
         let mut sizes: Vec<usize> = of_collections.chain(rules.iter().map(|rule| rule.bytes)).collect();
         sizes.sort_unstable();
+        // Every history, of a collection or of a rule, is cut down to the same cap (invariant 2).
         let share = fair_share(sizes.into_iter(), bytes_max);
         let collections = self.oversized(held.iter().copied(), share);
         for rule in rules.into_iter().filter(|rule| rule.bytes > share) {
@@ -213,6 +221,7 @@ fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
     if replicas.change_log_bytes() > bytes_max {
         let mut sizes: Vec<usize> = replicas.iter().map(|p| p.counted.change_log_bytes).collect();
         sizes.sort_unstable();
+        // As for the budget, going a quarter below the limit makes passes rare.
         replicas.trim_change_logs(ctx, fair_share(sizes.into_iter(), bytes_max / 4 * 3));
     }
 }

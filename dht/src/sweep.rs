@@ -170,8 +170,9 @@ impl PendingSweep {
             keys.retain(|key| partitions.contains(ctx.partition(key)));
             query.budget = share_of(ctx, query.budget, keys.len(), whole);
         }
-        // This count rises whenever this node promises a Paxos ballot that supersedes one of the receiver's. An unchanged count
-        // shows the receiver that this node still follows it, which helps to confirm its leadership for the read.
+        // A leader has to confirm that it still leads before it reads, and this count can serve as this node's confirmation. It
+        // rises whenever this node promises a Paxos ballot above one of the receiver's, so an unchanged count means that this
+        // node still follows the receiver.
         let promise_count = ctx.process.promise_count(node.id);
         // The replies so far may already have ended the page, and the node need not read beyond that key.
         let end = self.draft.merge.end().cloned();
@@ -195,7 +196,8 @@ impl PendingSweep {
         // For a snapshot, even a node that seems to be down is asked, because no other node has its pins.
         let is_useful = |node: &NodeRef| self.query.snapshot.is_some() || may_be_up(ctx, node.id);
         for node in ctx.members.in_ring().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {
-            self.ask(ctx, node, 0, self.missing.clone());
+            let replies = 0;
+            self.ask(ctx, node, replies, self.missing.clone());
         }
     }
 
@@ -211,7 +213,9 @@ impl PendingSweep {
                 // A request or a reply that is still being transmitted gets more time.
                 self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
             } else if was_unfinished || may_have_pins {
-                // A silent node is asked again only if it may have a snapshot's pins, because no other node can stand in for it.
+                // A node whose reply was unfinished is asked for more. A silent node is asked again only if it may have a
+                // snapshot's pins, because no other node can stand in for it. Before all were asked, it is given up, and
+                // `proceed` asks all.
                 self.ask(ctx, asked.node, asked.replies, self.missing.clone());
             }
         }
@@ -306,7 +310,8 @@ impl Sweeps {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
         // A share of 1 in 1 is the client's whole budget, capped at the limits of a page.
-        query.budget = share_of(ctx, query.budget, 1, 1);
+        let (part, whole) = (1, 1);
+        query.budget = share_of(ctx, query.budget, part, whole);
         let (missing, by_leader, end) = if let SweepTarget::Keys(keys) = &mut query.target {
             // Named keys need only their own partitions, whose likely leaders are asked first. The page ends at the first key
             // whose name does not fit.
@@ -328,7 +333,8 @@ impl Sweeps {
             progress_at: ctx.now,
             query,
         };
-        by_leader.into_iter().for_each(|(node, partitions)| sweep.ask(ctx, node, 0, partitions));
+        let replies = 0;
+        by_leader.into_iter().for_each(|(node, partitions)| sweep.ask(ctx, node, replies, partitions));
         self.proceed(ctx, sweep);
     }
 

@@ -1,8 +1,9 @@
 //! `kvnode remove`: retires a node that will not return. Its partitions then treat it as proved dead.
 //!
-//! A node is *retired* when the ring has removed it for good, and *proved dead* when it is certain never to vote again. A
-//! member is *replaced* if it is down and the leaders' gossiped *claims* list every partition without it. A *survey* asks the
-//! live members for their replicas' memberships (`admin::survey`).
+//! A node is *retired* when the ring (the cluster) has removed it for good, and *proved dead* when it is certain never to vote
+//! again. A member is *unreachable* (`is_missing`) if it is neither live nor proved dead, so that it may be voting behind a
+//! network split. A member that is down is *replaced* if the leaders' gossiped lists of members, their *claims*, show every
+//! partition without it. A *survey* asks the live nodes which members their partitions have (`admin::survey`).
 //!
 //! The command needs no quorum, because disaster recovery starts with it. But the node that runs it may be the one that
 //! is cut off. Unless it reaches a strict majority of every partition, the removal is only *pending*. Otherwise two halves
@@ -11,8 +12,12 @@
 //! For example, A, B and C hold every partition. If only C is down, removing it at A takes effect at once. If A reaches neither B
 //! nor C, the removal is pending. It is cancelled if C returns, and becomes final ten seconds after B alone has returned.
 //!
-//! The `Removals` methods decide whether a survey is needed first, `remove` carries out the command, and `check_pending` revisits
-//! the pending removals. A *forced recovery* is the operator's command to restart partitions that have lost their quorum.
+//! This node *lacks a majority* unless it can show that it reaches one in every partition. It has two sources for that. Its own
+//! replicas and member table give a cautious answer at once (`may_lack_majority`). If that answer is in doubt only for lack of
+//! information (`needs_survey`), a survey gives a better one (`may_lack_majority_after`). `remove` then carries out the
+//! command, and `check_pending` revisits the pending removals.
+//!
+//! A *forced recovery* is the operator's command to restart partitions that have lost their quorum.
 //!
 //! Invariants:
 //! 1. A pending removal is told to no other node, and is no proof of death.
@@ -119,11 +124,12 @@ fn conclude(ctx: &mut Context, replicas: &mut Replicas, survey: &Survey, command
 fn needs_survey(ctx: &Context, replicas: &Replicas) -> bool {
     matches!(ctx.phase, Phase::Member | Phase::Leaving)
         && may_lack_majority(ctx, replicas)
-        && !may_be_outvoted(ctx, replicas, ReplacedMembers::Ignored)
+        && !seems_outvoted(ctx, replicas, ReplacedMembers::Ignored)
 }
 
 /// Removes a node, unless it is still in contact. With `lacks_majority`, the removal only becomes pending.
 fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority: bool) -> RemoveOutcome {
+    // Only a node that is in a ring can remove another. A `Held` one is, although it takes no part in its partitions yet.
     if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
         return RemoveOutcome::NotReady;
     }
@@ -135,11 +141,13 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
     }
     let node = match ctx.members.get(id) {
         Some(m) if m.info.state == MemberState::Left => return RemoveOutcome::AlreadyGone,
+        // A member that others have declared dead may still be in contact with this node, so it must also have been silent
+        // here.
         Some(m) if m.is_in_ring() || ctx.now.since(m.last_contact) < ctx.timeout(Timing::Death(id)) => {
             return RemoveOutcome::IsLive(m.info.node);
         }
         Some(m) => Some(m.info.node),
-        // The member table forgets memory-only nodes, but a partition without a quorum does not.
+        // The member table forgets dead nodes that had no disk, but a partition without a quorum still lists them as members.
         None => replicas.iter().flat_map(|p| &p.log.members().nodes).find(|n| n.id == id).copied(),
     };
     let Some(node) = node else { return RemoveOutcome::Unknown };
@@ -153,9 +161,10 @@ fn remove(ctx: &mut Context, replicas: &mut Replicas, id: NodeId, lacks_majority
     RemoveOutcome::Removed(node)
 }
 
-/// Whether this node may reach no strict majority of some partition, as far as it knows without a survey.
+/// Whether this node may lack a majority, as far as it knows without a survey. A partition without a local replica is always in
+/// doubt.
 fn may_lack_majority(ctx: &Context, replicas: &Replicas) -> bool {
-    may_be_outvoted(ctx, replicas, ReplacedMembers::Counted) || lacks_replicas(ctx, replicas)
+    seems_outvoted(ctx, replicas, ReplacedMembers::Counted) || lacks_replicas(ctx, replicas)
 }
 
 /// Like [`may_lack_majority`], with the memberships from a survey that has just ended.
@@ -164,9 +173,11 @@ fn may_lack_majority_after(ctx: &Context, replicas: &Replicas, survey: &Survey) 
     if memberships.any(|members| is_half_unreachable(ctx, &members.nodes)) {
         return true;
     }
+    // If a quorum has confirmed each partition's members, the check above was on current ones. Replaced members then need not
+    // count in the estimate (invariant 4).
     let has_all_quorums = ctx.partitions.all().all(|id| survey.has_quorum(id));
     let replaced = if has_all_quorums { ReplacedMembers::Ignored } else { ReplacedMembers::Counted };
-    may_be_outvoted(ctx, replicas, replaced)
+    seems_outvoted(ctx, replicas, replaced)
 }
 
 /// Whether only other nodes know the members of some partition. For example, a node that has joined one half of a split
@@ -181,18 +192,20 @@ fn is_half_unreachable(ctx: &Context, nodes: &[NodeRef]) -> bool {
     unreachable > 0 && unreachable >= nodes.iter().filter(|n| ctx.member(n.id).is_live()).count()
 }
 
-/// Whether the members that are unreachable, and not proved dead, may be half of some partition, as far as this node knows.
-fn may_be_outvoted(ctx: &Context, replicas: &Replicas, replaced: ReplacedMembers) -> bool {
+/// Whether this node's own replicas and member table suggest that the unreachable members are at least half of some partition.
+/// Unlike [`may_lack_majority`], it estimates the members of a partition without a local replica. `replaced` affects only that
+/// estimate.
+fn seems_outvoted(ctx: &Context, replicas: &Replicas, replaced: ReplacedMembers) -> bool {
     let is_ignored = |id: NodeId| {
         replaced == ReplacedMembers::Ignored && ctx.members.get(id).is_some_and(Member::is_replaced)
     };
     // The computed placement soon leaves out unreachable members, so it does not show who holds the partitions without a local
     // replica. Any member may, except a gateway, which stores no data.
     let members = ctx.members.in_ring().chain(ctx.members.dead_infos()).map(|m| m.node.id);
-    let holders: Vec<NodeId> =
+    let possible_holders: Vec<NodeId> =
         members.filter(|id| id.kind() != NodeKind::Gateway && !is_ignored(*id)).collect();
-    let unreachable = holders.iter().filter(|id| ctx.member(**id).is_missing()).count();
-    let live = holders.iter().filter(|id| ctx.member(**id).is_live()).count();
+    let unreachable = possible_holders.iter().filter(|id| ctx.member(**id).is_missing()).count();
+    let live = possible_holders.iter().filter(|id| ctx.member(**id).is_live()).count();
     // For a partition without a local replica, the whole ring is the estimate: at least half of it is unreachable, and those
     // nodes are enough to hold half of a partition's copies.
     let is_minority = unreachable >= live && 2 * unreachable >= ctx.copies();
@@ -216,6 +229,7 @@ pub(crate) fn pending(ctx: &Context) -> impl Iterator<Item = NodeRef> {
 /// Cancels the removals of members that have returned, and completes those that no longer have to wait.
 fn check_pending(ctx: &mut Context, replicas: &mut Replicas, lacks_majority: bool) {
     for (id, mut removal) in core::mem::take(&mut ctx.peers.pending_removals) {
+        // The grace period begins again with each check that finds no majority.
         if lacks_majority {
             removal.outvoted_at = ctx.now;
         }
@@ -237,6 +251,7 @@ pub(crate) fn finalize(ctx: &mut Context, replicas: &mut Replicas) {
     for node in pending(ctx).collect::<Vec<_>>() {
         greetings::retire(ctx, replicas, node.id);
     }
-    // A partition without any replica restarts at its target member, which must not be one of these.
+    // The recovery restarts a partition that has lost all replicas at a node that the placement chooses. So the placement has
+    // to drop the removed nodes first.
     ctx.refresh_placement();
 }

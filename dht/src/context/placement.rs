@@ -29,7 +29,9 @@ pub(crate) struct PlacementView {
     overrides: Overrides,
     /// Results of lookups in Chord, the overlay network that finds a partition's nodes without the member table.
     lookup_cache: LookupCache,
+    /// When `recheck_placement` was last called. The rebalancer waits for a delay from then.
     changed_at: Time,
+    /// Counts those calls. The rebalancer checks the partitions whenever it has changed.
     version: u64,
     has_durable: bool,
 }
@@ -101,14 +103,15 @@ impl Context {
     }
 
     /// Whether the holders may compute different placements, so that one could undo another's moves. That is so if one follows
-    /// another layout, or has yet to publish its profile. Profiles matter only if there are more holders than replicas to
-    /// choose.
+    /// another layout, or has yet to publish its profile. Profiles matter only if there are more holders than replicas, because
+    /// otherwise every holder gets every partition.
     pub(crate) fn is_placement_provisional(&self) -> bool {
         let lacks_profile = !self.placement.computed.has_all_profiles();
         self.placement.disagreement.is_some() || (lacks_profile && self.hash_ring().len() > self.copies())
     }
 
-    /// Whether the holders disagree on the number of replicas, and `members` is within the range of their numbers.
+    /// Whether the holders follow different layouts, and a partition with this many `members` lies within the range of their
+    /// numbers of replicas. For example, while some want 3 and others 5, that is so for 3, 4 and 5.
     pub(crate) fn is_disputed_size(&self, members: usize) -> bool {
         self.placement.disagreement.as_ref().is_some_and(|copies| copies.contains(&members))
     }
@@ -119,8 +122,8 @@ impl Context {
         self.placement.computed.overridden(partition, self.placement.overrides.members(partition))
     }
 
-    /// The presumed members of a partition of which this node has no replica. There are none if the placement names
-    /// only this node, as it does when all others are dead.
+    /// The presumed members of a partition of which this node has no replica: its target members. But if the others have died,
+    /// the placement may name only this node, which is known not to have the data. The result is then empty.
     pub(crate) fn remote_members(&self, partition: PartitionId) -> Vec<NodeRef> {
         let mut members = self.target_members(partition);
         if members.iter().all(|n| n.id == self.me.id) && self.members.dead_infos().next().is_some() {
@@ -130,8 +133,8 @@ impl Context {
     }
 
     /// The live nodes that a gateway asks for a partition's leader: its target members. If none is live, or if the caller
-    /// doubts them (`is_in_doubt`), this also starts a Chord lookup, and appends one further node from its cached result. That
-    /// node has a replica, or knows a node that has.
+    /// doubts them (`is_in_doubt`), this also starts a Chord lookup, and appends one further node from the cached result of an
+    /// earlier lookup. That node has a replica, or knows a node that has.
     pub(crate) fn nodes_to_ask(&mut self, partition: PartitionId, is_in_doubt: bool) -> Vec<NodeRef> {
         let mut nodes = self.target_members(partition);
         nodes.retain(|n| self.member(n.id).has_joined());
@@ -142,6 +145,7 @@ impl Context {
                 |n: &&NodeRef| self.member(n.id).has_joined() || self.member(n.id).life == Life::Unknown;
             let found = self.placement.lookup_cache.successors(partition, self.now).iter().filter(is_usable);
             let new = found.take(self.copies()).find(|n| nodes.iter().all(|known| known.id != n.id));
+            // `resolve` gives the node its current address.
             nodes.extend(new.map(|n| self.resolve(*n)));
         }
         nodes
@@ -162,6 +166,7 @@ impl Context {
     /// Updates all that is derived from the member table: the layout, the lists of faulty members, the placement, and the
     /// ranking of the members as leaders. If any has changed, the leaders on this node check their partitions again.
     pub(crate) fn refresh_placement(&mut self) {
+        // An operator's change of the layout spreads through the members' entries, and the newest one wins.
         self.adopt_layout();
         let have_faults_changed = self.refresh_faults();
         if !self.placement.has_durable {
@@ -180,9 +185,12 @@ impl Context {
     /// Computes the placement again if its inputs have changed, and returns whether they have.
     fn refresh_computed_placement(&mut self) -> bool {
         let layout = self.layout();
+        // `None` means that the holders cannot have changed. A durable member that is down normally stays a holder for
+        // `replace_after`.
         let new_holders =
             self.members.poll_hash_ring(self.now, layout.copies.count(), self.config.replace_after);
-        // A machine's zone gets a new name when it reboots.
+        // A node without a configured zone may use its machine as one. That zone gets a new name when the machine reboots,
+        // which changes the profiles of its nodes even if the holders are the same.
         let have_zones_changed = self.refresh_reboots();
         let holders = match new_holders {
             Some(holders) => holders,
@@ -193,6 +201,7 @@ impl Context {
         };
         let profile = |(_, n): (_, NodeRef)| Some((n.id, Arc::clone(self.present_profile(n.id)?)));
         let profiles = holders.iter().filter_map(profile).collect();
+        // The present placement was computed from the same inputs.
         if self.placement.computed.is_of(self.partitions, layout, &holders, &profiles) {
             return false;
         }

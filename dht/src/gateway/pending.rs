@@ -4,9 +4,12 @@
 //! operation to the presumed leader. The gateway repeats attempts until it has a result or the deadline passes. It numbers its
 //! writes in a *session* with each partition, so that a repeated write is applied once.
 //!
-//! A *probe* asks the leader whether it already has a large write, so that the write need not be sent again. For example, attempt
-//! 1 carries a write of 1 MiB, and is not answered. Attempt 2 is a probe. If the leader lacks the write, it asks for it, and
-//! attempt 3 carries it again.
+//! A session has to be *opened* by a request of its own. To save a round trip, an *early* attempt is sent right behind that
+//! request, without waiting for its reply (see `opening`).
+//!
+//! A *probe* asks the leader whether it already has a write of some size, so that the write need not be sent again. For
+//! example, attempt 1 carries a write of 1 MiB, and is not answered. Attempt 2 is a probe. If the leader lacks the write, it
+//! asks for it, and attempt 3 carries it again.
 
 use super::{GatewayOp, LARGE_BYTES, OperationResult, Waiter};
 use crate::context::Context;
@@ -25,9 +28,9 @@ const BYTES_PER_MS: usize = 4 << 10;
 /// The steps of a restore get this many times the timeout. A restore saturates the ring, and each retry would put its entries
 /// into the log again.
 const RESTORE_TIMEOUT_FACTOR: u32 = 4;
-/// A write is probed before it is repeated if it has at least the size of a large write (`Config::is_large`) divided by this.
-/// That is 16 KiB by default.
-const PROBED_WRITES_PER_LARGE: usize = 16;
+/// Writes are probed from this fraction of the size that `Config::is_large` calls large: from a sixteenth, which is 16 KiB by
+/// default.
+const PROBE_SIZE_DIVISOR: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct PendingOperation {
@@ -45,10 +48,10 @@ pub(super) struct PendingOperation {
     // Its attempts, and what their replies have said.
     /// The number of the latest attempt, or 0 before the first.
     pub(super) attempt: u32,
-    /// The attempts up to this one were sent right behind the request that opens their session, without waiting for its reply.
+    /// The attempts up to this number were early, or 0 if none was.
     pub(super) early_attempts: u32,
-    /// Whether the next attempt waits until its session is open, because an earlier one has overtaken the request that opens
-    /// it, or because a member is silent.
+    /// Whether the next attempt must not be early. That is so after an early one has arrived before its session was open, or if
+    /// a member is silent: the partition may then lack a quorum, and a write that was sent would have an unknown outcome.
     pub(super) awaits_opening: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
@@ -63,7 +66,7 @@ pub(super) struct PendingOperation {
     pub(super) is_queued: bool,
     /// How often a node has named another as the leader.
     pub(super) redirects: usize,
-    /// Whether the next attempt ignores the cached leader.
+    /// Whether the next attempt ignores the cached leader, because there have been too many redirects.
     pub(super) distrusts_hints: bool,
 
     // Its timing.
@@ -96,7 +99,9 @@ impl PendingOperation {
         true
     }
 
-    /// The result if the gateway stops waiting now.
+    /// The result if the gateway stops waiting now. `Rejected` and `Unavailable` both promise that nothing was applied: the
+    /// first blames locks or load, and the second a missing leader or quorum. `Unknown` means that a write may have been
+    /// applied.
     pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
         if self.is_queued {
             return OperationResult::Rejected(Rejection::Locked);
@@ -117,8 +122,9 @@ impl PendingOperation {
         // A large reply is still arriving from one of the partition's nodes, and this operation's reply may be behind it.
         let waits_behind_replies =
             || ctx.target_members(self.partition).iter().any(|member| ctx.links.is_reply_arriving(member.id));
-        // A read-only transaction can compare a large range, which takes the leader many steps. Meanwhile it refuses the
-        // repetitions as overload, and leaves the first attempt unanswered.
+        // Overload is the cause only if no attempt is unanswered, since such an attempt may yet be applied. The exception is a
+        // read-only transaction, which can compare a large range. While the leader works on the first attempt, it refuses the
+        // repetitions as overload.
         let is_comparing = matches!(self.operation, GatewayOp::Query(_, Query::Txn(_)));
         let was_refused_as_overload = self.is_overloaded && (self.unanswered.is_empty() || is_comparing);
         // A ring that is only slow must not be reported as one without a quorum.
@@ -132,20 +138,22 @@ impl PendingOperation {
         }
     }
 
-    fn is_probed(&self, ctx: &Context) -> bool {
-        ctx.config.is_large(self.size * PROBED_WRITES_PER_LARGE)
+    /// Whether the operation is so large that a probe is cheaper than sending it again.
+    fn is_worth_probing(&self, ctx: &Context) -> bool {
+        ctx.config.is_large(self.size * PROBE_SIZE_DIVISOR)
     }
 
     /// Replaces the repetition of a large write with a probe, unless the target has just asked for it. Returns whether it did.
     #[inline]
     pub(super) fn replace_with_probe(&mut self, ctx: &Context, target: NodeId, op: &mut PartitionOp) -> bool {
+        // Only a write is probed, and never in place of its first attempt.
         let PartitionOp::Execute(seq, _) = *op else { return false };
         if self.attempt == 0 {
             return false;
         }
-        // The leader has asked for the write once. If that attempt is lost too, the next one is a probe again.
+        // A leader's request for the write holds for one attempt. If that attempt is lost too, the next one is a probe again.
         let wanted_by = self.wanted_by.take();
-        let probes = wanted_by != Some(target) && target != ctx.me.id && self.is_probed(ctx);
+        let probes = wanted_by != Some(target) && target != ctx.me.id && self.is_worth_probing(ctx);
         if probes {
             *op = PartitionOp::Probe(WriteProbe { seq, size_bytes: ring::to_u64(self.size) });
         }
@@ -175,22 +183,26 @@ impl PendingOperation {
         let target = self.target.filter(|target| ctx.member(target.id).is_live())?.id;
         let timeout = self.attempt_timeout(ctx);
         if ctx.now < self.sent_at + timeout {
-            // The attempt is not overdue, so a loss of leadership has woken the operation, and waiting longer is of no use.
+            // The attempt's timeout has not passed, so the operation was woken early because its target has lost the
+            // leadership. Waiting longer is of no use.
             return None;
         }
         if self.may_be_in_send_queue(ctx, target) {
-            // A repetition would only wait behind it.
+            // A repetition would only wait behind the attempt, so the timeout starts again.
             self.sent_at = ctx.now;
         }
+        // `Timing::Attempt` is three round trips to the target. `timeout` includes the time for a fast link, so only the rest
+        // is added.
         let extra = ctx.timeout(Timing::Attempt(target)).saturating_sub(ctx.config.attempt_timeout);
         let overdue_at = (self.sent_at + timeout + extra).min(self.deadline());
         (overdue_at > ctx.now).then_some(overdue_at)
     }
 
     fn may_be_in_send_queue(&self, ctx: &Context, target: NodeId) -> bool {
-        // The transport reports the larger messages that it has yet to send, by partition. For smaller ones, only a full queue
-        // is a sign. The smallest are cheap enough to repeat anyway.
-        if self.is_probed(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition)) {
+        // There are three cases by size. From the size that is probed, the transport reports whether it is still sending an
+        // attempt for this partition. From `PAYLOAD_BYTES_MIN`, a full queue is taken as a sign. Anything smaller is cheap
+        // enough to repeat anyway.
+        if self.is_worth_probing(ctx) && ctx.links.is_sending(target, Lane::Attempts(self.partition)) {
             return true;
         }
         self.size >= PAYLOAD_BYTES_MIN && !ctx.links.has_room(target, Class::Small)

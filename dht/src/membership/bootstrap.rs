@@ -9,8 +9,9 @@
 //!   waits for `GATHER_WINDOW` (`schedule_rebootstrap`), and then creates a ring with the founders A, B and C.
 //! - So many nodes have died that the empty ring has no quorum (`should_rebootstrap`).
 //!
-//! A node is *proved dead* if it can never vote again, which a timeout cannot show (`death_proof`). An *absent* member is a
-//! durable one that is down, and may return with its data.
+//! A node is *proved dead* if it can never vote again, which a timeout cannot show (`death_proof`). A member that is only
+//! *declared* dead has been silent for too long, and may be alive. If it is *durable*, which means that it keeps its replicas
+//! on disk, it is called *absent*, and may return with its data.
 //!
 //! Invariants:
 //! 1. A process creates the initial replicas of a ring at most once. Having discarded its Paxos promises there, it
@@ -89,7 +90,7 @@ impl Bootstrap {
     /// Schedules a lone founder's rebootstrap after a join request, late enough to include nodes that start at the same time.
     /// `has_ring` says whether the joining node is in a ring of its own.
     pub(crate) fn schedule_rebootstrap(&mut self, ctx: &Context, has_ring: bool) {
-        // Such a node should not be kept waiting: it admits no other node meanwhile, and its request expires soon.
+        // A node with its own ring should not be kept waiting: it admits no other node meanwhile, and its request expires soon.
         let wait = if has_ring { Duration::ZERO } else { GATHER_WINDOW };
         let at = ctx.now + wait;
         self.gather_deadline = Some(self.gather_deadline.map_or(at, |t| t.min(at)));
@@ -115,8 +116,9 @@ impl Bootstrap {
         for join in core::mem::take(&mut self.pending_joins) {
             // A waiting node repeats its request in every interval, so an old request is from a node that has given up.
             let is_fresh = ctx.now.since(join.requested_at) <= ctx.config.rejoin_probe_interval * 2;
-            // A node that has just created a ring does not serve at once, and is not yet a `Member`. If two such nodes ask to
-            // join each other, only the one with the lower id may take the other as a co-founder.
+            // Two nodes may each have created a ring, and ask to join each other while they are still on probation, the phase
+            // before `Member`. If each took the other as a co-founder, there would be two rings again. So only the lower id
+            // may.
             let may_take = !join.has_ring || join.info.node.id > ctx.me.id || ctx.phase == Phase::Member;
             if is_fresh && may_take {
                 co_founders.push(join.info);
@@ -140,12 +142,14 @@ impl Bootstrap {
         let awaits_restore =
             ctx.config.awaits_restore || old_ring.is_some_and(restore_wait::is_marked_for_restore);
         let ring = restore_wait::ring_id(ctx.rng.next_u64(), awaits_restore);
-        ctx.enter_ring(ring, false);
+        let has_data = false;
+        ctx.enter_ring(ring, has_data);
         // The keys' versions start from the wall clock, so that they are above those of any earlier ring.
         ctx.first_version = ctx.version_clock_ms().map_or(0, clock_version);
         // The current layout (number of copies and placement rule) becomes the new ring's founding layout, because an operator
         // may have changed it in the empty ring.
-        ctx.enter_layout(ctx.layout(), ctx.layout());
+        let (founding, current) = (ctx.layout(), ctx.layout());
+        ctx.enter_layout(founding, current);
         self.add_replaced(old_ring.as_slice());
         let founders = replace_members(ctx, others);
         ctx.refresh_placement();
@@ -174,6 +178,7 @@ impl Bootstrap {
         {
             self.bootstrapped.insert(ring);
             replicas.bootstrap(ctx, &initial_placement(ctx, &founders, &profiles));
+            // Gossip the number of replicas, so that the others do not take the ring for lost (`seems_lost`).
             let count = u32::try_from(replicas.iter().count()).unwrap_or(u32::MAX);
             ctx.members.update_me(ctx.now, |m| m.replicas = count);
         }
@@ -269,7 +274,7 @@ impl Bootstrap {
         })
     }
 
-    /// Whether this node's ring is empty and the ring `by` has replaced it.
+    /// Whether this node's ring is empty and the ring `by` has replaced it, so that this node should abandon its ring.
     pub(crate) fn is_replaced(ctx: &Context, replicas: &Replicas, by: &RingInfo) -> bool {
         // A durable node also trusts what it knows of the whole ring, even if its own replicas are empty.
         let remembers_data = ctx.me.id.is_durable() && ctx.members.has_data();
@@ -289,11 +294,13 @@ impl Bootstrap {
         let lost_since = *self.lost_since.get_or_insert(ctx.now);
         // The members that are declared dead only for their silence, without a proof.
         let silent_members = ctx.members.dead_infos().filter(|m| !ctx.process.is_dead(m.node.id)).count();
+        // A turn is the time that one node gets to replace the ring, before the next one may (`turns_before_mine`).
         let turn = ctx.timeout(Timing::BootstrapTurn);
         let wait = if silent_members == 0 {
+            // All dead members are proved dead, so none of them can be serving clients.
             Duration::ZERO
         } else if self.is_founder_in_every_quorum(ctx, replicas) {
-            // Even if the silent nodes are alive, they have decided nothing without this node.
+            // Even if the silent nodes are alive, they have decided nothing without this node. They get one turn to reappear.
             turn
         } else {
             // A silent node with replicas may only be cut off, and be acknowledging writes.
@@ -302,8 +309,8 @@ impl Bootstrap {
         ctx.now.since(lost_since) >= wait + turn * turns_before_mine(ctx, replicas)
     }
 
-    /// Whether this node bootstrapped the ring and is part of every quorum. In a ring of two, both nodes are in every quorum,
-    /// and the first condition keeps them from both bootstrapping again.
+    /// Whether this node bootstrapped the ring, has a replica of every partition, and is part of every quorum. In a ring of
+    /// two, both nodes are in every quorum, and the first condition keeps them from both bootstrapping again.
     fn is_founder_in_every_quorum(&self, ctx: &Context, replicas: &Replicas) -> bool {
         self.founders.first().is_some_and(|(_, node)| node.id == ctx.me.id)
             && replicas.iter().count() == usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX)
@@ -334,7 +341,8 @@ fn replace_members(ctx: &mut Context, others: Vec<MemberInfo>) -> Vec<(Position,
     });
     let admitted = |other: MemberInfo| MemberInfo {
         position: position_of(other.node.id),
-        // A node raises its incarnation when it changes its own entry. Until then, 1 shows that it has not confirmed its join.
+        // The incarnation is the version of a member's gossiped entry, which the member raises when it changes that entry. So 1
+        // shows that it has not confirmed its join yet.
         incarnation: 1,
         state: MemberState::Alive,
         replicas: 0,
@@ -377,8 +385,11 @@ fn seems_lost(ctx: &Context, replicas: &Replicas) -> bool {
     if ctx.phase != Phase::Member || !has_dead_member || ctx.members.absent().next().is_some() {
         return false;
     }
+    // The ring is stuck if a local replica lacks a quorum. If this node has none, and no other has any either, there is no
+    // replica left at all.
     let is_stuck = replicas.is_empty() || replicas.iter().any(|p| lacks_quorum(ctx, p));
-    // A node with incarnation 1 was just admitted, and may have replicas that it has not gossiped yet.
+    // Any replica on another node might have data. A node with incarnation 1 was just admitted (`replace_members`), and may
+    // have replicas that it has not gossiped yet.
     let may_have_replicas = |m: &MemberInfo| m.replicas > 0 || m.incarnation <= 1;
     let mut others = ctx.members.in_ring().filter(|m| m.node.id != ctx.me.id);
     is_stuck && !others.any(may_have_replicas) && knows_no_data(ctx, replicas)

@@ -7,9 +7,11 @@
 //! set an *override*. A *claim* is a leader's gossiped list of the members that a partition really has. Without a claim or a
 //! local replica, the members are only *presumed* to be the targets (see `configurations`).
 //!
-//! A node without a disk (*memory-only*) returns with a new id, and so with another placement. Some of its replicas come back to
-//! it, and the rest go to other members. It cannot tell which those were, so it waits for all under-replicated partitions.
-//! So does a durable node with an empty directory, which may have taken the place of any absent member.
+//! Every node waits for the replicas that the target placement gives it, unless it has refused them for lack of room. A filling
+//! node also waits for the *endangered* partitions: all that are under-replicated or may be, even if it is not their target.
+//! The reason is that it cannot tell which replicas were lost with its predecessor. A node without a disk (*memory-only*)
+//! returns with a new id, and so with another placement, and some of its former replicas go to other members. A *durable* node,
+//! one with a disk, may have taken the place of any member that is down if it starts with an empty directory.
 //!
 //! Invariants:
 //! 1. A filling node waits for an under-replicated partition even if it has refused the replica for lack of room.
@@ -32,8 +34,8 @@ pub(super) struct MissingReplicas {
     pub(super) refused: usize,
     /// How many of the refused replicas it waits for nevertheless (invariant 1).
     pub(super) awaited_without_room: usize,
-    /// Whether one of the awaited partitions is known to be under-replicated.
-    has_loss: bool,
+    /// Whether one of the awaited partitions is known to be under-replicated, and not just suspected of it.
+    has_known_loss: bool,
 }
 
 /// The partitions that keep a filling node unready, because they lack a replica or may lack one.
@@ -41,7 +43,7 @@ pub(super) struct MissingReplicas {
 struct Endangered {
     partitions: BTreeSet<PartitionId>,
     /// Whether one of them is known to be under-replicated.
-    has_loss: bool,
+    has_known_loss: bool,
 }
 
 /// Whether a node has started without the replicas that an earlier process may have held. `boot` counts the earlier starts
@@ -82,27 +84,34 @@ impl DhtNode {
     /// should hold, and does not.
     fn endangered(&self, targets: &BTreeSet<PartitionId>) -> Endangered {
         let ctx = &self.ctx;
-        // For a partition without a claim, this node knows only how many partitions each leader reports as lacking a member.
-        // If any does, it may be this one. And if the ring has no more nodes than copies, each partition needs this node.
-        let is_any_short = ctx.hash_ring().len() <= ctx.copies()
+        // If a partition's members are only presumed, counting them shows nothing, so two ring-wide signs stand in for the
+        // count.
+        //
+        // First, such a partition counts as under-replicated if any leader reports a partition that lacks a member, since the
+        // reports do not say which. So it does if the ring has no more nodes than copies, because each partition then needs
+        // this node.
+        let is_presumed_lost = ctx.hash_ring().len() <= ctx.copies()
             || health::reports(ctx).any(|(_, report)| report.partitions_short > 0);
-        let is_quiet = |id| !ctx.member(id).is_responsive();
-        // Otherwise such a partition is in doubt in two cases. All claims have arrived and none names it, so it has no leader.
-        // Or this node has just joined, and a silent member may turn out to have failed.
-        let doubts_presumed = has_all_claims(ctx)
-            || (self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_quiet(m.info.node.id)));
+        let is_silent = |id| !ctx.member(id).is_responsive();
+        // Second, it may be under-replicated in two cases. All members' claims have arrived and none names it, so it has no
+        // leader. Or this node has just joined, and a silent member may turn out to have failed.
+        let is_presumed_doubtful = has_all_claims(ctx)
+            || (self.claim_history.is_recent(ctx) && ctx.members.iter().any(|m| is_silent(m.info.node.id)));
         let mut endangered = Endangered::default();
-        // Beside durable members, a memory-only node can have held only the replicas that the placement leaves to it.
+        // In a ring with durable members, a memory-only node gets only the replicas that those cannot cover. So its predecessor
+        // held no others, and it waits only for its own targets.
         let awaits_only_targets = ctx.placement.has_durable() && !ctx.me.id.is_durable();
         for c in self.configurations() {
             if self.is_member_of(c.partition) || (awaits_only_targets && !targets.contains(&c.partition)) {
                 continue;
             }
-            // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be (invariant 2).
-            let is_lost = if c.is_presumed { is_any_short } else { is_short(ctx, &c, |m| m.is_running()) };
+            // `is_lost` means that a replica is known to be missing, and `is_doubtful` that one may be (invariant 2). A member
+            // that has only just fallen silent is still *running*, but not *responsive*, so it causes doubt and no loss.
+            let is_lost =
+                if c.is_presumed { is_presumed_lost } else { is_short(ctx, &c, |m| m.is_running()) };
             let is_doubtful =
-                if c.is_presumed { doubts_presumed } else { is_short(ctx, &c, |m| m.is_responsive()) };
-            endangered.has_loss |= is_lost;
+                if c.is_presumed { is_presumed_doubtful } else { is_short(ctx, &c, |m| m.is_responsive()) };
+            endangered.has_known_loss |= is_lost;
             // `is_unclaimed` means that the partition has had no leader for longer than a failover takes.
             if is_lost || is_doubtful || c.is_unclaimed {
                 endangered.partitions.insert(c.partition);
@@ -128,19 +137,21 @@ impl DhtNode {
             awaited: expected.union(&endangered.partitions).count(),
             refused: refused.len(),
             awaited_without_room: refused.intersection(&endangered.partitions).count(),
-            has_loss: endangered.has_loss,
+            has_known_loss: endangered.has_known_loss,
         }
     }
 
-    /// Advances this node's `FillStage`. It is `Restoring` once it knows that an awaited partition has lost a replica, and its
-    /// reserve is open for that long. Without durable nodes, the reserve is also open while another member is restoring,
-    /// because some of that member's former replicas may come here.
+    /// Advances this node's `FillStage`, and opens or closes its reserve.
+    ///
+    /// A filling node goes from `Joined` to `Restoring` once it knows that an awaited partition has lost a replica, and from
+    /// either to `Filled` when it awaits nothing. The reserve is open while it is `Restoring`. Without durable nodes, it is
+    /// also open while another member is restoring, because some of that member's former replicas may come here.
     pub(super) fn update_room(&mut self) {
         if self.is_filling() && self.ctx.member(self.ctx.me.id).takes_replicas() {
             let missing = self.missing_replicas();
             if missing.awaited == 0 {
                 self.snapshots.room.stage = FillStage::Filled;
-            } else if missing.has_loss {
+            } else if missing.has_known_loss {
                 self.snapshots.room.stage = FillStage::Restoring;
             }
         }
@@ -149,7 +160,7 @@ impl DhtNode {
             || (!ctx.placement.has_durable() && live_claims(ctx).any(|(_, claims)| claims.is_restoring));
         if room.is_reserve_open != is_open {
             room.is_reserve_open = is_open;
-            // The senders of snapshots learn of the reserve from this node's load.
+            // Report this node's load at once, because the leaders tell from it whether a replica fits here.
             self.next_load_report = ctx.now;
         }
     }

@@ -58,7 +58,8 @@ impl Hashing {
         self.slice.as_ref().filter(|slice| slice.leader == leader && slice.round == round)?.digest.as_ref()
     }
 
-    /// Whether all hashes of the comparison that ended in this round were of the present records.
+    /// Whether this replica has answered the last `round` of a comparison, and no snapshot has replaced its records since the
+    /// first. Only then does the comparison's result say anything about the present records.
     pub(crate) fn was_compared_whole(&self, leader: NodeId, round: u64) -> bool {
         self.digest(leader, round).is_some() && self.slice.as_ref().is_some_and(|slice| slice.has_seen_first)
     }
@@ -93,6 +94,7 @@ impl Partition {
         let requested = RequestedSlice {
             leader,
             round,
+            // The first slice of a comparison has no cursor. Later slices inherit the flag.
             has_seen_first: slice.from.is_none() || last.is_some_and(|last| last.has_seen_first),
             from: slice.from,
             bytes_max,
@@ -111,6 +113,7 @@ impl Partition {
         slice: StateSlice,
         bytes_max: usize,
     ) {
+        // A listing has a later round than the hash that it follows, so any other request is outdated.
         let last = self.hashing.slice.as_mut().filter(|last| last.leader == leader && last.round < round);
         let Some(last) = last else { return };
         last.listing = Some(RequestedListing { from: slice.from, bytes_max, result: None });
@@ -118,7 +121,8 @@ impl Partition {
         self.hash_if_due(self.log.chosen());
     }
 
-    /// Called between two entries, when the records result from exactly the entries up to `applied`.
+    /// Computes the requested hash or listing if its index is reached. It is called between two entries, when the records
+    /// result from exactly the entries up to `applied`.
     #[inline]
     pub(super) fn hash_if_due(&mut self, applied: Index) {
         let Some(due) = self.hashing.due.take_if(|due| *due <= applied) else { return };

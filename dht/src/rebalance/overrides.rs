@@ -1,9 +1,12 @@
 //! A leader's part in placement overrides: it checks and proposes them, and announces them to the ring.
 //!
-//! A partition's *target* members are computed from the member table. An *override* is a logged list that takes their place, for
-//! example to relieve a full node. A partition is *settled* if its members are its targets.
-//! A *move* replaces a member with a target. A *failure domain* is a zone or a process, and `ctx.overlap` measures how far some
-//! nodes share them.
+//! A partition's *targets* are the nodes that should be its members. The *placement* computes them on every node from the
+//! gossiped member table. An *override* is a list in the partition's log that takes their place, for example to relieve a full
+//! node. The rebalancer uses one to start a *move*, which replaces a member with a target (`propose`), or to cancel a move that
+//! cannot happen (`call_off`).
+//!
+//! A partition is *settled* if its members are its targets. A *failure domain* is a zone or a process, and `ctx.overlap`
+//! measures how far some nodes share them.
 //!
 //! For example, a partition is on A, B and C, and C is full. Its leader proposes the override A, B, D. Once that is decided,
 //! `refresh` copies it into the leader's own placement, and `announce` sends it to the other nodes. D is then a target.
@@ -26,6 +29,7 @@ use store::Command;
 
 /// Copies the logged override of a partition that this node leads into this node's placement. Returns whether that changed it.
 pub(super) fn refresh(ctx: &mut Context, p: &Partition) -> bool {
+    // An empty list means that there is no override.
     let members = p.records.placement_override();
     let has_changed = ctx.placement.overrides().members(p.id) != members;
     // An unchanged override is set again, or it would expire like one whose leader has stopped announcing it.
@@ -66,8 +70,9 @@ pub(super) fn settled_members(ctx: &Context, p: &Partition) -> Option<Vec<NodeRe
     is_settled.then_some(targets)
 }
 
-/// Whether `next` shares no more zones and processes than `present` (invariant 2), and an override would yield exactly `next`.
-/// The placement ignores an override that is spread worse than the computed members, and replaces nodes that take no replicas.
+/// Whether an override may change the targets from `present` to `next`. It must not make them share more zones and processes
+/// (invariant 2), and must yield exactly `next`. It might not, because the placement ignores an override that is spread worse
+/// than the computed members, and replaces nodes that take no replicas.
 pub(super) fn is_allowed(ctx: &Context, id: PartitionId, present: &[NodeRef], next: &[NodeRef]) -> bool {
     let ids: Vec<NodeId> = next.iter().map(|n| n.id).collect();
     ctx.overlap(next) <= ctx.overlap(present) && ctx.placement.computed().overridden(id, &ids) == next
@@ -91,8 +96,10 @@ pub(super) fn propose(
     replicas.propose(id, Command::OverridePlacement { members: next.iter().map(|n| n.id).collect() })
 }
 
-/// The member list that cancels the moves to the targets in `called_off`: a present member stays in the place of each. `None` if
-/// the placement would not accept that list, because its nodes share more failure domains or take no replicas.
+/// The member list that cancels the moves to the targets in `called_off`: a present member stays in the place of each. `None`
+/// if the placement would not accept that list, because its nodes share more failure domains or take no replicas.
+///
+/// For example, the present members are A, B, C, the targets are A, B, D, and D has no room. Calling off D gives A, B, C.
 pub(super) fn without_moves(
     ctx: &Context,
     id: PartitionId,
@@ -106,8 +113,10 @@ pub(super) fn without_moves(
         let overlap_with = |n: &NodeRef| ctx.overlap(&[&next[..slot], &[*n], &next[slot + 1..]].concat());
         let unused = present.iter().filter(|n| !is_in(&next, n));
         let stays = unused.min_by_key(|n| (overlap_with(n), reported_load(ctx, n.id).per_mille_with(0)))?;
+        // `holder` is `None` for a node that may get no replicas, such as one that is leaving the ring.
         next[slot] = ctx.placement.computed().holder(stays.id)?;
     }
+    // The override replaces the targets, so it is compared with those, and not with the present members.
     is_allowed(ctx, id, targets, &next).then_some(next)
 }
 

@@ -1,9 +1,10 @@
 //! Whether a node has room for another replica. A leader asks before it sends a snapshot, and the receiver before it takes one.
 //! Both judge by the receiver's reported `Load`: the bytes of its data, and their limit.
 //!
-//! A node normally takes replicas until 85 % of that limit is used, and the rest is its *reserve*. The reserve is *open* while
-//! the replicas of a restarted node are restored. A *promise* is room that a node sets aside when it accepts a fuller node's
-//! offer of a replica (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
+//! A node normally takes replicas until 85 % of that limit is used, and the rest is its *reserve*. There are two exceptions. A
+//! node that has restarted empty may have held more than that, so the reserve is *open* until its replicas are restored
+//! (`node::filling`). And a *promise* is room that a node sets aside when it accepts a fuller node's offer of a replica
+//! (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
 //!
 //! Invariants:
 //! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored,
@@ -23,15 +24,16 @@ use std::collections::BTreeMap;
 /// A node takes no new replica that would bring it above this share of its memory for data. The rest is for the
 /// requests that it serves, so that replacing a failed node never costs a second one.
 pub(crate) const REPLICA_ROOM_PER_MILLE: u64 = 850;
-/// The least safety margin in comparisons of loads. A receiver stays this far below a nearly full sender, and is sure to take a
-/// replica only if it stays this far below its limit for replicas.
+/// A safety margin of 1 % for comparisons of loads. [`is_short_of_room`] subtracts it from the limit for replicas. In
+/// `super::rules`, it is how much emptier than a nearly full sender the receiver of a replica has to stay.
 pub(super) const MARGIN_PER_MILLE_MIN: u64 = 10;
 
 /// Replaces `REPLICA_ROOM_PER_MILLE` while the reserve is open. It is above 100 % because concurrent writes can have filled the
 /// node slightly beyond its limit before it restarted.
 const RESTORING_ROOM_PER_MILLE: u64 = 1020;
 
-/// How long a promise waits for the leader to announce the move. A leader that declines it does not answer.
+/// How long a promise waits for the partition's leader to announce the move, which makes this node one of the *targets*, the
+/// nodes that should hold the partition. A leader that declines the move does not answer.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Room for a replica whose offer this node has accepted.
@@ -122,7 +124,8 @@ pub(crate) fn has_room(load: Load, replica_bytes: usize) -> bool {
     load == Load::default() || load.per_mille_with(ring::to_u64(replica_bytes)) <= REPLICA_ROOM_PER_MILLE
 }
 
-/// Whether a node reports too little room to be sure of taking a partition. Right at its limit, it may refuse the snapshot.
+/// Whether a node reports too little room to be sure of taking a partition. This is the opposite of [`has_room`] with a safety
+/// margin, because a node that is right at its limit may refuse the snapshot.
 pub(crate) fn is_short_of_room(ctx: &Context, id: NodeId, p: &Partition) -> bool {
     let load = reported_load(ctx, id);
     load != Load::default()

@@ -5,8 +5,9 @@
 //! `partition::finishes` keeps the deferred entries. This module has the node's timer, which proposes them if no other entry
 //! comes.
 //!
-//! A read of one key sees a deferred write at once. Two other kinds of readers depend on the finish: watches of keys, and
-//! *sweeps*, which are the listings and queries that scan all partitions.
+//! A read of one key sees a deferred write at once. Two other kinds of readers are slowed by a deferral. A watch reports the
+//! write only after its finish. A *sweep*, a listing or query that scans all partitions, finds the key still locked. So each
+//! watch or sweep that arrives turns deferring off for a while.
 //!
 //! Invariants:
 //! 1. A finish is deferred for at most half of `leader_tick_interval`. No request waits for that timer.
@@ -27,8 +28,8 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 pub(super) struct FinishTimers {
     /// When each deferred finish is due, in ascending order. Most of them have been proposed with another entry by then.
     due: VecDeque<(Time, PartitionId)>,
-    /// Until this time no finish is deferred (invariant 2).
-    prompt_until: Time,
+    /// Until this time, finishes are proposed at once, because a watch or a sweep has been here recently (invariant 2).
+    no_deferral_until: Time,
 }
 
 impl FinishTimers {
@@ -42,7 +43,8 @@ fn delay_max(ctx: &Context) -> Duration {
 }
 
 impl Replicas {
-    /// Lets the end of a committed transaction wait for the partition's next entry, if it may. Returns whether it does.
+    /// Defers the finish of a committed transaction, if this node leads the partition and nothing needs the finish sooner.
+    /// Returns whether it did. If not, the caller proposes it.
     pub(super) fn defer_finish(
         &mut self,
         ctx: &mut Context,
@@ -51,7 +53,7 @@ impl Replicas {
         tx: TxId,
     ) -> bool {
         let due = ctx.now + delay_max(ctx);
-        if ctx.now < self.finishes.prompt_until {
+        if ctx.now < self.finishes.no_deferral_until {
             return false;
         }
         let Some(replica) = self.all.get_mut(id) else { return false };
@@ -62,8 +64,8 @@ impl Replicas {
         is_deferred
     }
 
-    /// Stops deferring, because a watcher's node has sent a long poll for changed keys. The next poll follows when this one is
-    /// answered, so twice the poll's timeout lasts until then.
+    /// Stops deferring, because a watcher's node has sent a long poll for changed keys. This poll ends within its timeout, and
+    /// the next one follows and extends the period. Twice the timeout leaves no gap between them.
     pub(crate) fn on_keys_watched(&mut self, ctx: &mut Context) {
         self.stop_deferring(ctx, ctx.config.watch_poll_timeout * 2);
     }
@@ -75,8 +77,9 @@ impl Replicas {
 
     /// Proposes all deferred finishes now, and defers no others for `period`.
     fn stop_deferring(&mut self, ctx: &mut Context, period: Duration) {
-        self.finishes.prompt_until = self.finishes.prompt_until.max(ctx.now + period);
-        self.propose_finishes_until(ctx, Time(u64::MAX));
+        self.finishes.no_deferral_until = self.finishes.no_deferral_until.max(ctx.now + period);
+        let end_of_time = Time(u64::MAX);
+        self.propose_finishes_until(ctx, end_of_time);
     }
 
     pub(super) fn propose_due_finishes(&mut self, ctx: &mut Context) {
@@ -86,6 +89,7 @@ impl Replicas {
         }
     }
 
+    /// Proposes the deferred finishes of each partition whose oldest one is due by `until`.
     fn propose_finishes_until(&mut self, ctx: &mut Context, until: Time) {
         while let Some((_, id)) = self.finishes.due.pop_front_if(|(at, _)| *at <= until) {
             // The timer is outdated if its finish has been proposed with another entry.

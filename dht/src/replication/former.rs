@@ -1,10 +1,14 @@
 //! What a node keeps of a replica that has moved away, so that a backup or a listing in progress misses nothing.
 //!
-//! A *pin* is a frozen view of a replica's records, which a backup reads page by page on the node that made it. A *listing* asks
-//! each node for the collections of the partitions that it leads, so it could miss a partition that moves meanwhile.
+//! When a replica is removed from this node, `Replicas::retire` frees it, except for two things:
+//!
+//! - Its records, if a backup has *pinned* them. A pin is a frozen view, which the backup reads page by page from this node.
+//! - A summary of its *collections* (named key spaces), if this node has just led the partition. A *listing* of all collections
+//!   asks each node for those that it leads. The new leader may answer before its election, and this node after the removal, so
+//!   neither would report them.
 //!
 //! Invariants:
-//! 1. Former records answer only the pages of the backups that had pinned them, and count as their pins until those end.
+//! 1. Only the backups that had pinned a former replica read its records. Their memory counts as pinned until those backups end.
 //! 2. The collections of a partition that this node has led are reported for as long as a listing can take.
 
 use super::Replicas;
@@ -21,6 +25,7 @@ use store::Records;
 struct PinnedRecords {
     partition: PartitionId,
     records: Records,
+    /// What these records add to the node's memory usage, so that the same amount is subtracted when they are freed.
     counted: ReplicaUsage,
 }
 
@@ -33,7 +38,8 @@ pub(super) struct FormerReplicas {
 }
 
 impl FormerReplicas {
-    /// The pinned records of a partition. It may have come and gone again, with the pins of another backup.
+    /// The pinned records of a partition. There are several if it has moved here and away again, and another backup has pinned
+    /// it meanwhile.
     pub(super) fn pinned(&self, id: PartitionId) -> impl Iterator<Item = &Records> {
         self.pinned.iter().filter(move |former| former.partition == id).map(|former| &former.records)
     }
@@ -42,7 +48,7 @@ impl FormerReplicas {
         self.pinned.iter_mut().filter(move |former| former.partition == id).map(|former| &mut former.records)
     }
 
-    /// Each backup that keeps some records, with their size.
+    /// The id of each backup that pins a former replica, with the bytes of that replica.
     pub(super) fn backup_pins(&self) -> impl Iterator<Item = (u64, usize)> {
         self.pinned.iter().flat_map(|former| {
             former.records.backup_pins().map(|(backup, _)| (backup, former.counted.pinned_bytes))
@@ -64,19 +70,23 @@ impl Replicas {
         if listing::has_just_led(ctx, replica) {
             let collections: Vec<CollectionSummary> = listing::summaries(ctx, replica).collect();
             if !collections.is_empty() {
+                // A listing waits for the nodes' replies for `AdminReply` at most (invariant 2).
                 self.former.collections.push_back((ctx.now + ctx.timeout(Timing::AdminReply), collections));
             }
         }
         if replica.records.has_backup_pins() {
+            // The whole replica now exists only for the backups, so all its memory counts as pinned (invariant 1).
             let ReplicaUsage { bytes, overhead_bytes, pinned_bytes, .. } = replica.usage();
             let counted = ReplicaUsage {
                 pinned_bytes: bytes + overhead_bytes + pinned_bytes,
                 ..ReplicaUsage::default()
             };
-            self.usage.replace(ReplicaUsage::default(), counted);
+            let counted_before = ReplicaUsage::default();
+            self.usage.replace(counted_before, counted);
             let records = core::mem::take(&mut replica.records);
             self.former.pinned.push(PinnedRecords { partition: replica.id, records, counted });
         }
+        // `ctx.garbage` frees large structures in small steps. If the records were taken above, the replica has none left.
         replica.discard_records(&mut ctx.garbage);
     }
 

@@ -1,9 +1,11 @@
-//! Holds attempts during a planned change of membership or leader, which takes one or two round trips.
+//! Holds clients' writes during a *handover*: a planned change of a partition's members or leader, which takes one or two round
+//! trips.
 //!
 //! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. To *hold* an attempt is to
 //! keep it unanswered in memory. A leader's log is *sealed* once it has proposed the next membership, and takes no further entry.
 //!
-//! A gateway that is turned away asks the other members in turn. Over long links that takes far longer than the change.
+//! Without this, the node would reject the attempt, and the gateway would ask the other members in turn. Over long links that
+//! takes far longer than the change.
 //!
 //! For example, a leader has sealed its log, and a write arrives. The leader holds the write. When the next membership is in
 //! force, it proposes the write, or names the new leader to the gateway. If the change is overdue, it handles the write anyway.
@@ -22,7 +24,7 @@ use std::collections::BTreeMap;
 
 /// A change is overdue after this many round trips to the farthest member.
 const ROUND_TRIPS_MAX: u32 = 4;
-/// The attempts that one node holds. Each is a small write.
+/// The most attempts that one node holds. Only small writes are held, so this also bounds their memory.
 const HELD_MAX: usize = 256;
 
 /// One partition's planned change: the time at which it is overdue, and the attempts that wait for it.
@@ -36,11 +38,12 @@ struct Handover {
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
     all: BTreeMap<PartitionId, Handover>,
+    /// The number of held attempts in all partitions.
     held_count: usize,
     pub(super) next_timeout: Option<Time>,
 }
 
-/// Whether a member can neither propose nor name another leader.
+/// Whether this node is a member that has nowhere to send a write: it knows no leader, or its log is sealed.
 fn is_between_leaders(ctx: &Context, replica: &Partition) -> bool {
     replica.log.is_member(&ctx.process) && (replica.log.leader().is_none() || replica.log.is_sealed())
 }
@@ -50,8 +53,8 @@ impl Replicas {
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
         let members = self.all.get(id).into_iter().flat_map(|replica| &replica.log.members().nodes);
         let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
-        // Between near nodes, with round trips below `NEGLIGIBLE`, a gateway finds the next leader quickly by itself. There,
-        // only a change of membership holds attempts.
+        // Between near nodes, with round trips below `NEGLIGIBLE` (10 ms), a gateway finds the next leader quickly by itself.
+        // There, attempts are held only for a change of membership, which has sealed the log.
         if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|replica| replica.log.is_sealed()) {
             // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try elsewhere.
             let round_trip = round_trip.max(NEGLIGIBLE);
@@ -64,8 +67,9 @@ impl Replicas {
         }
     }
 
-    /// Tells this node's gateway if a distant candidate is about to depose a live leader, as in a planned transfer of leadership.
-    /// The gateway then sends its small writes straight to the candidate. A ballot is like a Raft term.
+    /// Called for each Paxos `Prepare`, whose ballot is like a Raft term. If the candidate is about to depose a live leader,
+    /// the transfer of leadership is probably planned, and will succeed. If the candidate is also distant, this tells the
+    /// node's own gateway, which then sends its small writes straight there.
     pub(super) fn note_successor(
         &mut self,
         ctx: &Context,
@@ -73,12 +77,12 @@ impl Replicas {
         candidate: NodeRef,
         ballot: Ballot,
     ) {
-        let is_deposed = |replica: &Partition| {
+        let will_depose_leader = |replica: &Partition| {
             ballot > replica.log.promised()
                 && replica.log.members().contains(candidate.id)
                 && replica.log.leader().is_some_and(|leader| ctx.member(leader.id).is_live())
         };
-        if ctx.round_trip(candidate.id) >= NEGLIGIBLE && self.all.get(id).is_some_and(is_deposed) {
+        if ctx.round_trip(candidate.id) >= NEGLIGIBLE && self.all.get(id).is_some_and(will_depose_leader) {
             self.notices.push(PartitionNotice::Successor(id, candidate));
         }
     }
@@ -86,6 +90,7 @@ impl Replicas {
     /// Whether an attempt has to wait for the handover of its partition.
     #[inline]
     pub(super) fn awaits_handover(&self, ctx: &Context, id: PartitionId, op: &PartitionOp) -> bool {
+        // Opening a session and finishing a transaction are log entries too, and always small.
         let is_small_write = || {
             matches!(
                 op,
@@ -128,6 +133,7 @@ impl Replicas {
     fn end_handover(&mut self, ctx: &mut Context, id: PartitionId) {
         for (caller, op) in self.handovers.all.remove(&id).into_iter().flat_map(|handover| handover.held) {
             self.handovers.held_count -= 1;
+            // The handover is removed by now, so the attempt is not held again.
             self.on_attempt(ctx, id, caller, op);
         }
     }

@@ -7,10 +7,13 @@
 //! what earlier calls have read and written. That log has a *read point* for each partition: the position of the partition's
 //! Paxos log at the read.
 //!
-//! A client may send a commit several times, and each copy is a *sending*. A commit with `request.once` has a *point*: a
-//! position in the partition that decides it, from before the first sending. The partition needs it to apply the commit at most
-//! once (`docs/design/commits.md`). Such a commit may also have a *part* in one collection (an etcd-style key space), with the
-//! keys that it has read there, its conditions (*guards*) and its *edit*.
+//! A client may send a commit several times, and each copy is a *sending*. A commit with `request.once` is applied at most
+//! once, because the partition that decides it remembers its id for a while. Such a commit has a *point*: the id of the ring
+//! (the cluster), that partition, and a position that its log had reached before the first sending. If the partition has
+//! forgotten no id since the point, an unknown id proves that the commit is new (`docs/design/commits.md`).
+//!
+//! Such a commit may also have a *part* in one collection (an etcd-style key space), with the keys that it has read there, its
+//! conditions (*guards*) and its writes (the *edit*).
 
 use crate::context::Context;
 use crate::gateway::limits;
@@ -44,10 +47,11 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
     }
     let keys_max = config.transaction_keys_max;
     let mut keys = request.keys_len();
-    // The quick count has a key once for each of its steps. Only a call that seems too large pays for a set.
+    // `keys_len` counts a key again for each step that uses it. Only a call that seems too large pays for an exact count.
     if keys > keys_max {
         keys = request.keys().collect::<BTreeSet<_>>().len();
     }
+    // The ring's feature level says which kinds of change all its nodes understand.
     let mut changes = request.steps.iter().filter_map(|step| step.change.as_ref());
     let too_new = changes.find_map(|change| limits::check_feature_level(ctx.peers.feature_level, change));
     too_new.or((keys > keys_max).then_some(Failure::TooManyKeys { keys, keys_max }))
@@ -56,23 +60,27 @@ pub(super) fn check(ctx: &Context, request: &TxRequest) -> Option<Failure> {
 /// Completes a commit that has `request.once`: derives its point from the log if the client has sent none, and adapts its part
 /// in a collection. Returns the reply that rejects it, if there is one.
 pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<Reply> {
+    // A call without `once` is accepted as it is.
     let point = request.once.as_ref()?.point;
     let Some(point) = point.or_else(|| point_of_log(ctx, request)) else {
         return Some(Reply::Failed(Failure::PointUnfit));
     };
-    // A revision is *joint* if its commit also writes keys outside the collection, which the collection's history does not
-    // show.
+    // A collection's revision is marked as *joint* if its commit also writes keys outside the collection (`may_write`). The
+    // mark shows that undoing the revision would take back only a part of the commit.
     let is_joint = request.may_write() && ctx.ring_has(Capability::JointRevisions);
     let once = request.once.as_mut()?;
     once.point = Some(point);
     if Some(point.ring) != ctx.ring {
-        // Only the other ring knows whether it has applied a sending, and this ring may have been restored from it.
+        // The point is from another ring, which may have applied an earlier sending. This ring may have been restored from a
+        // backup of that one, so applying the commit here could apply it twice.
         return Some(Reply::Failed(Failure::CommitUnknown));
     } else if !ctx.partitions.contains(point.partition)
         || once.collection.as_ref().is_some_and(|part| ctx.partition(&part.name) != point.partition)
     {
+        // The point has to name a partition that exists, and that of the collection if there is one.
         return Some(Reply::Failed(Failure::PointUnfit));
     }
+    // A commit without a part in a collection is accepted here.
     let part = once.collection.as_mut()?;
     if is_joint && let Some(edit) = &mut part.edit {
         edit.mark_joint();
@@ -80,8 +88,9 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
     complete_collection(ctx, part)
 }
 
-/// The read point of the first key of the log that may be written, or else of its first key. All sendings of a commit must get
-/// the same one, at any node of any release.
+/// The point for a commit whose client has sent none, or `None` if the log yields none. It is the read point of the log's first
+/// key that may be written, or else of its first key. All sendings of a commit must get the same one, at any node of any
+/// release.
 fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
     // A commit with a collection is decided in the collection's partition, so a point from a key of the log would not fit.
     if request.collection().is_some() {
@@ -104,16 +113,18 @@ fn point_of_log(ctx: &Context, request: &TxRequest) -> Option<CommitPoint> {
 /// Adapts a commit's part in a collection to this ring. Returns the reply that rejects it, if there is one.
 fn complete_collection(ctx: &Context, part: &mut CollectionPart) -> Option<Reply> {
     if let Some(txn) = part.edit.as_mut().and_then(CollectionEdit::txn_mut) {
+        // This writes the node's limit on values into the edit, so that all replicas apply the same one.
         limits::adapt_txn(ctx, txn);
     }
     if let Some(failure) = check_collection(ctx, part) {
         return Some(Reply::Failed(failure));
     }
+    // A part that only reads is accepted here.
     let edit = part.edit.as_mut()?;
     // Deleted keys shall not count towards the limit on the keys that the edit may scan.
     edit.ignore_deleted_keys();
-    // An edit whose ranges may return its own writes too many times is refused. That depends on the request alone, so every
-    // node refuses every sending, and no partition has to record the refusal.
+    // An edit can write a large value and then read it in many ranges, which would make a huge result. It is denied here. That
+    // depends on the request alone, so every node denies every sending, and no partition has to record the denial.
     let too_large = TxOutcome::Denied(Denial::Collection(CollectionDenial::Refused(StoreError::TooLarge)));
     edit.txn().is_some_and(Txn::reads_back_too_much).then(|| TxResponse::ended(too_large).into())
 }
@@ -129,6 +140,7 @@ fn check_collection(ctx: &Context, part: &CollectionPart) -> Option<Failure> {
     {
         return Some(failure);
     }
+    // That collection holds the ring's own users and settings.
     if part.name.is_ring_collection() {
         return Some(Failure::KeyReserved);
     }
@@ -153,7 +165,8 @@ fn check_collection(ctx: &Context, part: &CollectionPart) -> Option<Failure> {
     None
 }
 
-/// The keys of a commit's log that a local replica shows to have changed. Such a commit need not take any lock.
+/// The keys that a commit has read, and that a local replica shows to have changed since. The commit then cannot succeed with
+/// that log, and need not take any lock to find out.
 pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> Vec<Key> {
     if !request.commit {
         return Vec::new();
@@ -169,11 +182,11 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
 /// Whether a call only reads, and the local replicas show that transactions are about to write at least two of its keys. The
 /// coordinator then reads under locks, because reads without them would hardly be consistent.
 pub(super) fn is_contended(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
-    let has_intent = |key: &&Key| {
+    let is_write_locked = |key: &&Key| {
         replicas.get(ctx.partition(key)).is_some_and(|replica| replica.records.lookup(key).is_write_locked())
     };
     let keys = request.steps.iter().map(|step| &step.key);
     (request.commit || request.is_read_only)
         && !request.may_write()
-        && keys.filter(has_intent).nth(1).is_some()
+        && keys.filter(is_write_locked).nth(1).is_some()
 }

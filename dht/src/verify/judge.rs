@@ -64,8 +64,9 @@ impl Judge {
     }
 
     /// Judges a finished comparison, tells all nodes of any difference and verdict, and returns the partition's state.
-    /// `Pending` makes the leader compare it again, to check a repair or to continue a choice. `last` is the result of the
-    /// previous comparison.
+    /// `Pending` makes the leader compare it again, to check a repair or to continue a choice. `Incomplete` means that some
+    /// member is not known to agree, because it is down, behind or being repaired. `last` is the result of the previous
+    /// comparison.
     pub(super) fn conclude(
         &mut self,
         ctx: &mut Context,
@@ -75,8 +76,10 @@ impl Judge {
         last: Option<ComparisonState>,
     ) -> ComparisonState {
         let (members, groups, round) = (p.log.members(), comparison.groups(), comparison.round);
+        // The groups are sorted by size, the largest first.
         let is_proven = is_first_proven(&groups, members.nodes.len(), members.quorum());
         let verdict = if is_proven {
+            // A proof overrides an operator's choice.
             self.choices.remove(&p.id);
             self.confirm(p.id, round, &groups[0]);
             majority_verdict(p.id, round, &groups)
@@ -87,7 +90,8 @@ impl Judge {
         if groups.len() > 1 {
             Alarms::announce(ctx, &VerifyMessage::Report(report(p.id, comparison, &groups, replaced)));
         }
-        // A single group that is not proven lacks members, and so neither starts nor ends a dispute.
+        // Only a proof or a difference says anything about a dispute. If the replicas that answered agree but are not proven, a
+        // member that did not answer may still differ, so the state stays as it is.
         if is_proven || groups.len() > 1 {
             // The dispute is open if the replicas that are kept still form several groups.
             let remaining = groups.iter().filter(|group| group.iter().any(|(n, _)| !replaced.contains(n)));
@@ -135,7 +139,8 @@ impl Judge {
         round: u64,
         groups: &[Group],
     ) -> Option<Verdict> {
-        // A live member without hashes may still be waiting for its snapshot, so the next step waits too.
+        // A live member that is in no group has sent no hashes. It may still be waiting for its snapshot from the previous
+        // step, so the choice stays as it is, and the next step waits (see the invariant).
         let is_missing = |n: &NodeRef| can_compare(ctx, n.id) && !groups.iter().any(|g| contains(g, n.id));
         if p.log.members().nodes.iter().any(is_missing) {
             return None;
@@ -150,6 +155,7 @@ impl Judge {
         let (until, steps_left) = (ctx.now + CHOICE_STEP_TIMEOUT, choice.steps_left - 1);
         self.choices.insert(p.id, Choice { until, steps_left, ..choice });
         Some(Verdict {
+            // `majority` names the replicas to keep and `minority` those to replace, whatever their numbers are.
             divergence: Divergence { partition: p.id, round, majority: ids(kept), minority: vec![node] },
             // A copy may only have inherited the damage, so it is replaced without being reported as the origin.
             blamed: Vec::from_iter((provenance == Provenance::Independent).then_some(node)),

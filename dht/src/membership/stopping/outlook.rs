@@ -2,10 +2,12 @@
 //! member table for each check, and keeps the node running while some partition needs it.
 //!
 //! A partition *needs* the stopping node if the members that go on voting are too few for a quorum, and waiting can change
-//! that. The *relief* is the nodes that stay in the cluster, and could take over its part in that quorum. A *durable* node
-//! keeps its replicas on disk, and may return, while a *memory-only* node loses them. A member is *proved dead* if it can never
-//! vote again. The *survey* asks the other members which replicas they have (`survey`). A member announces its exit in two ways:
-//! it is *leaving* if it wants its replicas to be moved, and `is_stopping` if it is durable and its process is about to exit.
+//! that, because other nodes can take this one's place. Those nodes are the *relief*.
+//!
+//! A *durable* node keeps its replicas on disk, and may return, while a *memory-only* node loses them. A member is *proved
+//! dead* if it can never vote again. The *survey* asks the other members which replicas they have (`survey`). A member
+//! announces its exit in two ways: it is *leaving* if it wants its replicas to be moved, and `is_stopping` if it is durable and
+//! its process is about to exit.
 //!
 //! For example, the memory-only node A stops, in a ring with these other members:
 //!
@@ -65,6 +67,7 @@ impl Outlook {
             if can_replace_this_node {
                 outlook.relief.insert(id);
             }
+            // `Vote::Promptly` means that the member answers, and that its disk keeps up.
             if ctx.member(id).votes(Vote::Promptly) && !ctx.is_stopping(id) {
                 outlook.staying_voters.insert(id);
             }
@@ -85,13 +88,14 @@ impl Outlook {
 
     /// Whether a partition would lose its quorum or its last copy with this node, and the other members could relieve it.
     pub(super) fn needs_this_node(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
-        let keeps_quorum = has_quorum_among(p, |id| self.is_reliable(ctx, survey, p, id));
+        let keeps_quorum = has_majority_among(p, |id| self.is_reliable(ctx, survey, p, id));
         // After a change of members, a partition also needs this node until the new ones have decided an entry.
         if keeps_quorum && is_established(p) {
             return false;
         }
-        // Even if the relief is too small for all partitions, waiting helps one in which it is a quorum of the members already.
-        let could_be_relieved = self.has_relief() || has_quorum_among(p, |id| self.relief.contains(&id));
+        // Waiting helps if there are enough nodes to move the replicas to. With fewer, it still helps a partition in which the
+        // relief is a majority of the members already: those members only have to answer or catch up.
+        let could_be_relieved = self.has_relief() || has_majority_among(p, |id| self.relief.contains(&id));
         // A partition that can never decide again cannot replace this node, so waiting would not help it.
         could_be_relieved && self.may_decide(ctx, p)
     }
@@ -106,25 +110,27 @@ impl Outlook {
         if ctx.me.id.is_durable() && !ctx.peers.is_up_to_date(id) {
             return false;
         }
-        // The survey covers only the partitions of which this node is a member. In any other, the member's replica is assumed.
+        // The survey covers only the partitions of which this node is a member. If this node has a replica without being a
+        // member, it assumes that the members have theirs.
         !p.log.is_member(&ctx.process) || survey.has_replica(id, p.id)
     }
 
-    /// Whether all partitions that need this node do so only because no other node has room for them.
+    /// Whether all partitions that need this node do so only because no other node has room for them. Waiting is then of no
+    /// use, and they can survive with fewer members instead.
     pub(super) fn lacks_only_room(&self, ctx: &Context, survey: &Survey, replicas: &Replicas) -> bool {
         let mut needing = replicas.iter().filter(|p| self.needs_this_node(ctx, survey, p));
         needing.all(|p| self.can_shrink(ctx, survey, p) && self.has_no_room_to_grow(ctx, p))
     }
 
     /// Whether a partition could survive by dropping members: it has a reliable one, and all others still vote but are about to
-    /// go.
+    /// exit. For example, in {A, B, D} of the table above, D is reliable, and A and B can be dropped one after the other.
     fn can_shrink(&self, ctx: &Context, survey: &Survey, p: &Partition) -> bool {
         let is_reliable = |n: &NodeRef| self.is_reliable(ctx, survey, p, n.id);
-        let is_going = |n: &NodeRef| {
+        let votes_until_exit = |n: &NodeRef| {
             n.id == ctx.me.id || (!self.relief.contains(&n.id) && ctx.member(n.id).votes(Vote::Promptly))
         };
         let members = &p.log.members().nodes;
-        members.iter().any(is_reliable) && members.iter().all(|n| is_reliable(n) || is_going(n))
+        members.iter().any(is_reliable) && members.iter().all(|n| is_reliable(n) || votes_until_exit(n))
     }
 
     /// Whether there is relief outside a partition's members, but all of it is short of room for a replica.
@@ -153,9 +159,9 @@ impl Outlook {
             && self.relief.iter().any(|id| !p.log.members().contains(*id))
     }
 
-    /// Whether the members that stay and vote are no quorum, now or after a pending reconfiguration.
+    /// Whether the staying voters are no majority of a partition, now or after a pending reconfiguration.
     pub(super) fn lacks_staying_quorum(&self, p: &Partition) -> bool {
-        !has_quorum_among(p, |id| self.staying_voters.contains(&id))
+        !has_majority_among(p, |id| self.staying_voters.contains(&id))
     }
 
     /// Whether a partition may still get a quorum, and so change its members. It cannot if too many of them will never vote.
@@ -178,16 +184,18 @@ impl Outlook {
     }
 }
 
-/// How many nodes have to stay in order to take over all of this node's partitions.
+/// How large the relief has to be in order to take over all of this node's partitions.
 fn relief_min(ctx: &Context, possible_voters: &BTreeSet<NodeId>) -> usize {
     if !ctx.me.id.is_durable() {
         // A partition of memory-only nodes can shrink to one member.
         1
     } else if possible_voters.iter().any(|id| id.kind() == NodeKind::Memory) {
-        // With fewer durable nodes than the replication factor, durable replicas would move to memory-only nodes.
+        // The ring is mixed. Unless a durable node stays for each copy, the placement would move replicas from disk to
+        // memory-only nodes.
         ctx.copies()
     } else {
-        // A stopped durable node stays a member if there is no node to replace it. The others have to be a quorum without it.
+        // All nodes are durable. A stopped one stays a member if there is no node to replace it, so the others only have to be
+        // a majority without it.
         ctx.copies() / 2 + 1
     }
 }
@@ -202,8 +210,8 @@ fn count_without_quorum(ctx: &Context, replicas: &Replicas, votes: impl Fn(NodeI
     // `ctx.process` has this node's identity and the nodes that are proved dead, from which the log computes its quorums.
     let mut survivors_view = ctx.process.clone();
     if !ctx.me.id.is_durable() {
-        // A memory-only node announces its exit, so the survivors will count it as proved dead. To imitate their view, in which
-        // this node is just another member, the copy gets a wildcard identity.
+        // A memory-only node announces its exit, so the survivors will count it as proved dead. Their view is imitated here by
+        // a copy that belongs to no real node (`NodeId::ANY`), in which this node can be marked as dead like any other.
         survivors_view.me.id = NodeId::ANY;
         survivors_view.prove_dead(ctx.me.id);
     }
@@ -235,9 +243,9 @@ fn is_written_off(ctx: &Context, m: &Member, signal_at: Time) -> bool {
         // Unlike a proved death, this is only the failure detector's verdict, so the member may still return.
         MemberState::Dead => {
             let was_long_gone = signal_at.since(m.since) >= GONE_AFTER;
-            // Durable nodes exchange greetings after a start, so a member without one has been down since this node started.
-            // Suppose that a whole cluster is shut down, and one node is started and stopped again. It must not wait for the
-            // others.
+            // Durable nodes exchange a handshake, the *greeting*, after a start. So an ungreeted member has been down since
+            // this node started. Suppose that a whole cluster is shut down, and one node is started and stopped again. It must
+            // not wait for the others.
             let was_never_seen = ctx.me.id.is_durable() && ctx.is_ungreeted(id);
             was_long_gone || was_never_seen
         }
@@ -250,8 +258,9 @@ fn has_announced_stop(ctx: &Context, m: &Member) -> bool {
     m.info.state == MemberState::Leaving || m.was_leaving || ctx.is_stopping(id)
 }
 
-/// Whether the members that `counts` accepts are a quorum, both now and after a pending reconfiguration.
-fn has_quorum_among(p: &Partition, counts: impl Fn(NodeId) -> bool) -> bool {
+/// Whether the members that `counts` accepts are a majority, both now and after a pending reconfiguration. That is stricter
+/// than the log's `has_quorum`, which also accepts half of the members if the other half is proved dead.
+fn has_majority_among(p: &Partition, counts: impl Fn(NodeId) -> bool) -> bool {
     let has_majority = |nodes: &[NodeRef]| nodes.iter().filter(|n| counts(n.id)).count() > nodes.len() / 2;
     has_majority(&p.log.members().nodes) && proposed_members(p).is_none_or(has_majority)
 }
