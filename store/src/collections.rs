@@ -6,8 +6,8 @@
 //!
 //! A collection is created by its first write, and is *dropped* when it has no keys, leases, history or quota. New collections
 //! start at the highest revision of any dropped one. For example, if `a` is dropped at revision 40, a collection that is created
-//! later continues from 40, whatever its name. Before the first drop, they start at the *first version*, with which the whole
-//! cluster (the *ring*) was created, and above which all its versions lie (`first_version`).
+//! later continues from 40, whatever its name. Before the first drop, they start at the *first version*, a number that was chosen
+//! when the cluster (the *ring*) was created. All the ring's writes get higher revisions.
 //!
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
@@ -39,8 +39,8 @@ pub(crate) fn is_of_clients(name: &Key) -> bool {
     !name.is_reserved() && !name.is_ring_collection()
 }
 
-/// A new collection at `revision`. That revision counts as compacted, because its events were lost with a dropped collection.
-/// The exception is the ring's first version, which had no events and stays readable.
+/// A new collection at `revision`. Normally its oldest readable revision is `revision + 1`, because the events of `revision` were
+/// lost with a dropped collection. The ring's first version had no events, so `restart_at` makes that one itself readable.
 fn empty_collection(revision: Index, is_first_version: bool) -> Collection {
     let mut collection = Collection::new(revision);
     if is_first_version {
@@ -95,8 +95,7 @@ pub struct Collections {
     pub(crate) all: BTreeMap<Key, Collection>,
     /// The revision at which new collections start: the highest one of any dropped collection, or else the ring's first version.
     pub(crate) dropped: Index,
-    /// Whether `dropped` is the ring's first version. Like revision 1 in etcd, that revision has no events, and so is not
-    /// compacted.
+    /// Whether `dropped` is still the ring's first version, which new collections can be read at (see `empty_collection`).
     is_at_first_version: bool,
     totals: Totals,
     /// The first invariant that any collection has violated.
@@ -106,8 +105,8 @@ pub struct Collections {
 impl Collections {
     /// The collection with this name, or an empty one if it does not exist.
     pub fn get(&self, name: &Key) -> Cow<'_, Collection> {
-        // Revisions start at 1, so a drop at revision 1 comes from an edit that left a new collection empty. No event was lost,
-        // so reads ignore that drop, and do not see revision 1 as compacted.
+        // As in etcd, a collection that was never written has revision 1. So `dropped` becomes 1 if an edit creates a collection
+        // and writes nothing. No event was lost then, so revision 1 has to stay readable, as it is in a collection made with 0.
         let revision = if self.dropped == 1 { 0 } else { self.dropped };
         let empty = || Cow::Owned(empty_collection(revision, self.is_at_first_version));
         self.all.get(name).map_or_else(empty, Cow::Borrowed)
@@ -146,8 +145,8 @@ impl Collections {
         if self.all.contains_key(name) { None } else { Some(self.dropped) }
     }
 
-    /// Applies `Command::KeepFirstRevision`: forgets a drop at revision 1, so that new collections start without a compacted
-    /// revision.
+    /// Applies `Command::KeepFirstRevision`: forgets a drop at revision 1, which `get` ignores too, so that new collections can be
+    /// read at revision 1. It is a separate command because old logs rely on `change` recording such a drop.
     pub(crate) fn keep_first_revision(&mut self) {
         if self.dropped == 1 {
             self.dropped = 0;
@@ -205,7 +204,7 @@ impl Collections {
         page.items.pop()?.value
     }
 
-    /// Whether there is a collection with anything but the ring's layout.
+    /// Whether there is any collection, apart from the ring's own if its only key is the layout.
     pub(crate) fn has_data(&self) -> bool {
         let has_only_layout =
             |collection: &Collection| collection.len() == 1 && self.layout_record().is_some();
@@ -283,7 +282,7 @@ impl Collections {
         self.totals.leases
     }
 
-    /// Records the remaining times of leases.
+    /// Stores the remaining times of leases that the leader has logged, from which a later leader resumes them.
     pub(crate) fn checkpoint_leases(&mut self, name: &Key, leases: &[LeaseCheckpoint]) {
         if let Some(collection) = self.all.get_mut(name) {
             leases.iter().for_each(|c| collection.checkpoint_lease(c.lease, c.granted, c.remaining_ms));

@@ -38,7 +38,7 @@ pub enum StagePhase {
     Loading,
     /// Changes are kept apart from the data.
     Staging,
-    /// The first `Apply` has run, so the stage takes no further changes.
+    /// The first `Apply` has run, so the stage takes no further changes. It is applied completely once `point` equals `stage`.
     Committed,
 }
 
@@ -78,22 +78,23 @@ impl StagedChange {
 pub enum StandbyStep {
     /// Begins a stage from nothing, in a standby's partition or in one that was never used.
     Reset {
-        /// Above every version and revision in the stage's changes.
+        /// The partition raises its counter of versions to this, which is above every version and revision in the stage's changes.
         first_version: Index,
     },
     /// Begins a stage, and discards the changes of an earlier one.
     Begin {
         /// The point that the partition must hold.
         point: u64,
-        /// Above every version and revision in the stage's changes.
+        /// As in `Reset`.
         first_version: Index,
     },
     /// Adds changes. Of those that concern the same entry, the first counts.
     Stage(Vec<StagedChange>),
-    /// Installs a bounded number of the stage's changes. Its `CommandResult` is `Committed` instead of `Done` while more are
-    /// left.
+    /// Installs a bounded number of the stage's changes. The caller repeats it while the result is `CommandResult::Committed`,
+    /// which here means that more are left.
     Apply,
-    /// Opens a partition that holds this stage's point, and discards the changes of a later stage.
+    /// Opens the partition to clients, if it holds the point with this step's stage number. Changes that a later stage has
+    /// collected, but not begun to apply, are discarded.
     Promote {
         /// All later versions and revisions are at least this.
         first_version: Index,

@@ -6,7 +6,8 @@
 //! pinned lock by saying whether its transaction had committed.
 //!
 //! A backup's *entries* are the *plain keys*, which are outside collections, and the keys (*items*), leases and quotas of the
-//! collections. A *position* names one entry, and pages are in the order of positions.
+//! collections, which are named key spaces as in etcd. A *position* names one entry, and pages are in the order of positions. A
+//! plain key's *version* and an item's *revision* are both the number of the write, which rises with its log index.
 //!
 //! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its former state, so the
 //! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
@@ -52,12 +53,14 @@ pub(crate) struct Pin {
     summary: PinSummary,
     /// The locks that held a transaction's write when the pin was made.
     locks: BTreeMap<Key, Lock>,
-    /// The pinned state of the quotas, the locked keys, and the keys and leases that have changed. `None` means absent.
+    /// The pinned state of single entries: the quotas, the locked keys, and the keys and leases that have changed since the
+    /// pin. `None` means that the entry did not exist.
     saved: BTreeMap<BackupPosition, Option<BackupEntry>>,
     /// For a saved key and its version, the earlier version that had started its TTL. The backup needs that to find the TTL's
     /// age. For example, if version 10 sets a TTL on `a`, and version 15 overwrites `a` but keeps the TTL, `(a, 15)` maps to 10.
     ttl_starts: BTreeMap<(Key, Index), Index>,
-    /// The collections that were replaced as a whole, as they were then.
+    /// Whole collections that were replaced or removed since the pin, as they were at that moment. The pin reads them in place
+    /// of the current ones, and `saved` still overrides their entries.
     kept: BTreeMap<Key, Arc<Collection>>,
     /// Approximate memory of all that the pin has saved or kept.
     saved_bytes: usize,
@@ -83,7 +86,9 @@ impl Pin {
 
     /// Records that the write of `key` at `version` has kept the TTL of the version `started`, if the backup needs that.
     fn save_ttl_start(&mut self, key: &Key, version: Index, started: Index) {
+        // `pinned_ttl_start` assumes this case if it finds nothing.
         let has_own_ttl = started >= version;
+        // The backup does not contain such a write.
         let is_after_pin = version > self.summary.version_max;
         if has_own_ttl || is_after_pin {
             return;
@@ -132,8 +137,8 @@ impl Pin {
         }
     }
 
-    /// Keeps a collection that is dropped because it has become empty. Only a link needs it: a delta has to visit even an empty
-    /// one.
+    /// Keeps a collection that is dropped because it has become empty. Its former entries are in `saved`, which is all that a
+    /// plain backup needs. A delta finds changes collection by collection, so a link's pin needs even the empty one.
     pub(super) fn keep_dropped_collection(&mut self, name: &Key, former: &Arc<Collection>) {
         if self.link.is_some() {
             self.keep_collection(name, former);
@@ -153,6 +158,7 @@ impl Pin {
         if let BackupPosition::Key(key) = position
             && let Some(lock) = self.locks.get(key).filter(|lock| committed.contains(&lock.tx))
         {
+            // A write that keeps the key's TTL takes it from the saved state. Any other write brings its own TTL, or none.
             let ttl_ms = match (&lock.intent, self.saved.get(position)) {
                 (Intent::PutKeepingTtl(_), Some(Some(BackupEntry::Key { ttl_ms, .. }))) => *ttl_ms,
                 (intent, _) => intent.ttl_ms(),
@@ -209,6 +215,8 @@ impl Records {
     fn pin_plain_keys(&self, id: PinId, index: Index) -> Pin {
         let writes = self.locks.iter().filter(|(_, lock)| lock.intent != Intent::Keep);
         let locks: BTreeMap<Key, Lock> = writes.map(|(key, lock)| (key.clone(), lock.clone())).collect();
+        // The summary names the transactions that hold these locks, and those whose commit this partition has recorded. From the
+        // summaries of all partitions, the backup finds out which lock holders had committed.
         let commits =
             self.decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Committed(_)));
         let writers: BTreeSet<TxId> = locks.values().map(|lock| lock.tx).collect();
@@ -232,6 +240,7 @@ impl Records {
         };
         for (key, lock) in &locks {
             pin.save(BackupPosition::Key(key.clone()), self.current_entry(key));
+            // `expiring` maps each key with a TTL to the version that started the TTL, and to its length.
             if let (Intent::PutKeepingTtl(_), Some((started, _))) = (&lock.intent, self.expiring.get(key)) {
                 pin.save_ttl_start(key, lock.version, *started);
             }
@@ -306,13 +315,13 @@ impl Records {
         pin: &'a Pin,
         after: Option<&'a BackupPosition>,
     ) -> impl Iterator<Item = (BackupPosition, Option<BackupEntry>)> {
-        let all = Some(Bound::Unbounded);
+        let from_start = Some(Bound::Unbounded);
         // Pages have the leases first, then the plain keys, then the keys of collections, and last the quotas, which are all
         // saved. Each kind gets the collection or key at which it starts, or `None` if earlier pages have completed it.
         let (leases_from, keys_from, items_from) = match after {
-            None => (all, all, all),
-            Some(BackupPosition::Lease(name, _)) => (Some(Bound::Included(name)), all, all),
-            Some(BackupPosition::Key(key)) => (None, Some(Bound::Excluded(key)), all),
+            None => (from_start, from_start, from_start),
+            Some(BackupPosition::Lease(name, _)) => (Some(Bound::Included(name)), from_start, from_start),
+            Some(BackupPosition::Key(key)) => (None, Some(Bound::Excluded(key)), from_start),
             Some(BackupPosition::Item(name, _)) => (None, None, Some(Bound::Included(name))),
             Some(BackupPosition::Quota(_)) => (None, None, None),
         };

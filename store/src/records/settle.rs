@@ -126,11 +126,13 @@ impl Records {
         let (result, dropped) = collections.change(name, &mut dependents, |collection, observer| {
             let revision_before = collection.revision();
             let result = change(collection, observer);
-            // Watchers get an event only if this entry has changed keys. An entry can also raise the revision without doing so.
+            // This entry has changed keys if it has raised the revision, and the collection's latest events have that revision.
+            // The first test alone is not enough, because an entry can raise the revision without changing a key.
             has_events = revision_before < version && collection.ends_with(version);
             result
         });
         if has_events {
+            // This is not the change log, but the history for watchers, which is kept if a configured rule covers the name.
             self.record_collection(name, version, Cause::CollectionChanged);
         }
         if let Some(dropped) = dropped {
@@ -144,19 +146,21 @@ impl Records {
         if is_of_clients(name) {
             self.change_log.record_drop(self.applied, name);
         }
-        // It may still store deleted keys, which outgoing snapshots may have sent and which are too many to free at once.
         if dropped.item_count() > 0 {
+            // It still stores deleted keys, which outgoing snapshots may have sent and which may be too many to free at once.
             self.retire(name, dropped);
         } else if !self.pins.is_empty() {
+            // There is nothing to send again or to free, but the pin of an incremental backup needs even an empty collection.
             let dropped = Arc::new(dropped);
             self.pins.iter_mut().for_each(|pin| pin.keep_dropped_collection(name, &dropped));
         }
     }
 
-    /// Records that a collection was replaced or removed, or has changed in another way that has no event.
+    /// Notes in the change log that a collection was replaced or removed, or has changed in another way that has no event.
     pub(super) fn log_replacement(&mut self, name: &Key) {
         if is_of_clients(name) {
-            self.change_log.record_collection(self.applied, name, None);
+            let changed_lease = None;
+            self.change_log.record_collection(self.applied, name, changed_lease);
         }
     }
 
@@ -174,6 +178,7 @@ impl Records {
     /// Makes the outgoing snapshots send a collection again that is added or removed as a whole. If the collection is too large
     /// for that, a snapshot that may have sent some of it is ended.
     pub(super) fn resend_collection(&mut self, name: &Key, collection: &Collection) {
+        // `mark_collection` schedules all its keys and leases for sending, and returns false if the snapshot cannot continue.
         let must_end = |snapshot: &mut OutgoingSnapshot| !snapshot.mark_collection(name, collection);
         for ended in self.outgoing.extract_if(.., must_end) {
             ended.discard(&mut self.garbage);
