@@ -92,11 +92,12 @@ pub(crate) struct Gateway {
     // The state for each partition.
     /// The client sessions, and the cached leaders.
     sessions: GatewaySessions,
-    /// The gateway may choose a new session's id, its *name*, which has a generation. Partitions refuse old generations, so
-    /// that a late duplicate cannot reopen a closed session. This is the latest generation that any partition has refused.
+    /// To save a round trip, the gateway may choose a new session's id itself. Such a *name* has a generation, and partitions
+    /// refuse old generations, so that a late duplicate cannot reopen a closed session. This is the highest generation that any
+    /// partition has reported as too old.
     generation_floor: u64,
-    /// How often this node had refuted a rumour of its own death when the sessions were last *doubted*, that is, marked for a
-    /// check before their next use.
+    /// How often this node had refuted a rumour of its own death at the last call of `doubt_sessions_after_outage`. A *doubted*
+    /// session may have been closed by its partition, and is opened again before a transaction relies on it.
     deaths_refuted: u64,
     /// The results that the sessions still cache, and when to acknowledge them.
     acks: Acks,
@@ -122,7 +123,7 @@ pub(crate) struct Gateway {
     pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
 }
 
-/// The low bits of an operation id are its slot in `pending`; the next 32 are a generation counter.
+/// The low bits of an operation id are its slot in `pending`; the next 32 are the counter `generation`.
 const SLOT_BITS: u32 = 24;
 /// The highest bits count this node's restarts, because a leader may still reply to an operation from before the last one.
 const BOOT_BITS_SHIFT: u32 = 56;
@@ -221,7 +222,7 @@ impl Gateway {
     /// Takes an empty slot of `pending`, and returns a new operation id that names it.
     #[inline]
     fn allocate_id(&mut self, ctx: &Context) -> u64 {
-        // Slots are reused. The generation keeps a late reply from reaching the next operation in its slot.
+        // Slots are reused. The counter keeps a late reply from reaching the next operation in its slot.
         self.generation = self.generation.checked_add(1).unwrap_or(1);
         let slot_index = self.free.pop().unwrap_or_else(|| {
             self.pending.push(None);
@@ -261,14 +262,17 @@ impl Gateway {
         let Some(mut op) = self.partition_op(ctx, op_id) else { return };
         let Some(target) = self.pick_target(ctx, op_id) else { return self.back_off(ctx, op_id) };
         let Some(pending) = self.get(op_id) else { return };
-        // An early attempt is sent right behind the opening of its session, without waiting for the result (see `opening`).
+        // A write whose session is not open yet normally travels right behind the entry that opens it, which saves a round trip.
+        // `partition_op` marks such an *early* attempt by setting `early_attempts` to the number that it is about to get.
         let is_early = pending.early_attempts > pending.attempt && !pending.awaits_opening;
         if is_early && is_any_silent(ctx, target, pending.partition) {
             // The partition may have no quorum, and a write that was sent there would end with an unknown
-            // outcome. As long as only the opening was sent, the write is certainly not applied.
+            // outcome. As long as only the opening was sent, the write is certainly not applied. With the flag set, the
+            // second call sends nothing, and queues the write until its session is open.
             pending.awaits_opening = true;
             return self.send_attempt(ctx, op_id);
         }
+        // The repetition of a large write becomes a probe, unless the target has just asked for the write (invariant 4).
         let is_probe = pending.replace_with_probe(ctx, target.id, &mut op);
         // A probe is small, so it does not add to the backlog that would hold back the write itself.
         if !is_probe && ctx.is_link_overloaded(target.id, pending.size) {
@@ -296,8 +300,8 @@ impl Gateway {
     /// Sets the timer at which an attempt counts as unanswered.
     #[inline]
     fn set_attempt_timer(&mut self, ctx: &Context, op_id: u64, wake_at: Time) {
-        // `timeouts` must stay in order. Behind the distant timeout of a long poll, every ordinary one would
-        // have to go into `wakeups`, and would wake the node even after its operation has ended.
+        // `timeouts` is the better place, because `complete` removes the timers of ended operations from it. But it must stay
+        // in order, so one distant timeout at its end, such as a long poll's, would force all ordinary ones into `wakeups`.
         let is_ordinary = wake_at <= ctx.now + ctx.config.attempt_timeout;
         if is_ordinary && self.timeouts.back().is_none_or(|(latest, _)| *latest <= wake_at) {
             self.timeouts.push_back((wake_at, op_id));
@@ -391,7 +395,7 @@ impl Gateway {
             candidates.retain(|node| Some(ctx.member(node.id).leader_key()) == best);
         }
         let next = if distrusts_hints {
-            // Each series of redirects that has led nowhere moves on by one member, whatever the hints say.
+            // `on_rejected` sets the flag after every `REDIRECTS_MAX` redirects, and each time the next candidate is asked.
             redirects / REDIRECTS_MAX
         } else {
             candidates.iter().position(|node| node.id == last_target.id).map_or(0, |last| last + 1)
@@ -402,6 +406,7 @@ impl Gateway {
     /// Schedules the next attempt after a pause, which grows with each backoff.
     fn back_off(&mut self, ctx: &mut Context, op_id: u64) {
         let Some(pending) = self.get(op_id) else { return };
+        // After an overload, the pause is at least the time that the partition needs to decide a write of this size.
         let resend_ms =
             if pending.is_overloaded { ring::to_u64(pending.size / OVERLOADED_BYTES_PER_MS) } else { 0 };
         let backoff = BACKOFF.delay(pending.backoffs).max(Duration::from_millis(resend_ms));
@@ -445,10 +450,12 @@ impl Gateway {
                     self.back_off(ctx, op_id);
                 }
             }
+            // The entry was decided, but its session was not open, so it has changed nothing.
             AttemptResult::Applied(CommandResult::Closed) => self.on_session_closed(ctx, op_id, attempt),
             AttemptResult::ReadIndex(index) => self.follower_reads.push_back((op_id, index)),
             AttemptResult::Applied(answer) => {
                 self.sessions.set_leader(partition, Some(from));
+                // This completes the operation, unless the result was truncated and the write can safely run again.
                 self.on_applied(ctx, op_id, answer);
             }
             AttemptResult::Read { .. }
@@ -520,7 +527,8 @@ impl Gateway {
         let Some(pending) = self.get(op_id) else { return };
         if !pending.is_queued {
             pending.is_queued = true;
-            // It gets between 50 and 90 % of its time, so that a crowd which has arrived together does not return together.
+            // Its timeout shrinks to a random 50 to 90 %, so that the clients of reads that were queued together do not all
+            // retry at the same time.
             pending.timeout = pending.timeout / 2 + ctx.random_wait(pending.timeout * 2 / 5);
         }
         let until = pending.deadline().max(ctx.now);
@@ -628,6 +636,7 @@ impl Gateway {
         if !ctx.config.caches_leaders {
             self.sessions.set_leader(pending.partition, None);
         }
+        // Notes whether the result shows that the partition has a quorum.
         self.answers.on_end(ctx, pending.partition, &result);
         self.end_in_session(ctx, &pending, &result);
         // Otherwise the timeout of an operation that has ended would wake the node.
@@ -652,10 +661,12 @@ impl Gateway {
             // Acknowledge even an unknown outcome. The session then rejects a late attempt, which is safe.
             session.complete(seq.session, seq.seq);
         }
+        // Only the results `Unavailable` and `Unknown` carry the time that was spent waiting.
         let has_timed_out = !result.waited().is_zero();
         if has_timed_out && matches!(ended.waiter, Waiter::Coordinator(..)) {
-            // The partition may be unavailable. Later transactions have to open a doubted session again before they take locks,
-            // so they wait for this partition before they lock keys in healthy ones.
+            // A transaction's operation has timed out, so the partition may be unavailable. Later transactions have to open a
+            // doubted session again before they take any lock. They thus wait for this partition without blocking keys in
+            // healthy ones.
             self.sessions.get(SessionKey::ordinary(ended.partition)).doubt();
             self.sessions.get(SessionKey::decisions(ended.partition)).doubt();
         }
@@ -772,6 +783,7 @@ impl Gateway {
             return;
         }
         if pending.awaits_reply() {
+            // The attempt gets more time if the link has a long round trip, or has not sent it yet.
             if let Some(at) = pending.extended_timeout(ctx) {
                 pending.wake_at = at;
                 self.wakeups.insert((at, op_id));
@@ -817,7 +829,8 @@ fn first_target(ctx: &mut Context, partition: PartitionId, mut cached: Option<No
         }
     }
     // An outranked leader has probably handed over, and would be slow to say so. It is asked only if no target member is better.
-    let candidates = ctx.nodes_to_ask(partition, false);
+    let is_struggling = false;
+    let candidates = ctx.nodes_to_ask(partition, is_struggling);
     let best = ctx.best_leader(partition, &candidates);
     cached.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key())
 }

@@ -1,8 +1,8 @@
 //! A *feed*: the one subscription through which a gateway (a node that serves clients) gets key changes for all its watchers.
 //!
 //! `subscriber` keeps one feed for each *source*, and passes it the watchers' requests and the nodes' replies. A source is
-//! either the replicas' *change logs*, which only name the changed keys, or the *history* that a *rule* keeps of every change
-//! under a prefix.
+//! either the replicas' *change logs* (`WatchSource::Latest`), which only name the changed keys, or the *history* that a
+//! configured *rule* keeps of every change under a prefix.
 //!
 //! A watcher sends one *request* after another, each with its *position*: one log index for each partition. The feed has a
 //! position too, the *shared position*, and *polls* each leading node for the changes after it. The node answers with
@@ -18,8 +18,8 @@
 //!
 //! Two things interrupt a plain sequence of changes. A *listing* sends a watcher the existing keys, for example after a
 //! collection was restored. A position's `progress` says how far a listing, or an entry with many events, has been delivered. A
-//! *loss* is a node's answer that it cannot continue from a position. The request records it as a *doubt*, and fails only if
-//! the doubt lasts.
+//! *loss* is a node's answer that it cannot continue from a position. The request records it as a *doubt*, asks the other
+//! replicas, and fails only if the doubt lasts.
 //!
 //! The index `CURSOR_NOW` stands for "the end of the log, wherever that is". See `docs/design/watches.md`, "Feeds".
 //!
@@ -91,7 +91,15 @@ struct SentPoll {
     overdue_at: Time,
 }
 
-/// The polls of one node.
+/// The feed's polls to one node.
+///
+/// The first is a shared poll that the node answers at once. Long shared polls follow, each of which the node keeps until it has
+/// something to report. If a request falls behind, its read replaces the long poll, and the sequence then starts again:
+///
+/// ```text
+/// poll in flight       shared, at once   shared, long   read    shared, at once   shared, long
+/// is_shared_answered   false             true           false   false             true
+/// ```
 #[derive(Debug, Default)]
 struct Link {
     sent: Option<SentPoll>,
@@ -121,13 +129,13 @@ pub(super) struct Feed {
     /// - `Start`: it wants its first position, and is behind in each partition until the leader has supplied that.
     /// - `Probe`: it runs like a `Start`, but only to find the partitions whose leaders are silent.
     requests: BTreeMap<u64, Waiting>,
-    /// The requests that are behind in some partition.
+    /// The numbers of the requests that are behind in some partition, and so send polls of their own.
     readers: BTreeSet<u64>,
     /// The prefixes that polls name, and an index from a key to the requests that want it.
     interests: Interests,
 
     // What the feed knows of the ring.
-    /// For each partition: its leader, the shared position (`reached`) and the kept events.
+    /// One *lane* for each partition: its leader, the shared position (`reached`) and the kept events.
     lanes: Lanes,
     links: BTreeMap<NodeId, Link>,
 
@@ -142,7 +150,8 @@ pub(super) struct Feed {
     interests_checked: Time,
     /// Counts the rounds, so that each starts with another node.
     rounds: usize,
-    /// Whether a request has arrived since the last round. Even one that was answered at once needs news of the leaders.
+    /// Whether a request has arrived since the last round. The round then polls even if that request is answered already, so
+    /// that the watcher's next request finds the shared position and the leaders up to date.
     has_new_request: bool,
     /// Whether its last request has failed because the source's rule does not exist.
     lacks_rule: bool,
@@ -206,6 +215,7 @@ impl Feed {
         if widens_prefixes {
             self.on_prefixes_widened();
         }
+        // Fills `request.behind` with the partitions in which the request is not at the shared position.
         request.find_behind(&self.lanes.overview().position);
         self.requests.insert(number, request);
         (self.last_request, self.next_round) = (ctx.now, Some(ctx.now));
@@ -223,7 +233,9 @@ impl Feed {
         }
     }
 
-    /// Lets a request catch up from the kept events. Then answers it if it is ready, or else records whether it needs reads.
+    /// Lets a request catch up from the kept events. Then answers it if it is *ready*, or else records whether it needs reads.
+    /// A request for changes is ready when it has something to deliver, and neither a read in flight nor a doubt. A `Start` or a
+    /// `Probe` is ready when all its leaders have answered.
     fn catch_up_or_reply(&mut self, ctx: &mut Context, number: u64) {
         let Some(request) = self.requests.get_mut(&number) else { return };
         if request.goal == Goal::Changes {
@@ -268,8 +280,10 @@ impl Feed {
             }
         }
         let overview = self.lanes.overview();
+        // Where a request is current, its own position is not kept up to date, so the shared position is copied into it now.
         request.complete_position(&overview.position);
         let unreachable = overview.unreachable_in(&request.share);
+        // The lag is a lower bound of the age of the oldest change that the watcher has yet to get.
         let lag = request.lag.max(overview.lag_in(&request.share));
         let Waiting { id, events, position, .. } = request;
         ctx.reply(id, Reply::KeyChanges(Box::new(KeyChanges { events, position, unreachable, lag })));
@@ -356,8 +370,8 @@ impl Feed {
             Goal::Start => ctx.config.operation_deadline,
             Goal::Probe => probe_timeout,
             Goal::Changes if request.doubts.is_empty() => poll_timeout,
-            // The request has to outlast its doubts. The next one would start their timers again, so a loss might never be
-            // reported.
+            // The request has to outlast its doubts, of which `Ahead` takes longest. The watcher's next request would start
+            // their timers again, so a loss might never be reported.
             Goal::Changes => poll_timeout + doubt_timeout(ctx, PositionLoss::Ahead) * 2,
         };
         let mut overdue = Vec::new();
@@ -443,24 +457,26 @@ impl Feed {
     fn send_shared_poll(&mut self, ctx: &mut Context, node: NodeRef, waits: bool, parallel_reads: usize) {
         let (led, sought) = (self.cursors_of(Some(node.id)), self.cursors_of(None));
         if led.is_empty() && sought.is_empty() {
-            // There is nothing to ask of this node. That counts as a shared poll, so that the requests may read from it.
+            // There is nothing to ask of this node. That counts as an answered shared poll, so that requests may read from it.
             let former = self.links.insert(node.id, Link { is_shared_answered: true, ..Link::default() });
-            // If they could do so before, `send_next_poll` has just found no request that needs this node.
+            // Reads were not allowed until now, so `send_next_poll` has not looked for one. If they were, it has found none.
             if former.is_some_and(|former| !former.is_shared_answered) {
                 self.send_own_poll(ctx, node, parallel_reads);
             }
             return;
         }
         if waits {
-            // The node has answered its last poll, so the time since then was no silence.
+            // The node has answered its last poll, and was asked nothing since. So its silence is measured from now.
             led.iter().for_each(|(partition, _)| self.lanes[*partition].heard_at = ctx.now);
         }
         let poll = ChangePoll { id: 0, prefixes: self.interests.polled().to_vec(), led, sought, waits };
-        self.send(ctx, node, poll, Purpose::Shared { lacks_prefixes: false }, usize::MAX);
+        let events_max = usize::MAX;
+        self.send(ctx, node, poll, Purpose::Shared { lacks_prefixes: false }, events_max);
     }
 
-    /// Sends the poll of the first request that is behind and needs one from this node: a read, or a poll for the ends of the
-    /// logs. Returns whether there was one. A request's limit on events is divided among its `parallel_reads`.
+    /// Sends the *own poll* of the first request that is behind and needs one from this node. That is a read if the request wants
+    /// changes, and otherwise a poll for the ends of the logs. Returns whether there was one. A request's limit on events is
+    /// divided among its `parallel_reads`.
     fn send_own_poll(&mut self, ctx: &mut Context, node: NodeRef, parallel_reads: usize) -> bool {
         let Some((number, mut poll)) = self.next_reader(ctx.now, node.id) else { return false };
         let Some(request) = self.requests.get_mut(&number) else { return false };
@@ -471,10 +487,12 @@ impl Feed {
                 .into_iter()
                 .map(|(partition, _)| (partition, CURSOR_NOW))
                 .collect();
-            self.send(ctx, node, poll, Purpose::Start, usize::MAX);
+            let events_max = usize::MAX;
+            self.send(ctx, node, poll, Purpose::Start, events_max);
             return true;
         }
         request.reading.insert(node.id);
+        // The read records the position that it asks from. A report is ignored if another reply has moved that position since.
         let cursors: BTreeMap<PartitionId, Index> = poll.led.iter().chain(&poll.sought).copied().collect();
         let mut progress = request.position.progress.clone();
         progress.retain(|partition, _| cursors.contains_key(partition));
@@ -505,7 +523,7 @@ impl Feed {
         found
     }
 
-    /// What a request has to ask of a node, if anything.
+    /// The poll that a request which is behind has to send to a node, if any. `send` fills in its id.
     fn own_poll(&self, request: &Waiting, node: NodeId) -> Option<ChangePoll> {
         let is_led = |partition: &&PartitionId| self.lanes[**partition].leader == Some(node);
         let cursor = |partition: &PartitionId| (*partition, request.position.indexes[partition.index()]);
@@ -540,6 +558,7 @@ impl Feed {
         let progress =
             if let Purpose::Read(read) = &purpose { read.progress.clone() } else { BTreeMap::new() };
         let link = self.links.entry(node.id).or_default();
+        // After a request's own poll, the node's next poll has to be a shared one (invariant 3).
         link.is_shared_answered &= matches!(purpose, Purpose::Shared { .. });
         link.sent = Some(SentPoll {
             id: poll.id,
@@ -615,15 +634,16 @@ impl Feed {
             let further_events = u32::try_from(events - 1).unwrap_or(u32::MAX);
             now + EVENT_PAUSE.saturating_mul(further_events).min(POLL_PAUSE_MAX)
         } else if sent.waits {
-            // The time for which the poll was parked counts towards the pause.
+            // The time for which the node has kept the long poll counts towards the pause.
             sent.sent_at + POLL_PAUSE_MAX
         } else {
+            // The poll was answered at once, and a long one follows without a pause: this time has passed already.
             sent.sent_at
         }
     }
 
-    /// Records which partitions a node leads. `led` are those that the poll has attributed to it. The node confirms them unless
-    /// a report denies it, because it reports nothing about a partition without news.
+    /// Records which partitions a node leads. `led` are those for which the poll has addressed it as the leader. A node sends no
+    /// report on a partition without news, so each of `led` counts as confirmed unless a report says otherwise.
     fn update_leaders(&mut self, ctx: &Context, from: NodeId, led: &[PartitionId], reports: &[WatchReport]) {
         let denied: BTreeSet<PartitionId> =
             reports.iter().filter(|r| !r.is_leader).map(|r| r.partition).collect();
@@ -645,7 +665,8 @@ impl Feed {
         }
     }
 
-    /// Gives the current positions to the requests that arrived before the poll with this id.
+    /// Gives the ends of the logs to the `Start` and `Probe` requests that arrived before the poll with this id was sent. For a
+    /// later request, those ends may be too old.
     fn on_start_reply(&mut self, ctx: &mut Context, poll_id: u64, reports: &[WatchReport]) {
         // The numbers of requests and the ids of polls come from the same rising sequence.
         for number in Vec::from_iter(self.readers.range(..poll_id).copied()) {
@@ -679,6 +700,7 @@ impl Feed {
         request.reading.remove(&from);
         let (mut has_moved, mut lasting_loss) = (false, None);
         for report in reports {
+            // Only for change logs can such a denial mean a loss (see `apply_report`).
             let denies_leading =
                 self.source == WatchSource::Latest && !report.is_leader && led.contains(&report.partition);
             match apply_report(request, read, report, denies_leading) {
@@ -815,7 +837,8 @@ fn apply_report(
     if has_moved {
         return ReportEffect::Moved;
     }
-    // A node whose change log ends before the position reports no loss, but denies that it leads.
+    // A node whose change log ends before the position reports no loss, but denies that it leads. So that denial counts as
+    // `Ahead`: the position is beyond the end of the log. If the leader has merely changed, `catch_up` drops the doubt.
     if denies_leading {
         return ReportEffect::Lost(PositionLoss::Ahead);
     }
@@ -841,7 +864,8 @@ fn doubt_timeout(ctx: &Context, loss: PositionLoss) -> Duration {
     match loss {
         // Meanwhile the other replicas are asked.
         PositionLoss::Forgotten => ctx.timeout(Timing::Reply) * 2,
-        // A deposed leader's log also ends too early. By this time, a node that still leads was confirmed by a quorum again.
+        // The position may be valid, and the node a deposed leader whose log is outdated. A node answers as the leader for at
+        // most `CONFIRMED_CHECKS` intervals after a quorum has last confirmed it, so the doubt has to last longer than that.
         PositionLoss::Ahead => ctx.timeout(Timing::Freshness) * CONFIRMED_CHECKS + ctx.timeout(Timing::Reply),
         // Neither time nor another replica can help with these.
         PositionLoss::OtherRing

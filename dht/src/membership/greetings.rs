@@ -58,7 +58,8 @@ pub(crate) struct Greetings {
 }
 
 impl Greetings {
-    /// Schedules a round, because a member may not be up to date.
+    /// Schedules a round, because a member may lack this node's latest revision. A large memory-only ring skips it while this
+    /// node has no change to report: no directory has to be checked there, and every node would have to greet every other.
     pub(crate) fn schedule(&mut self, ctx: &Context, delay: Duration) {
         // Revision 1 is the first.
         let has_change_to_report = ctx.peers.revision > 1;
@@ -69,8 +70,8 @@ impl Greetings {
         }
     }
 
-    /// Greets the nodes in `to_greet`. Messages to them were dropped, because they have not replied to a greeting yet (invariant
-    /// 1). Also schedules a round if this node's revision has changed.
+    /// Greets the nodes in `to_greet`, where a node is put when a message has to be dropped because that node has not replied
+    /// to a greeting yet (invariant 1). Also schedules a round if this node's revision has changed.
     #[inline]
     pub(crate) fn flush(&mut self, ctx: &mut Context) {
         while let Some(to) = ctx.peers.to_greet.pop() {
@@ -163,10 +164,13 @@ fn greet(ctx: &mut Context, to: NodeRef) {
     let peer = ctx.peers.states.entry(to.id).or_default();
     peer.greeted_at = Some(ctx.now);
     let greeting = Greeting {
+        // `verified_at` is about this node's own directory: it is set once that has passed the check against the peer's reply.
         is_verified: !ctx.me.id.is_durable() || peer.verified_at.is_some(),
+        // The token from the receiver's latest greeting, by which the receiver recognises this one as a reply.
         echo: peer.token,
-        // Only a report from the receiver's present boot is acknowledged.
+        // The receiver's revision that this node has recorded, or 0 if that is from another boot of the receiver.
         acked_revision: peer.report.as_ref().filter(|r| r.token == peer.token).map_or(0, |r| r.revision),
+        // The latest mark that the receiver has reported, against which it checks its directory.
         remembered: peer.mark,
         wants_reply,
         info: ctx.members.me().clone(),
@@ -216,8 +220,8 @@ pub(crate) fn on_greeting(ctx: &mut Context, replicas: &mut Replicas, from: Node
         greet(ctx, from);
     }
     if has_restarted {
-        // Tells the member which partitions this node leads. It would drop these messages if they preceded the reply (invariant
-        // 1).
+        // This tells the member which partitions this node leads. It comes after `greet`, because the member drops all other
+        // messages until it has this node's reply (invariant 1).
         replicas.on_member_restarted(ctx, from.id);
     }
 }
@@ -239,7 +243,7 @@ fn halt_if_required(ctx: &mut Context, from: NodeRef, greeting: &Greeting, is_re
     true
 }
 
-/// Records that the peer's present boot has this revision of this node.
+/// Records that the peer, in its present boot, has received this node's state up to `revision`.
 fn record_acknowledgement(peer: &mut PeerState, revision: u64) {
     // A delayed greeting must not lower the acknowledgement, and that of another boot no longer counts.
     let acked_before = if peer.acked.token == peer.token { peer.acked.revision } else { 0 };
@@ -251,8 +255,7 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     let Greeting { info, version, feature_level_max, mark, willingness, revision, .. } = greeting;
     let from = info.node;
     if ctx.peers.report(from.id).is_none_or(|r| r.token != mark.token) {
-        // This is the first report of the member's boot. It is verified, so the member has received a greeting from this node,
-        // and the failure detector counts the report as an answer.
+        // This is the first report of the member's boot, and the failure detector counts it as an answer to this node.
         ctx.members.record_answer(ctx.now, from.id);
     }
     // The sender's own entry, which has its present address, is merged into the member table like gossip.
@@ -271,11 +274,13 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     let before = peer.report.replace(report);
     if from.id.is_durable() && peer.mark.is_none_or(|m| (m.boot, m.batch) < (mark.boot, mark.batch)) {
         peer.mark = Some(mark);
+        // The mark is part of this node's own record in the WAL, which is written again.
         ctx.store_node();
     }
     // Without an earlier report, any boot but the first may be a restart that this node has missed.
     let is_new_boot = before.as_ref().map_or(mark.boot > 0, |b| b.boot < mark.boot);
     if is_new_boot && before.is_some() {
+        // A member that has restarted is kept from leading for a while.
         ctx.record_restart(from);
         // The restart may have been too quick for the failure detector, but the member no longer leads anything.
         replicas.on_node_lost(ctx, from.id);
@@ -287,17 +292,19 @@ fn apply_report(ctx: &mut Context, replicas: &mut Replicas, greeting: Greeting) 
     is_new_boot
 }
 
-/// Whether the peer's boot in `mark` began before this node's last shutdown. Such a peer knows a leader or elects one, so this node
-/// waits longer before it starts an election after its restart.
+/// Whether the peer has kept running while this node was down: its boot in `mark` is the one that this node knew before its
+/// last shutdown. Such a peer knows a leader or elects one, so this node waits longer before it starts an election.
 fn has_run_since_before_this_boot(peer: &PeerState, mark: BootMark) -> bool {
     match &peer.report {
+        // The first report has settled the question, and its answer holds until the peer restarts.
         Some(known) => known.has_kept_running && known.boot == mark.boot,
         // This is the first report since this node started, so `peer.mark` is still the one that it has read from its disk.
         None => peer.mark.is_some_and(|stored| stored.boot == mark.boot),
     }
 }
 
-/// Adopts a feature level that every member supports. `barrier` holds back all effects until the level is synced (invariant 3).
+/// Adopts a feature level that every member supports. `barrier` holds back all messages and replies until this node's state is
+/// synced (invariant 3). `Level::OLDEST` is the lowest level at which this release serves.
 pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     if !ctx.peers.feature_level.includes(level) {
         ctx.set_feature_level(level);
@@ -314,8 +321,8 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
 /// Ends `Phase::Held`, in which this node has not served because its ring's feature level was too low for its release.
 fn end_held_phase(ctx: &mut Context) {
     ctx.phase = Phase::Member;
-    // This node has dropped its leaders' messages meanwhile. Resetting `verified_at` gives them the same time to contact it as
-    // after a restart.
+    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it waits to hear from a
+    // peer, so resetting it gives the leaders the same time as after a restart.
     for peer in ctx.peers.states.values_mut() {
         if peer.verified_at.is_some() {
             peer.verified_at = Some(ctx.now);
@@ -332,8 +339,8 @@ pub(crate) fn retire(ctx: &mut Context, replicas: &mut Replicas, id: NodeId) {
     ctx.peers.revision += 1;
     ctx.barrier();
     ctx.members.retire(ctx.now, id);
-    // A member that is down may already be out of the computed placement, which then does not change. But it can still be in
-    // partitions for lack of a replacement, so their leaders have to check again.
+    // Leaders normally review their partitions' members when the placement changes. A node that is down may have left the
+    // placement already, yet still be a member of partitions that found no replacement. So the review is forced here.
     ctx.recheck_placement();
     let is_news = ctx.process.prove_dead(id);
     if is_news {

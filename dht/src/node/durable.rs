@@ -55,15 +55,18 @@ impl DhtNode {
         Ok(node)
     }
 
-    /// Begins a new start after the batch `last_batch`, and restores all of the node's record except its ring, which it returns.
+    /// Records a new *boot*, which is one start of this node, after the batch `last_batch`. Restores all of the node's record
+    /// except its ring, which it returns.
     fn restore_own_state(&mut self, stored: NodeRecord, last_batch: u64) -> Option<RingRecord> {
         let ctx = &mut self.ctx;
-        // Each start has a count and a random token. Peers remember them, and so recognise an older copy of the data directory.
+        // Each boot has a number and a random token. Peers remember them, and so recognise an older copy of the data directory.
         let token = ctx.rng.next_u64();
         ctx.begin_boot(Boots::after(stored.boots, last_batch, token));
         ctx.peers.feature_level = stored.feature_level;
         if stored.ring.is_some() {
+            // Unlike the assignment above, this also updates what the node gossips about itself, which depends on the level.
             ctx.set_feature_level(stored.feature_level);
+            // A machine's zone (failure domain) gets a new name when the machine reboots, so the former name reveals a reboot.
             ctx.reboots.restore(stored.id, stored.machine_zone);
         }
         // Retired nodes have left or were removed. Like those that were proved dead, they never vote again.
@@ -71,6 +74,7 @@ impl DhtNode {
         for id in stored.dead.into_iter().chain(stored.retired) {
             ctx.process.prove_dead(id);
         }
+        // These are the rings for which this node has created initial replicas.
         self.joining.bootstrap.restore_history(stored.bootstrapped);
         stored.ring
     }
@@ -79,6 +83,7 @@ impl DhtNode {
     fn rejoin(&mut self, ring: RingRecord, replay: Replay) -> Result<(), RestoreError> {
         let RingRecord { info, position, founders, founder_profiles, members, peer_marks, .. } = ring;
         let ctx = &mut self.ctx;
+        // The stored parameters must be valid, and every replayed replica must be of one of the ring's partitions.
         ctx.partitions = Space::new(info.replication_factor)
             .and_then(|space| Partitions::new(space, info.partitions))
             .filter(|partitions| replay.replicas.keys().all(|id| partitions.contains(*id)))
@@ -94,18 +99,20 @@ impl DhtNode {
         ctx.members.update_me(ctx.now, |m| (m.position, m.replicas) = (position, replica_count));
         let addresses: Vec<SocketAddr> = members.iter().map(|m| m.node.addr).collect();
         ctx.members.merge(ctx.now, members.into_iter().map(outdate).collect());
-        // A mark is the latest start and synced batch that a peer has reported.
+        // A mark is the latest boot and synced batch that a peer has reported.
         for (id, mark) in peer_marks {
             ctx.peers.states.entry(id).or_default().mark = Some(mark);
         }
+        // The founders have created the ring's initial replicas, and `replaced` names the empty rings that it superseded then.
         self.joining.bootstrap.restore_ring(founders, founder_profiles, info.replaced);
         // A restart founds no ring, even if this node was among the founders.
         let is_founder = false;
         self.joining.become_member(ctx, is_founder);
+        // For each partition that this node has left, the log index of its removal. It rejects snapshots from before that.
         self.replicas.restore_removals(ring.removed_at);
         for mut replica in replay.replicas.into_values() {
-            // A copy of another replica may share that one's damage. An independent replica does not, so its agreement counts
-            // when replicas are compared.
+            // Replicas are compared to find corruption. One that was copied from another may share that one's damage, so the
+            // record lists the *independent* ones, whose agreement counts as evidence.
             if ring.independent.contains(replica.partition.id) {
                 replica.partition.provenance = Provenance::Independent;
             }
@@ -158,7 +165,8 @@ impl DhtNode {
         self.wal.rewrite(last_batch);
     }
 
-    /// Whether the driver has to read the whole WAL now, for a verification. It then calls [`DhtNode::handle_scrubbed`].
+    /// Whether the driver has to *scrub* the WAL now, that is, read all of it to find damage. It then calls
+    /// [`DhtNode::handle_scrubbed`].
     pub fn poll_scrub(&mut self) -> bool {
         self.verifier.disk.poll_scrub()
     }
@@ -179,20 +187,20 @@ impl DhtNode {
         self.ctx.members.get(node).is_some_and(Member::is_absent)
     }
 
-    /// How long the WAL can get with the current data: the length at which checkpoints start, plus a checkpoint of
-    /// every replica and the log that is written meanwhile. Replicas that were created together all pin the same
-    /// batch, so nothing may be freed before the last of them is rewritten.
+    /// The size that the WAL can reach with the current data. Checkpoints start when it has 1.5 times the size of the data, plus
+    /// the slack. Checkpoints of all replicas add the data once more, and the log that is written meanwhile half of it.
     pub fn wal_peak_bytes(&self) -> u64 {
-        // In the order above, the three parts are 1.5, 1 and 0.5 times the data.
+        // The three parts add up, because replicas that were created together all pin the same batch. Possibly nothing is freed
+        // before the last of them has its checkpoint.
         u64::try_from(3 * self.replicas.bytes() + self.ctx.config.wal_slack_bytes).unwrap_or(u64::MAX)
     }
 
     /// This node's own state, as it is written to the WAL.
     fn node_record(&self) -> NodeRecord {
         let ctx = &self.ctx;
-        // A node is proved dead if it can never vote again, and a partition's quorum may depend on knowing that of a memory-only
-        // member. A proof is stored while a partition or the member table names its node. A retired node needs none, because it
-        // counts as dead at the next start anyway.
+        // A memory-only node is *proved dead* once its process is known to be gone. A partition may need that knowledge to drop
+        // the node without a majority, so it is stored while a partition or the member table names the node. Retired nodes are
+        // left out, because the list `retired` marks them as dead anyway.
         let memory_only_voters = self.replicas.memory_only_members();
         let is_proof_needed = |id: &NodeId| {
             (memory_only_voters.contains(id) || ctx.members.get(*id).is_some())
@@ -215,6 +223,7 @@ impl DhtNode {
     /// What this node stores about its ring, if it is a member of one.
     fn ring_record(&self, is_memory_only_voter: impl Fn(NodeId) -> bool) -> Option<RingRecord> {
         let ctx = &self.ctx;
+        // A `Held` node is a member that does not serve until its ring's feature level is high enough for its release.
         if !matches!(ctx.phase, Phase::Held | Phase::Member | Phase::Leaving) {
             return None;
         }
@@ -232,6 +241,7 @@ impl DhtNode {
                 ..m.info.clone()
             }
         };
+        // A dead member is stored only if it may still vote: it is durable, or it is in a local partition and not proved dead.
         let is_stored = |m: &&Member| {
             let id = m.info.node.id;
             m.is_in_ring() || m.is_absent() || (is_memory_only_voter(id) && !ctx.process.is_dead(id))
@@ -245,8 +255,7 @@ impl DhtNode {
             peer_marks: ctx.peers.states.iter().filter_map(|(id, p)| Some((*id, p.mark?))).collect(),
             removed_at: self.replicas.removals(),
             independent: self.replicas.independent(),
-            // A node that still waits to raise its ring's feature level leaves its record readable for the release that wrote
-            // it.
+            // Layouts came with feature level 5. Below that they are left out, so that an older release can read the record.
             layouts: ctx.peers.feature_level.includes(Level::L5).then(|| (ctx.founding_layout, ctx.layout())),
             first_version: ctx.first_version,
         })
@@ -271,8 +280,10 @@ fn resume_journal(replay: &mut Replay, is_member: bool) -> Journal {
     // No effect leaves the node before this start is recorded on disk.
     journal.barrier();
     if is_member {
+        // The replay collects decided writes to apply them in bulk, and this applies the last of them.
         replay.apply_deferred();
         for (id, replica) in &replay.replicas {
+            // The replica keeps needing the batches from which it was just replayed.
             journal.pin(*id, Some(replica.pin));
             // The work of replaying a replica's log is counted, so that a checkpoint is written before restarts get slow.
             if replica.work_bytes > 0 {
@@ -286,8 +297,9 @@ fn resume_journal(replay: &mut Replay, is_member: bool) -> Journal {
     journal
 }
 
-/// Lowers the incarnation, which is the version, of a member's stored entry. That entry lacks the member's health and the
-/// partitions that it leads. Gossip then replaces it with the full one, even in an idle ring.
+/// Makes a member's stored entry look older than it is, by lowering its version, the *incarnation*. The stored entry lacks the
+/// member's health and the partitions that it leads, and gossip replaces an entry only with a newer one. Without this, the node
+/// would not get the full entry while the ring is idle.
 fn outdate(mut member: MemberInfo) -> MemberInfo {
     // It is never lowered to 1, which would mean that the member has not confirmed its join.
     if member.state == MemberState::Alive && member.incarnation > 2 {

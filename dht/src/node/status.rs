@@ -5,8 +5,9 @@
 //! gossips. Failing both, it *presumes* that they are the *target placement*, the nodes that should hold the partition (see
 //! `configurations`). A partition is *unclaimed* if it has had no leader for longer than a failover takes.
 //!
-//! A *durable* member has a data directory, and a *memory-only* one does not. An *absent* member is a durable one that is down.
-//! It keeps its replicas for a *grace period*, after which its partitions replace it.
+//! A *durable* member has a data directory, and a *memory-only* one does not. An *absent* member is a durable one that is
+//! declared dead. It keeps its replicas for a *grace period*, after which its partitions choose other members. It is *missed* as
+//! long as some partition may still wait for it, and *replaced* from then on.
 
 use crate::admin::{listing, removal};
 use crate::context::Context;
@@ -43,13 +44,19 @@ impl FaultTolerance {
     fn of(ctx: &Context, members: &[NodeId]) -> FaultTolerance {
         // The configured number of replicas, unless the ring has fewer nodes that can hold one.
         let wanted = ctx.copies().min(ctx.hash_ring().len());
-        // A durable member that is down, or whose disk is late with a sync.
+        // A running member is judged by its disk, for three different purposes:
+        //
+        //   its disk                  healthy (adds to `tolerated`)   voting (counts for the quorum)   votes now
+        //   works, or it has none     yes                             yes                              yes
+        //   is full                   no                              yes                              yes
+        //   is late with a sync       no                              yes                              no
+        //
+        // A member that is down, or whose disk has failed, is none of these. One durable member that does not vote now is
+        // enough to make the partition under-replicated.
         let is_durable_without_vote = |id: &NodeId| id.is_durable() && !ctx.member(*id).votes(Vote::Now);
         let count = |accepts: fn(MemberCondition) -> bool| {
             members.iter().filter(|id| accepts(ctx.member(**id))).count()
         };
-        // `healthy` members are running and have a working disk with space. `voting` ones are running, but their disk may be
-        // slow or full.
         let healthy = count(|m| m.takes_replicas());
         let voting = count(|m| m.votes(Vote::Eventually));
         let dead = count(|m| m.is_proved_dead);
@@ -58,14 +65,13 @@ impl FaultTolerance {
         // members is proved dead, the survivor is no majority, but can still reconfigure the partition.
         let can_drop_dead = dead > 0 && dead < quorum && voting + dead == members.len();
         let is_available = voting >= quorum || can_drop_dead;
-        // `voting < wanted` alone would miss some cases: silent memory-only members leave the hash ring, and so lower `wanted`,
-        // even if their partitions cannot replace them.
+        // `voting < wanted` alone would miss some cases, because silent memory-only members leave the hash ring. If two of three
+        // nodes are silent, `wanted` and `voting` are both 1, although the partition has lost its quorum.
         let is_under_replicated =
             voting < wanted || !is_available || members.iter().any(is_durable_without_vote);
         FaultTolerance {
             under_replicated: usize::from(is_under_replicated),
             without_quorum: usize::from(!is_available),
-            // A member whose disk is full still holds a current replica, but does not count towards the tolerance.
             tolerated: healthy.saturating_sub(quorum),
             unclaimed: 0,
         }
@@ -78,12 +84,12 @@ impl FaultTolerance {
         let of_partitions = configurations.iter().map(|c| {
             let tolerance =
                 *by_members.entry(&c.members).or_insert_with(|| FaultTolerance::of(ctx, &c.members));
-            // A partition without a leader is unavailable even if enough members are up. Presumed members count as
-            // under-replicated if there is evidence against them: no claim although all have arrived, or no replica here
-            // although they include this node.
             if c.is_unclaimed && tolerance.without_quorum == 0 {
+                // Enough members are up, but a partition without a leader is unavailable all the same.
                 FaultTolerance { tolerated: 0, under_replicated: 1, without_quorum: 1, unclaimed: 1 }
             } else if c.is_presumed && (has_all_claims || c.members.contains(&ctx.me.id)) {
+                // The members are a guess, and there is evidence against it. Either this node has every member's claims and none
+                // is for this partition, or the guess includes this node, which has no replica of it.
                 FaultTolerance { tolerated: 0, under_replicated: 1, ..tolerance }
             } else {
                 tolerance
@@ -96,6 +102,8 @@ impl FaultTolerance {
     /// that are `short` of replicas: the health report that each leader gossips, and `estimate_absences`.
     fn correct_for_missing_claims(&mut self, ctx: &Context, configurations: &[Configuration]) {
         let mut short = 0;
+        // A leader reports how many of its partitions are short, and how many more members each of those can lose at least
+        // (`short_tolerates`).
         for (_, report) in health::reports(ctx).filter(|(_, h)| h.partitions_short > 0) {
             short += usize::try_from(report.partitions_short).unwrap_or(usize::MAX);
             self.tolerated = self.tolerated.min(report.short_tolerates.into());
@@ -128,15 +136,16 @@ struct AbsenceEstimate {
     tolerated: usize,
 }
 
-/// Estimates how many partitions still have an absent member, for when claims are missing. It compares the replicas that each
-/// live member reports with those that `configurations` gives it, and returns `None` if no partition seems to wait. Presumed
-/// members alone would hide such partitions: each node times the grace period itself, so this node's target placement may have
-/// dropped an absent member that a leader still keeps.
+/// Estimates how many partitions still wait for an absent member, for when claims are missing. `None` if none seems to.
 ///
-/// For example, if the live members report 60 replicas too few and two members are absent, at least 30 partitions wait.
+/// Presumed members can hide such partitions. Each node times the grace period itself, so this node's target placement may
+/// already name a substitute while the leader still keeps the absent member. The substitute then gossips a lower count of
+/// replicas than `configurations` gives it, and this function adds up those differences.
+///
+/// For example, if 60 replicas are missing and two members are absent, at least 30 partitions wait, since each lacks at most two.
 fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<AbsenceEstimate> {
-    // Each place in a configuration uses up one of the replicas that its member reports. Each member is counted by itself, so
-    // that a replica which it has yet to drop does not make up for one that another member lacks.
+    // `unmatched` starts as each member's gossiped count of replicas, and falls by one for each partition that lists the member.
+    // The counts are separate, so that a surplus replica at one member does not make up for one that another lacks.
     let mut unmatched: BTreeMap<NodeId, u32> =
         ctx.members.in_ring().map(|m| (m.node.id, m.replicas)).collect();
     let mut missing_replicas: usize = 0;
@@ -159,7 +168,8 @@ fn estimate_absences(ctx: &Context, configurations: &[Configuration]) -> Option<
     })
 }
 
-/// The number of dead members that the ring still misses. `alive` has the addresses of the members that are in the ring.
+/// The number of dead members, durable or not, whose place no other node has taken. `alive` has the addresses of the members
+/// that are in the ring.
 fn count_lost(ctx: &Context, alive: &[SocketAddr]) -> usize {
     // A memory-only member has been succeeded by a newer process at the same address.
     let has_successor = |m: &&MemberInfo| !m.node.id.is_durable() && alive.contains(&m.node.addr);
@@ -184,7 +194,8 @@ impl DhtNode {
         if !has_all_claims {
             tolerance.correct_for_missing_claims(ctx, configurations);
         }
-        // A replica that has stopped after a violated invariant does not vote, although its node has counted as healthy.
+        // A replica stops after a violated invariant, and then does not vote. Its node has counted as healthy above, so its
+        // partition tolerates one failure less.
         let stopped: usize = health::reports(ctx).map(|(_, h)| h.stopped.len()).sum();
         if stopped > 0 {
             tolerance.tolerated = tolerance.tolerated.saturating_sub(1);
@@ -215,8 +226,10 @@ impl DhtNode {
         let alive: Vec<SocketAddr> = ctx.members.in_ring().map(|m| m.node.addr).collect();
         let lost = count_lost(ctx, &alive);
         let suspected = ctx.members.iter().filter(|m| m.is_suspected).count();
+        // A partition's recovery epoch rises with each forced recovery after the loss of a quorum.
         let recovery_epochs = self.replicas.iter().map(|p| recovery_epoch(p.log.members().index));
         let configurations = self.configurations();
+        // The replicas that this node should have, and has yet to receive.
         let missing = self.missing_replicas();
         let tolerance = self.ring_fault_tolerance(&configurations);
         NodeStatus {

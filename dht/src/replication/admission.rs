@@ -68,9 +68,9 @@ impl Cost {
     }
 }
 
-/// Whether the leader has to refuse an attempt for now. A write is refused if too much is undecided, if writes are throttled
-/// for the transfer of a replica, if a large deletion has to finish first, or if too much waits for the next sync. A query is
-/// refused only because of deletions.
+/// Whether the leader has to refuse an attempt for now. The four tests for a write are, in order: too much is undecided, writes
+/// are throttled so that the transfer of a replica can keep up, a large deletion has yet to store its tombstones, or too much
+/// waits for the next sync. A query is refused only if it would have to step over the keys of such a deletion.
 fn is_overloaded(ctx: &Context, replica: &Partition, op: &PartitionOp, cost: Cost) -> bool {
     let Cost { size_bytes, work_bytes } = cost;
     if let PartitionOp::Execute(_, action) = op {
@@ -130,7 +130,8 @@ impl Replicas {
         if may_reserve {
             self.run_reserving_read(ctx, id, caller, op);
         } else {
-            self.admit_attempt(ctx, id, caller, op, None);
+            let queued_since = None;
+            self.admit_attempt(ctx, id, caller, op, queued_since);
         }
     }
 
@@ -151,7 +152,8 @@ impl Replicas {
         };
         self.handle_attempt(ctx, id, caller, op);
         if let Some(replica) = self.all.get_mut(id).filter(|replica| replica.has_reservations()) {
-            // Reservations take memory, and need the timer of `txn::recovery` in order to expire.
+            // Reservations take memory, so the replica's is counted again. `lock_waits` makes `txn::recovery` look at the
+            // partition, and its timer lets them expire.
             self.usage.recount(replica);
             ctx.lock_waits.push(id);
         }
@@ -170,6 +172,7 @@ impl Replicas {
         let Some(replica) =
             self.all.get_mut(id).filter(|replica| may_be_expensive && replica.log.is_leader())
         else {
+            // The operation is cheap, or this node is not the leader and will only reject it.
             return self.handle_attempt(ctx, id, caller, op);
         };
         // The retry of a write that is still undecided waits for the existing entry, and causes no further work.
@@ -180,19 +183,24 @@ impl Replicas {
         }
         let is_new = queued_since.is_none();
         let arrived = queued_since.unwrap_or(ctx.now);
+        // A long transaction passes through here once for each slice of its conditions, and `op` records how far they are
+        // checked. Only the pass that completes them gets beyond this block.
         let is_long = compares::is_long(ctx, replica, &mut op);
         if is_long {
+            // Only a few may wait in one partition, and the retry of one that waits is turned away.
             if is_new && !compares::may_wait(ctx, &self.backlog, id, caller, &mut op) {
                 return reject_as_overload(ctx, caller);
             }
             if !compare_in_turn(ctx, replica, &mut self.backlog, &mut op, arrived) {
-                // Its next turn takes a whole slice.
+                // It returns to the backlog, where its next turn counts as a whole slice of work.
                 let cost = Cost { work_bytes: ctx.config.slice_work_bytes, ..Cost::of(replica, &op) };
+                // This shortens the next pause if the transaction is at risk of missing its deadline.
                 self.backlog.record_unfinished(&ctx.config, ctx.now.since(arrived));
                 return self.queue_attempt(ctx, id, caller, Input::Comparison(caller, op, arrived), cost);
             }
         }
         let cost = Cost::of(replica, &op);
+        // The record of the checked conditions has made a long transaction larger, and it may no longer fit into a message.
         if is_overloaded(ctx, replica, &op, cost) || (is_long && compares::is_too_large(ctx, &mut op)) {
             return reject_as_overload(ctx, caller);
         }
@@ -279,6 +287,7 @@ impl Replicas {
     /// instead: the disk is full or stalled, or too much waits for the next sync.
     #[inline]
     fn admit_to_journal(&self, ctx: &mut Context, id: PartitionId, body: &PaxosBody<Command>) -> bool {
+        // This charges the entries to the disk space that is left, and fails if they do not fit.
         if let Some(replica) = self.all.get(id)
             && !space::admit_entries(ctx, id, &replica.log, body)
         {
@@ -287,7 +296,7 @@ impl Replicas {
         if matches!(body, PaxosBody::Accept { .. } | PaxosBody::Decided { .. }) {
             // Entries stay in memory until they are written.
             let size_bytes = entries(body).map(Entry::size_bytes).sum();
-            // A node is sidelined if its disk has stalled, and it then accepts no entries.
+            // A node whose disk has stalled accepts no entries, unless the disk is merely slow and the partition needs its vote.
             let is_sidelined = match self.all.get(id) {
                 Some(replica) => ctx.is_sidelined(&replica.log),
                 None => ctx.is_disk_stalled(),
@@ -304,7 +313,8 @@ impl Replicas {
     /// handled at once if the backlog is full.
     pub(crate) fn on_synced(&mut self, ctx: &mut Context, id: PartitionId, point: SyncPoint) {
         if let Some(work_bytes) = self.work_to_defer(ctx, id, core::iter::empty()) {
-            let is_queued = self.backlog.push(&ctx.config, id, Input::Synced(point), 0, work_bytes);
+            let size_bytes = 0;
+            let is_queued = self.backlog.push(&ctx.config, id, Input::Synced(point), size_bytes, work_bytes);
             if is_queued {
                 return;
             }
@@ -312,7 +322,7 @@ impl Replicas {
         self.handle_synced(ctx, id, point);
     }
 
-    /// The work of an input to a partition's log, if that input has to wait.
+    /// The work of a Paxos message or a sync with the entries `new`, if it has to wait in the backlog. `None` if it may run now.
     #[inline]
     fn work_to_defer<'a>(
         &'a self,

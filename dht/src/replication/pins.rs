@@ -37,15 +37,19 @@ impl Replicas {
     ) -> bool {
         let result = match op {
             BackupOp::Pin { id, .. } => {
+                // The leader makes the pin. Only its deadline is set here.
                 self.expect_pins(ctx, id.backup);
                 return false;
             }
             BackupOp::Confirm(_) | BackupOp::Inspect | BackupOp::StandbyPage(_) => return false,
             BackupOp::Progress => {
-                // An incremental backup will ask which keys have changed, so the replicas may keep longer lists of them.
+                // This asks where the partition's log stands, and is a sign that incremental backups are in use. Those need to
+                // know which keys have changed, so the flag gives the replicas more memory for their lists of such keys.
                 ctx.memory.is_watched = true;
                 return false;
             }
+            // The next two read a page of an incremental and of a full backup. The `Expiring` form of a result adds the
+            // remaining TTLs of the page's keys, and `Lost` says that the pin can no longer be read.
             BackupOp::Changes(request) => match self.read_changes(ctx, request) {
                 Some(page) => {
                     match self.times_left(ctx, caller, page.changes.iter().filter_map(BackupChange::entry)) {
@@ -100,7 +104,8 @@ impl Replicas {
             let id = ctx.partition(key);
             match self.get(id) {
                 Some(replica) => replica.pinned_ttl_ms(ctx, key, version, ttl_ms),
-                // A former replica has no timers, but it has written the ages of its keys to the log before it moved away.
+                // A former replica has no timers. Its records have the ages of the TTLs as the leader last logged them, by the
+                // version that started each TTL. An age may be too low, so the highest that any former replica has is taken.
                 None => {
                     let ages_ms = self
                         .former
@@ -124,7 +129,8 @@ impl Replicas {
             let mut read = |records: &mut Records| {
                 records.read_delta(partition, (request.pin, index), since, &cursor, &mut page)
             };
-            // Reading a delta can add to the pin, so the replica's memory is counted again.
+            // The pin is in the current replica, or else in a former one. Reading a delta can add to it, so the current replica's
+            // memory is counted again.
             let next = self.all.get_mut(partition).and_then(|replica| {
                 let next = read(&mut replica.records);
                 self.usage.recount(replica);
@@ -132,6 +138,7 @@ impl Replicas {
             });
             cursor = next.or_else(|| self.former.pinned_mut(partition).find_map(read))?;
             if cursor != DeltaCursor::End {
+                // The page ends within this partition.
                 break;
             }
             cursor = DeltaCursor::Start;

@@ -11,7 +11,8 @@
 //! again. It then queues at each key, and the leader answers when it is this transaction's *turn* at all of them (see
 //! `reservations`). The queues are ordered by the transactions' start times, so its start time is a transaction's *place*.
 //!
-//! The times here decide only how often an outcome stays unknown. No commit is applied twice if they are wrong.
+//! The two constants below are estimates. If one is wrong, the partition may forget ids beyond a point that is still in use. The
+//! outcome of such a commit can then stay unknown, but it is never applied twice.
 
 use super::reservations;
 use crate::context::Context;
@@ -38,6 +39,7 @@ pub(super) fn lifetime(ctx: &Context) -> Duration {
 /// The reason to reject a request for a point, if there is one.
 pub(crate) fn check(ctx: &Context, request: &PointRequest) -> Option<Failure> {
     let config = &ctx.config;
+    // `decider` is the key, or the name of the collection, whose partition will decide the commit.
     if let Some(failure) = limits::check(config, &request.decider, None) {
         return Some(failure);
     }
@@ -64,6 +66,7 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
     let name_of = |prefix: &Key| Key::new(&[prefix.as_bytes(), &[ANY_SUFFIX]].concat());
     reserved_keys.extend(reserved_prefixes.iter().map(name_of));
     let mut reservation = None;
+    // Only a collection's keys are reserved here. Keys outside collections are reserved by the transaction's reads.
     if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
         let clock_us = ctx.tx_clock.next_us(ctx.now);
         let mut turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, clock_us);

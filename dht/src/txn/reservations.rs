@@ -43,13 +43,15 @@ pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<
     Some(Turn { started_us: request.log.trailer.started_us.unwrap_or(turn.started_us), ..turn })
 }
 
-/// The turn of a transaction with this many keys and conflicts, which has reserved nothing so far.
+/// The `Turn` that a transaction with this many keys and conflicts asks for in its first reservation: its age, which is its
+/// place in the queues, and the time after which a leader ends the turn by itself.
 pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, clock_us: u64) -> Turn {
     let keys = u32::try_from(keys).unwrap_or(u32::MAX);
-    // The head start grows only from the third conflict on. A transaction that overtakes others gives them
-    // their second conflict, and if that earned a larger head start, they would overtake others in turn.
+    // Each key earns one head start after 1 or 2 conflicts, two after 3 conflicts, and so on. The second conflict earns nothing,
+    // because being overtaken is enough to cause it. If it did, each overtaken transaction would overtake others in turn.
     let factor = conflicts.saturating_sub(1).max(1).saturating_mul(keys);
-    // `distance` is the round trip within which this node reaches half of the ring.
+    // `distance` is the round trip within which this node reaches half of the ring. The cap bounds how much older than its
+    // arrival a transaction can seem.
     let head_start = (HEAD_START + ctx.distance()).saturating_mul(factor).min(ctx.config.lock_age_max / 2);
     let started_us = clock_us.saturating_sub(u64::try_from(head_start.as_micros()).unwrap_or(0));
     // Only a durable node has a journal, which measures the syncs of its write-ahead log.
@@ -60,8 +62,9 @@ pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, clock_us: u64
 
 /// Ends the reservations of a transaction, if it has any. They expire at a leader that this does not reach.
 pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest, turn: Option<Turn>) {
-    // Keys in a collection (a named set of keys in one partition) are reserved by a separate request: the one with which the
-    // client fetches its *point*, a log position that makes the commit idempotent (see `points`). The point has their age.
+    // A transaction can have two sets of reservations, each under its own start time. Keys in a collection (a named set of keys
+    // in one partition) were reserved when the client fetched its *point*, a log position that makes the commit idempotent (see
+    // `points`). The point has the start time of those.
     if let Some(point) = request.once.as_ref().and_then(|once| once.point)
         && let Some(started_us) = point.started_us
     {
@@ -79,8 +82,8 @@ pub(super) fn release(ctx: &mut Context, gateway: &Gateway, request: &TxRequest,
     end_turn(ctx, gateway, started_us, ends);
 }
 
-/// Tells the leaders that the transaction with this start time has ended its turn, and whether it was a writer in each
-/// partition.
+/// Tells the leaders that the transaction with this start time has ended its turn. After a `Reader`, a leader lets more turns
+/// run at once, since readers do not conflict. After a `Writer`, it goes back to one at a time.
 pub(super) fn end_turn(
     ctx: &mut Context,
     gateway: &Gateway,

@@ -7,11 +7,10 @@
 //! lock their keys first. The decision partition usually takes no locks, because one entry checks its keys, writes them and
 //! decides. `locks_decider` is set if it has to lock like the others.
 //!
-//! A client may send a commit again, with the same *commit id*, and the decision partition remembers such ids for a limited
-//! time. Two kinds of positions in its replicated log let it tell whether it may have forgotten an earlier copy, and so affect
-//! its choice (`docs/design/commits.md`). A *read point* is the position at which an earlier call has read in a partition. A
-//! commit's *point* is a position that the client has fixed before it first sent the commit, and it names the decision
-//! partition.
+//! A client may send a commit again, with the same *commit id*. The decision partition forgets old ids, so to recognise a commit
+//! as new it needs a position in its replicated log from before the commit was first sent (`docs/design/commits.md`). The client
+//! may have fetched such a position, the commit's *point*, whose partition then has to decide. Otherwise a *read point* serves:
+//! the position at which an earlier call has read. The plan therefore prefers a partition in which the transaction has read.
 //!
 //! Invariants:
 //! 1. A key that may be written is locked exclusively from the start, so no lock is ever upgraded.
@@ -75,6 +74,7 @@ impl Coordinator {
             self.call.locks_decider |= keys.iter().all(|planned| planned.access == Access::Read);
         }
         for planned in keys {
+            // The client's log gets an entry without a value for each key that it lacks.
             self.log.add_unread(&planned.key);
             by_partition.entry(self.partition(&planned.key)).or_default().push(planned);
         }
@@ -89,6 +89,7 @@ impl Coordinator {
     where
         W: Iterator<Item = &'a Key>,
     {
+        // This is the log as the client has sent it. `self.log` also has what this call has added (invariant 2).
         let logged = &self.call.request.log.entries;
         let first_logged_write = writes().find(|key| logged.contains_key(*key));
         first_logged_write.or(logged.keys().next()).or_else(|| writes().next())
@@ -101,7 +102,8 @@ impl Coordinator {
             let access = self.log.access(key);
             (key, KeyAccess { key: key.clone(), seen: entry.seen, access, wants_value: false })
         });
-        // Results exist once the steps are executed. The log then has all their reads and writes.
+        // If the coordinator has executed the steps itself, it has their `results`, and the log has all their reads and writes.
+        // Otherwise the steps are added below, for the partitions to evaluate.
         if self.results.is_some() {
             return logged.map(|(_, access)| access).collect();
         }
@@ -114,7 +116,7 @@ impl Coordinator {
                 wants_value: false,
             });
             let is_unwritten = planned.access == Access::Read;
-            // A step that follows a write of its key sees that write, and not the stored value.
+            // The stored value is needed only by a step that precedes all writes of its key. A later step sees those writes.
             planned.wants_value |= is_unwritten && step.needs_value();
             if let Some(change) = &step.change {
                 // A partition evaluates only one change of a key. The coordinator computes the result of
@@ -145,7 +147,7 @@ impl Coordinator {
         let arrival_with_head_start_us = self.call.started_us.saturating_sub(self.head_start_us());
         Accesses {
             keys,
-            started_us: self.reserved_at_us().unwrap_or(arrival_with_head_start_us),
+            started_us: self.queued_start_us().unwrap_or(arrival_with_head_start_us),
             clock_us: self.call.started_us,
             value_bytes_max: ring::to_u64(self.value_bytes_max),
         }
@@ -156,14 +158,16 @@ impl Coordinator {
         per_partition_us * ring::to_u64(self.participants.len().min(HEAD_START_PARTITIONS_MAX))
     }
 
-    /// The start time of a transaction that has queued for its keys after a conflict (`txn::reservations`, which is unrelated
-    /// to `Access::Reserve`). The commit keeps that priority, which already includes a head start.
-    fn reserved_at_us(&self) -> Option<u64> {
+    /// The start time with which the transaction has queued for its keys after a conflict, if it has (`txn::reservations`). The
+    /// commit keeps that priority, which already includes a head start.
+    fn queued_start_us(&self) -> Option<u64> {
         // The time comes back from the client and can be forged. So it counts only for a call that may write, which needs the
         // permission to write.
         if !self.call.request.may_write_any_key() {
             return None;
         }
+        // A transaction queues for plain keys when it reads them, and for a collection's keys when it fetches its point. If it
+        // has done both, the older time counts.
         let in_log = self.log.trailer.started_us;
         let in_point = self.kind.point().and_then(|point| point.started_us);
         in_log.into_iter().chain(in_point).min()
@@ -182,8 +186,8 @@ impl Coordinator {
                 .collect();
         }
         let request = &self.call.request;
-        // There is nothing to open in advance if the call does not commit, if its commit is already planned (one that needs
-        // locks was handled above), or if the coordinator has ended.
+        // The rest is the guess. None is needed if the call does not commit, if `plan` has already filled `participants`, or if
+        // the coordinator has ended.
         if !request.commit || !self.participants.is_empty() || self.is_done() {
             return SmallVec::new();
         }
