@@ -1,8 +1,10 @@
 //! The names of the keys that a replica has changed lately, by log index.
 //!
-//! Watches of *plain keys* (those outside collections) are served from it. Those keys leave no tombstones, so incremental
-//! backups also learn from it which were removed. A collection keeps the history of its own keys, so a second log has only what
-//! that history does not show, such as leases.
+//! There are two logs. The first has the changed *plain keys*, those outside collections. Watches of them are served from it.
+//! They leave no tombstones, so incremental backups also learn from it which were removed.
+//!
+//! A *collection* is an etcd-style key space, which keeps the history of its own keys. So the second log has only what that
+//! history does not show, such as leases.
 //!
 //! Both logs are trimmed from their start, and the *floor* of each is the last entry whose changes it may lack. Both are local
 //! to the replica: no command depends on them, and no snapshot has them.
@@ -91,13 +93,14 @@ impl ChangeLog {
         self.keys.changes.push_back((index, key.clone()));
     }
 
-    /// Records a [`CollectionChange`].
+    /// Records a [`CollectionChange`], which also counts as a change of clients' data for `last_change`.
     pub(crate) fn record_collection(&mut self, index: Index, name: &Key, lease: Option<LeaseId>) {
         self.record_item(index);
         self.push_collection(index, name, lease);
     }
 
-    /// Records that an empty collection was dropped. That changes no data, but its tombstones are gone.
+    /// Records that an empty collection was dropped. Its tombstones are gone with it, so it is logged. But no data has changed,
+    /// so `last_change` stays as it is.
     pub(crate) fn record_drop(&mut self, index: Index, name: &Key) {
         self.push_collection(index, name, None);
     }
@@ -107,19 +110,21 @@ impl ChangeLog {
         self.collections.changes.push_back((index, CollectionChange { name: name.clone(), lease }));
     }
 
-    /// Records that some key of a collection has changed. The collection's history knows which.
+    /// Records that some key (an *item*) of a collection has changed. That only moves `last_change`, since the collection's
+    /// history knows which key it was.
     #[inline]
     pub(crate) fn record_item(&mut self, index: Index) {
         self.collection_changed = self.collection_changed.max(index);
     }
 
-    /// The last entry in the log of plain keys.
+    /// The index of the newest change in the log of plain keys, unless that log is empty.
     #[inline]
     pub(crate) fn latest(&self) -> Option<Index> {
         self.keys.changes.back().map(|(index, _)| *index)
     }
 
-    /// A log index after which no entry has changed clients' data.
+    /// A log index after which no entry has changed clients' data, whether plain keys or collections. It is at least the floor,
+    /// because the forgotten changes may reach up to that.
     pub(crate) fn last_change(&self) -> Index {
         self.latest().unwrap_or(0).max(self.keys.floor).max(self.collection_changed)
     }

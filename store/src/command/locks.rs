@@ -1,8 +1,9 @@
-//! Tells the keys, locks and transaction of an `Action`, which is a write that a partition logs.
+//! Accessors that tell which keys an `Action` locks, and for which transaction. An action is a write that a partition logs.
 //!
-//! The locks are those that transactions take on plain keys, the keys outside collections, in a two-phase commit
-//! (`crate::transaction`). `Prepare` locks a partition's keys, and a *conclusion*, `Conclude` or `ConcludeOnce`, commits.
-//! `Lock` and `Commit` are older actions, whose locks are all exclusive.
+//! Transactions lock plain keys, those outside collections, in a two-phase commit (`crate::transaction`). `Prepare` locks a
+//! partition's keys, and a *conclusion*, `Conclude` or `ConcludeOnce`, commits. Both kinds list their keys as `Accesses`, with
+//! a shared lock for a key that is only read. `Lock` and `Commit` are older actions, whose locks are all exclusive. `Change`
+//! writes one key outside any transaction.
 
 use super::Action;
 use crate::key::Key;
@@ -34,7 +35,8 @@ impl Action {
         }
     }
 
-    /// The locks that it needs, at least while it is applied.
+    /// The keys that it touches, each with the mode of lock that it needs. Most actions need these locks only in the moment in
+    /// which they are applied (see `keeps_locks`).
     pub fn locks(&self) -> impl Iterator<Item = (&Key, LockMode)> {
         // An action has at most one of these three. Chaining them gives one type of iterator without an allocation.
         let mut single = None;
@@ -67,7 +69,7 @@ impl Action {
         matches!(self, Action::Lock { .. } | Action::Prepare { .. })
     }
 
-    /// The transaction whose locks it may use.
+    /// The transaction that it belongs to, whose own earlier locks therefore do not block it.
     pub fn lock_holder(&self) -> Option<TxId> {
         if let Action::Conclude(conclusion) = self {
             conclusion.tx

@@ -4,9 +4,10 @@
 //! and a later chunk may replace them. A *plain key* has one value, while a key of a *collection* (an etcd-style key space)
 //! comes with its old versions.
 //!
-//! The *metadata* is all other state, such as sessions, locks and leases. It also has the *events*: the changes that a
-//! partition keeps for watches, under the prefixes that its history *rules* select. The metadata arrives whole in the last
-//! chunk, or in *parts* that each change a table of named items (`snapshot_metadata`).
+//! The *metadata* is all other state, such as sessions, locks and leases. It also has the *events*, which are past changes that
+//! a partition keeps for watches, and the *rules* that say for which prefixes it does so. The metadata arrives either whole in
+//! the last chunk, or in *parts*. Each part inserts or removes named items in a table, from which the whole is built at the end
+//! (`snapshot_metadata`).
 
 use super::SnapshotChunk;
 use crate::collection::{IncomingCollection, KeyHistoryChunk, Lease};
@@ -64,6 +65,7 @@ impl IncomingSnapshot {
                 None => self.records.records.remove(&key),
             }
         }
+        // Each of these replaces the key's versions from the revision `since` on.
         for KeyHistoryChunk { collection, key, since, versions } in chunk.histories {
             let collection = self.collections.entry(collection).or_default();
             self.replaced_bytes += collection.install_history(&key, since, versions);
@@ -109,7 +111,8 @@ impl IncomingSnapshot {
     /// Applies one change of the metadata. A lease goes straight to its collection, events go to `history`, and the rest into
     /// `table`.
     fn install_item(&mut self, change: ItemChange) {
-        // The compaction revision tells the collection which of the versions that arrive later have events.
+        // A collection indexes its versions by revision, from its compaction revision on. If it learns that revision now, it
+        // can index the keys as they arrive, instead of all of them after the last chunk.
         if let (ItemName::Collection(name), Some(Item::Collection { compacted, .. })) = &change {
             self.collection(name.clone()).set_compacted(*compacted);
         }
@@ -117,6 +120,7 @@ impl IncomingSnapshot {
             (ItemName::Lease(name, id), Some(Item::Lease { granted, ttl_s, remaining_ms })) => {
                 self.collection(name).install_lease(id, Some(Lease::new(granted, ttl_s, remaining_ms)));
             }
+            // This kind of lease also ends when its last key is gone.
             (ItemName::Lease(name, id), Some(Item::LeaseForKeys { granted, ttl_s, remaining_ms })) => {
                 let mut lease = Lease::new(granted, ttl_s, remaining_ms);
                 lease.ends_with_keys = true;
