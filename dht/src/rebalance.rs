@@ -1,8 +1,9 @@
 //! Rebalancing: the leader of a partition moves its replicas to the nodes that should hold them.
 //!
 //! The *placement* computes those nodes, the *targets*, from the ring's members, and has a new version whenever it changes. An
-//! *override* is a list of targets in the partition's log that replaces the computed ones (`overrides`). A *holder* is any node
-//! that the placement gives replicas. `present` always lists the partition's current members.
+//! *override* is a list of targets in the partition's log that replaces the computed ones (`overrides`). The *holders* are the
+//! ring's nodes among which the placement chooses, which excludes those that are leaving. `present` always lists the
+//! partition's current members.
 //!
 //! The node's timer runs `Rebalancer::handle_timeout`, which takes one step in each queued partition. For example, {A, B, C} is
 //! to become {A, B, D}. The leader first sends D a snapshot, which makes D a *learner*: it has a copy, but no vote. A later
@@ -81,15 +82,18 @@ pub(crate) struct Rebalancer {
     // Which partitions to check, and when.
     /// The partitions that are not known to be at their target placement.
     pending: BTreeSet<PartitionId>,
-    /// The pending partitions that have changed since their last check. The others wait for `next_sweep`.
-    changed: BTreeSet<PartitionId>,
+    /// The pending partitions that the next check takes a step in: those whose leader or members have changed, and the current
+    /// slice of the sweep.
+    due: BTreeSet<PartitionId>,
     /// The rest of the sweep that is under way.
     unswept: Vec<PartitionId>,
     next_sweep: Time,
+    /// When `handle_timeout` next takes a step in the partitions that are `due`.
     next_check: Option<Time>,
-    /// The latest placement version for which a check was scheduled.
+    /// The placement version that `on_placement_change` has last seen.
     notified_version: u64,
-    /// The latest placement version for which all partitions were queued.
+    /// The placement version for which all led partitions were last queued. It follows `notified_version` once the placement
+    /// has been stable for `rebalance_delay`.
     checked_version: u64,
 
     // The policies that pace or redirect moves.
@@ -105,9 +109,11 @@ pub(crate) struct Rebalancer {
     // Moves that are waiting, and what other nodes have to learn of them.
     /// When the next leader hints are due.
     next_hint: Time,
-    /// For each pending partition, the targets that cannot be given a replica, usually for lack of room.
+    /// For each pending partition, the targets to which its last step could not send a replica, usually for lack of room. They
+    /// get `NoRoom` with the next leader hints.
     unplaced: BTreeMap<PartitionId, Vec<NodeRef>>,
-    /// Since when the move of a partition that lacks no member has been waiting for a target to get room.
+    /// Since when each partition's move has been waiting for a target to get room. Only partitions that have all their members
+    /// are listed, because only their moves can be cancelled.
     blocked_since: BTreeMap<PartitionId, Time>,
     /// The targets that would have room for a replica if its old revisions and events were compacted.
     pub(crate) shortages: HistoryShortages,
@@ -145,7 +151,7 @@ impl Rebalancer {
     /// Queues a check of a partition whose leader or membership has changed.
     pub(crate) fn enqueue(&mut self, ctx: &Context, id: PartitionId) {
         self.pending.insert(id);
-        self.changed.insert(id);
+        self.due.insert(id);
         self.schedule(ctx.now);
     }
 
@@ -167,8 +173,8 @@ impl Rebalancer {
             self.schedule_stray_check(ctx);
             self.schedule(ctx.placement.changed_at() + ctx.config.rebalance_delay);
         }
-        // An override moves a partition without a new placement version. A member that has missed its removal still
-        // follows a live node, so nothing else would make it ask the others whether it is still a member.
+        // An override moves a partition without a new placement version, so it needs its own check of strays. A member that has
+        // missed its removal still follows a live leader, so nothing else would make it ask whether it is still a member.
         if self.overrides_version != ctx.placement.overrides().version() {
             self.overrides_version = ctx.placement.overrides().version();
             self.schedule_stray_check(ctx);
@@ -207,12 +213,13 @@ impl Rebalancer {
         }
         self.queue_sweep_slice(ctx);
         self.throttle.begin_check(ctx, transfers);
-        self.rebalance_changed(ctx, replicas, transfers, disputed);
+        self.rebalance_due(ctx, replicas, transfers, disputed);
         if self.has_new_override {
             self.has_new_override = false;
             overrides::announce(ctx, replicas);
         }
         if self.pending.is_empty() {
+            // No move is left, so the limit on transfers may end.
             self.throttle.on_settled(ctx, replicas);
         } else {
             self.send_leader_hints(ctx, replicas, transfers);
@@ -223,17 +230,17 @@ impl Rebalancer {
         }
     }
 
-    /// Takes one step in each partition of `changed`. Those that are done are no longer pending.
-    fn rebalance_changed(
+    /// Takes one step in each partition of `due`. Those that are done are no longer pending.
+    fn rebalance_due(
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
         transfers: &mut SnapshotSender,
         disputed: &[PartitionId],
     ) {
-        let mut changed = Vec::from_iter(core::mem::take(&mut self.changed));
-        changed.sort_unstable_by_key(|id| move_order(*id));
-        for id in changed {
+        let mut due = Vec::from_iter(core::mem::take(&mut self.due));
+        due.sort_unstable_by_key(|id| move_order(*id));
+        for id in due {
             self.unplaced.remove(&id);
             let progress = self.rebalance(ctx, replicas, transfers, id, disputed.contains(&id));
             if progress == RebalanceProgress::Done {
@@ -246,7 +253,7 @@ impl Rebalancer {
     fn queue_all_led(&mut self, ctx: &Context, replicas: &Replicas) {
         self.checked_version = ctx.placement.version();
         self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
-        self.changed.clone_from(&self.pending);
+        self.due.clone_from(&self.pending);
         self.next_hint = ctx.now;
         self.next_sweep = ctx.now + ctx.config.rebalance_interval;
         // A node may have joined, and it knows no overrides yet.
@@ -262,7 +269,7 @@ impl Rebalancer {
             self.unswept.sort_unstable_by_key(|id| Reverse(move_order(*id)));
         }
         let slice = self.unswept.drain(self.unswept.len().saturating_sub(SWEEP_SLICE_PARTITIONS)..);
-        self.changed.extend(slice.filter(|id| self.pending.contains(id)));
+        self.due.extend(slice.filter(|id| self.pending.contains(id)));
     }
 
     /// Tells targets that are not members yet who leads, because other nodes will send clients' requests to them. Members that
@@ -294,7 +301,8 @@ impl Rebalancer {
         }
     }
 
-    /// Takes the next step towards a partition's target members.
+    /// Takes the next step towards a partition's target members. If it has them already, only the leadership may have to move.
+    /// Otherwise this starts the missing snapshots, and proposes a new membership as soon as the log allows one.
     fn rebalance(
         &mut self,
         ctx: &mut Context,
@@ -303,7 +311,8 @@ impl Rebalancer {
         id: PartitionId,
         is_disputed: bool,
     ) -> RebalanceProgress {
-        // `call_off_if_stuck` puts this back if the move is still blocked.
+        // The entry is removed, so that any early return ends the wait. `call_off_if_stuck` puts it back if the move is still
+        // blocked.
         let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
         let planned = match self.plan_move(ctx, replicas, transfers, id, is_disputed) {
             ControlFlow::Continue(planned) => planned,
@@ -314,8 +323,9 @@ impl Rebalancer {
         if awaits_backup(ctx, p, present) {
             return RebalanceProgress::Pending;
         }
-        // The placement is provisional while the holders compute different targets, and they could then move a partition back and
-        // forth. When they agree again, the placement gets a new version, which queues the partition again.
+        // The placement is *provisional* while the holders compute different targets. They could then move a partition back and
+        // forth, so a move that can wait is dropped. When they agree again, the placement gets a new version, which queues the
+        // partition again.
         if targets.is_empty() || (ctx.is_placement_provisional() && can_wait(ctx, present, targets)) {
             return RebalanceProgress::Done;
         }
@@ -352,6 +362,7 @@ impl Rebalancer {
         if !p.log.is_serving() || overrides::is_proposed(p) {
             return ControlFlow::Break(RebalanceProgress::Pending);
         }
+        // This copies the partition's logged override into this node's placement, from which the targets are read below.
         let has_new_override = overrides::refresh(ctx, p);
         self.has_new_override |= has_new_override;
         let present = p.log.members().nodes.clone();
@@ -366,7 +377,7 @@ impl Rebalancer {
                     self.leadership.pass_lead(ctx, replicas, id, to);
                     return ControlFlow::Break(RebalanceProgress::Pending);
                 }
-                // This node is to be replaced by a copy of its own replica.
+                // This node is leaving. Its replica may be the correct one, so it leads until a new member has a copy of it.
                 DisputedStep::HandOver(members) => {
                     targets = members;
                     must_keep_lead = true;
@@ -421,15 +432,17 @@ impl Rebalancer {
     ) -> RebalanceProgress {
         let id = planned.id;
         // Only the leader knows how much of each TTL is left. It logs that now, because the next membership may have another
-        // leader.
+        // leader. The move does not wait for that entry to be decided.
         replicas.checkpoint_for_handover(ctx, id);
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
         let is_proposed = self.propose_step(ctx, p, transfers, &planned.present, &planned.targets);
         if is_proposed {
             ctx.rounds.record(RoundKind::Reconfigure);
+            // This puts off optional transfers of leadership, so that their pauses do not add to that of the new membership.
             self.leadership.on_reconfiguration(ctx);
             // Clients' requests may be held for a moment, until the leader of the new membership is known.
             replicas.begin_handover(ctx, id);
+            // The entry was proposed directly to the log, and has yet to be queued for sending.
             replicas.mark_unsent(id);
         } else {
             self.call_off_if_stuck(ctx, replicas, transfers, planned, blocked_since);
@@ -456,13 +469,14 @@ impl Rebalancer {
         if ctx.now.since(blocked_since) < blocked::CALL_OFF_AFTER || transfers.has_transfer(id) {
             return;
         }
+        // The move is cancelled by logging an override in which a present member stays in the place of each full target.
         if let Some(next) = overrides::without_moves(ctx, id, present, targets, &full) {
             overrides::call_off(ctx, replicas, id, &next, OverrideReason::NoRoom);
         }
     }
 
-    /// Keeps the members of a disputed partition. Calls off the moves to other targets, so that those do not wait for a
-    /// replica.
+    /// Keeps the members of a disputed partition, and drops its learners. If some targets are not members, it cancels those
+    /// moves with an override, so that they do not wait for a replica.
     fn keep_members(
         &mut self,
         ctx: &mut Context,
@@ -478,9 +492,9 @@ impl Rebalancer {
             }
         }
         if missing.is_empty() {
-            let is_led = self.leadership.balance(ctx, replicas, id, targets);
+            let has_right_leader = self.leadership.balance(ctx, replicas, id, targets);
             // The end of a dispute queues no check, so a partition with surplus members has to stay pending.
-            let is_placed = is_led && present.len() == targets.len();
+            let is_placed = has_right_leader && present.len() == targets.len();
             return if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending };
         }
         if let Some(next) = overrides::without_moves(ctx, id, present, targets, &missing) {
@@ -494,7 +508,8 @@ impl Rebalancer {
         RebalanceProgress::Pending
     }
 
-    /// The healthy targets that have no room for a partition, by their reports or by their own answer.
+    /// The healthy targets that have no room for a partition, because their reported load shows it or they have refused its
+    /// snapshot.
     fn full_targets(
         &self,
         ctx: &Context,
@@ -520,12 +535,13 @@ impl Rebalancer {
         targets: &[NodeRef],
     ) -> bool {
         let id = p.id;
-        // A node that is still receiving its snapshot cannot become a member.
+        // The log asks this of each node on which the next membership would rely. The node must be responding, with a working
+        // disk, and must not be in the middle of receiving its snapshot.
         let is_healthy = |n: NodeId| {
             ctx.member(n).votes(Vote::Promptly)
                 && is_heard_since_deaths(ctx, present, n)
                 && !transfers.is_sending(id, n)
-                // Nor can a stopping node, which might exit without learning that it has become one.
+                // A stopping node is not added, since it might exit without learning that it has become a member.
                 && (present.iter().any(|member| member.id == n) || !ctx.is_stopping(n))
         };
         let Some(mut steps) = self.required_steps(ctx, id, present, targets) else {
@@ -543,7 +559,8 @@ impl Rebalancer {
         false
     }
 
-    /// The memberships of which one has to come next. `None` leaves the choice to the log, which knows neither zones nor memory.
+    /// The candidates for the next membership, if failure domains or memory restrict it. `None` leaves the choice to the log,
+    /// which knows of neither.
     fn required_steps(
         &self,
         ctx: &Context,
@@ -558,8 +575,8 @@ impl Rebalancer {
         if let Some(steps) = zone_preserving_steps(ctx, present, targets) {
             return Some(steps);
         }
-        // A target has no room. The log would drop a surplus member only in the step that adds that target, so the surplus
-        // member is dropped by itself.
+        // A target has no room, and the partition may have too many members. For example, {A, B, C, D} is to become {A, B, E},
+        // and E is full. The log would wait for E before it removes C or D, so one of them is removed in a step of its own.
         if self.unplaced.contains_key(&id) {
             return blocked::without_surplus(ctx, present, targets).map(|next| vec![next]);
         }
@@ -593,12 +610,14 @@ impl Rebalancer {
             let load = reported_load(ctx, to.id);
             // The fewer other copies there are, the sooner the transfer starts.
             let purpose = Purpose::Learner { other_copies: other_copies.min(ctx.copies()) };
-            // A last copy is one without which the data would be lost, so it is sent even to a node without room (invariant 5).
+            // If all members are leaving or down and keep their data only in memory, this is the *last copy*. The data would be
+            // lost without it, so it is sent even to a node without room (invariant 5).
             if has_room(load, p.records.bytes()) || (other_copies == 0 && is_last_copy(ctx, p)) {
                 let may_start = self.throttle.try_start(ctx, &p.log.members().nodes);
                 if may_start {
                     transfers.request(ctx, id, *to, purpose);
                 }
+                // This counts even if the throttle has put the transfer off, since a later check will start it.
                 other_copies += 1;
                 continue;
             }
@@ -631,8 +650,8 @@ fn has_proved_dead(ctx: &Context, members: &[NodeRef]) -> bool {
 }
 
 /// Whether a move waits for a backup, which needs a moment without moves to capture all partitions at one instant (its *cut*).
-/// The removal of a member that is proved dead does not wait (invariant 1), and neither does a leader that is about to exit,
-/// which has a deadline.
+/// The removal of a member that is proved dead does not wait (invariant 1). Neither does a leader that `avoids_leading`,
+/// because it is about to exit or its disk is slow.
 fn awaits_backup(ctx: &Context, p: &Partition, present: &[NodeRef]) -> bool {
     p.is_awaiting_cut(ctx.now) && !has_proved_dead(ctx, present) && !ctx.member(ctx.me.id).avoids_leading
 }
@@ -661,9 +680,10 @@ fn missing_targets_and_copies<'a>(
             || p.log.ready_learners().any(|learner| learner.id == n.id)
             || transfers.is_sending(id, n.id)
     };
-    let (served, missing): (Vec<&NodeRef>, Vec<_>) = targets.iter().partition(|n| has_copy(n));
-    let others = p.log.members().nodes.iter().filter(|n| targets.iter().all(|t| t.id != n.id));
-    let staying_copies = served.into_iter().chain(others).filter(|n| ctx.member(n.id).stays()).count();
+    let (with_copy, missing): (Vec<&NodeRef>, Vec<_>) = targets.iter().partition(|n| has_copy(n));
+    let other_members = p.log.members().nodes.iter().filter(|n| targets.iter().all(|t| t.id != n.id));
+    let staying_copies =
+        with_copy.into_iter().chain(other_members).filter(|n| ctx.member(n.id).stays()).count();
     (missing, staying_copies)
 }
 
@@ -683,13 +703,14 @@ fn is_complete(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool 
     present.len() == targets.len() && present.iter().all(keeps)
 }
 
-/// Whether a target may have accepted the partition from a fuller member.
+/// Whether a target may have agreed to take the partition from a fuller member. Such a move is logged as an override that names
+/// the target, and replaces a member of a complete partition.
 fn may_be_shed_to(ctx: &Context, p: &Partition, targets: &[NodeRef], to: NodeId) -> bool {
     p.records.placement_override().contains(&to) && is_complete(ctx, &p.log.members().nodes, targets)
 }
 
-/// Whether a move restores no missing replica, so that it can be delayed safely. A leader that is about to stop cannot delay
-/// it.
+/// Whether a move restores no missing replica, so that it can be delayed safely. Unlike `is_complete`, this is false if this
+/// leader is about to exit or has a slow disk (`avoids_leading`), and it tolerates a disagreement about the number of copies.
 fn can_wait(ctx: &Context, present: &[NodeRef], targets: &[NodeRef]) -> bool {
     // While some holders want 3 copies and others 5, for example, any size from 3 to 5 will do. `is_disputed_size` refers to
     // that disagreement, and not to differing replicas.
@@ -738,8 +759,9 @@ fn targets_with_absent(ctx: &Context, id: PartitionId, present: &[NodeRef]) -> V
     targets
 }
 
-/// The replacements of one member that keep a partition's spread over failure domains. `None` if any order will do,
-/// or if a member is down: a new replica is then more urgent than its zone.
+/// The next memberships that replace one member without weakening the partition's spread over failure domains. `None` means no
+/// restriction: all replacements keep the spread, or none does, or the number of members changes. It is also `None` if a member
+/// is down, since a new replica is then more urgent than its zone.
 ///
 /// For example, with the zone after each name, {A1, B2, C3} is to become {A1, D2, E3}. D may replace B first, and E may replace
 /// C. If D replaced C, zone 2 would have a majority until the second step.
@@ -756,7 +778,7 @@ fn zone_preserving_steps(
         let replace = move |old: &NodeRef| present.iter().map(|n| if n == old { *new } else { *n }).collect();
         present.iter().filter(|n| !is_in(targets, n)).map(replace)
     });
-    let (kept, weaker): (Vec<Vec<NodeRef>>, Vec<_>) =
+    let (preserving, weaker): (Vec<Vec<NodeRef>>, Vec<_>) =
         steps.partition(|next: &Vec<NodeRef>| ctx.overlap(next) <= limit);
-    if kept.is_empty() || weaker.is_empty() { None } else { Some(kept) }
+    if preserving.is_empty() || weaker.is_empty() { None } else { Some(preserving) }
 }

@@ -11,8 +11,8 @@
 //! write-ahead log, and exists only on a durable node.
 //!
 //! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one of three sets:
-//! those without a leader, those with a lagging member, and those with pending reads. A *tick* is a leader's periodic check of
-//! the last two.
+//! `elections` if it has no leader, `ticking` if a member lags, and `flush_queue.reading` if it has pending reads. A *tick* is
+//! a leader's periodic check of the last two.
 //!
 //! Invariants:
 //! 1. A removed replica never returns with a state older than its removal ([`Replicas::install`]).
@@ -63,8 +63,8 @@ use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use store::{Command, Records};
 
-/// While something can expire, the node wakes at least this often. That bounds the clock jump that can go
-/// unnoticed.
+/// While a TTL or lease is running, the node wakes at least this often. A jump of the clock must not count towards those, and
+/// the node notices a jump only by waking later than it had planned.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How much longer a leader waits for a follower's answer if the link to it has a backlog. Otherwise the retransmissions of a
 /// thousand partitions would keep that link full.
@@ -77,9 +77,10 @@ pub(crate) enum PartitionNotice {
     NeedsSnapshot(PartitionId, NodeRef),
     /// The partition's membership or leader has changed.
     Changed(PartitionId),
-    /// A distant member takes over from a live leader.
+    /// This member, which is far away, is about to replace a live leader. The gateway then sends its small writes straight to
+    /// it.
     Successor(PartitionId, NodeRef),
-    /// A partition that this node leads holds transaction state.
+    /// A partition that this node leads has transactions' locks, decisions or commit IDs, which `txn::recovery` looks after.
     Transactions(PartitionId),
 }
 
@@ -90,8 +91,8 @@ pub(crate) struct Replicas {
     all: PartitionMap<Partition>,
     /// The index at which each former replica was removed. Older snapshots are rejected.
     removed_at: BTreeMap<PartitionId, Index>,
-    /// The logs of *damaged* replicas, which have kept their votes but lost their records, and wait for a snapshot. Their
-    /// stored snapshot was unreadable, they differed from the other replicas, or they dropped their records to make room.
+    /// The logs of *damaged* replicas, which have kept their votes but lost their records, and wait for a snapshot. A replica
+    /// loses its records if they are unreadable on disk, differ from the other replicas, or are dropped to make room.
     pub(crate) damaged: BTreeMap<PartitionId, Replica<Command>>,
     /// The replicas that have not caught up with a leader since the restart.
     recovering: BTreeSet<PartitionId>,
@@ -112,18 +113,20 @@ pub(crate) struct Replicas {
     backlog: Backlog,
     /// The *handovers*, which are planned changes of leader or membership, with the attempts that wait for their end.
     handovers: Handovers,
-    /// Partitions led by this node in which a member may be lagging, and those with entries to drop.
+    /// The partitions for the next tick: those led by this node in which a member may lag, and those whose log has old entries
+    /// left to drop.
     ticking: BTreeSet<PartitionId>,
     next_tick: Option<Time>,
     /// When the next TTL or lease runs out in each partition that this node leads.
     expiries: BTreeMap<PartitionId, Time>,
     next_expiry: Option<Time>,
+    /// `next_expiry` does not wake the node before this time.
     expiries_paused_until: Time,
-    /// Paces the bookkeeping that is left after an entry has affected very many keys.
+    /// Spreads over time the background work that an entry can leave, such as storing the tombstones of a large deletion.
     settling: Settling,
     /// When each backup's *pins* are dropped, which are the frozen views of the records that it reads.
     pin_deadlines: BTreeMap<u64, Time>,
-    /// What backups and listings still need of replicas that have moved away.
+    /// What is kept of removed replicas for a while: records that a backup is reading, and summaries of their collections.
     former: FormerReplicas,
     /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and wait to be sent
     /// together with another entry.
@@ -141,9 +144,11 @@ pub(crate) struct Replicas {
     pub(crate) stepped: PartitionSet,
     /// The size of the largest write that waits until old revisions or log entries have been freed.
     pub(crate) deferred_bytes: usize,
-    /// The free memory that is reserved for the service registry's records of healthy instances, as of the last periodic check.
+    /// The memory that ordinary writes must leave free, so that the built-in service registry can still record which instances
+    /// are healthy. It is updated periodically.
     pub(crate) health_room_bytes: usize,
     pub(crate) notices: Vec<PartitionNotice>,
+    /// Collects the messages and events of the log that is handling an input. All replicas share it.
     out: Outbox<Command>,
 }
 
@@ -232,7 +237,8 @@ impl Replicas {
     }
 
     /// Installs a complete snapshot from `source`. An existing replica keeps its promises and accepted entries. On a durable
-    /// node, `stream` has the snapshot's chunks. Returns false if the snapshot is refused.
+    /// node, `stream` identifies the snapshot's chunks in the write-ahead log. Returns false if the snapshot is refused. One
+    /// that is no newer than the existing replica is discarded, but does not count as refused.
     pub(crate) fn install(
         &mut self,
         ctx: &mut Context,
@@ -242,9 +248,9 @@ impl Replicas {
         stream: Option<Stream>,
     ) -> bool {
         if self.all.get(id).is_some() || self.damaged.contains_key(&id) {
-            // The node's stored state lists the replicas that are *independent*, which means not copied from another. Only
-            // those count as separate evidence when replicas are compared, so that list must change in the same batch as the
-            // records.
+            // The replica is about to become a copy of `source`. The node's own record on disk lists the replicas that are no
+            // copies, since only those count as separate evidence when replicas are compared. `store_node` writes that record
+            // again, in the same batch as the new records.
             ctx.store_node();
         }
         // A damaged replica whose log has decided entries beyond the snapshot has to apply those again.
@@ -273,7 +279,8 @@ impl Replicas {
                 true
             }
         };
-        // The chunks are in the write-ahead log already. A checkpoint makes them the replica's stored state.
+        // The chunks are in the write-ahead log already. The checkpoint record makes them the replica's stored state, and
+        // `written_in` remembers the batch that has this record.
         if is_installed
             && let Some(stream) = stream
             && let Some(journal) = &mut ctx.journal
@@ -312,8 +319,10 @@ impl Replicas {
     }
 
     /// Restarts a partition that has lost its quorum, with this node as only member. It keeps the local replica's data, if
-    /// there is any. The log continues after `start_index`, and the versions of values after `version`. Returns the number of
-    /// keys.
+    /// there is any. Returns the number of keys.
+    ///
+    /// The log continues after `start_index`, and the versions of values after `version`. The two are separate because a
+    /// value's version is the index of the entry that wrote it plus an offset (`version_at`).
     pub(crate) fn force_recover(
         &mut self,
         ctx: &mut Context,
@@ -324,8 +333,10 @@ impl Replicas {
         let mut records = Records::starting_at(start_index, version);
         if let Some(replica) = self.remove(ctx, id) {
             records = replica.records;
-            // The new replica starts without secondary indexes, for which the records have collected the written keys.
-            records.report_replaced(false);
+            // The records may be collecting the written keys for secondary indexes. The new replica has none, so that is turned
+            // off.
+            let collects_written_keys = false;
+            records.report_replaced(collects_written_keys);
             // The lost members may have decided these entries, so they are kept.
             for (index, entry) in replica.log.undecided() {
                 if let paxos::EntryPayload::Apply(command) = &entry.command {
@@ -357,7 +368,7 @@ impl Replicas {
         Some(replica)
     }
 
-    /// Passes the result of a transaction status check to a partition.
+    /// Tells a partition the status of a transaction, which was looked up because the transaction has locks there.
     pub(crate) fn on_tx_status(
         &mut self,
         ctx: &mut Context,
@@ -393,8 +404,8 @@ impl Replicas {
         }
     }
 
-    /// Handles an attempt that `admission` has not put into the backlog. Backups, handovers and finishes get special treatment
-    /// here, and all other attempts go on to `pass_to_leader`.
+    /// Handles an attempt that may run now (`admission` puts the others into the backlog). Backups, handovers and finishes get
+    /// special treatment here, and all other attempts go on to `pass_to_leader`.
     fn handle_attempt(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         // A backup reads its frozen view of the records on the node that made it, which need not lead any more.
         if let PartitionOp::Backup(backup_op) = &op
@@ -405,14 +416,14 @@ impl Replicas {
         if self.awaits_handover(ctx, id, &op) {
             return self.hold_for_handover(id, caller, op);
         }
-        // The finish of a committed transaction may be deferred. An operation that would meet its locks has the deferred
-        // finishes proposed first.
+        // A committed transaction's finish, the entry that releases its locks, may wait to share a message with the next entry.
         if let PartitionOp::FinishTx(tx, is_committed) = op
             && is_committed
             && self.defer_finish(ctx, id, caller, tx)
         {
             return;
         }
+        // This operation could run into the locks that deferred finishes have yet to release, so those are proposed first.
         if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
             self.change(id, |replica| replica.propose_finishes(ctx));
         }
@@ -420,7 +431,7 @@ impl Replicas {
     }
 
     /// Passes an attempt to the local replica, and queues the resulting entry or read for the next flush. Rejects the attempt
-    /// instead if this node does not lead the partition, or if admission control refuses the write.
+    /// instead if this node does not lead the partition, or if `admit` refuses the write for lack of memory or quota.
     fn pass_to_leader(&mut self, ctx: &mut Context, id: PartitionId, caller: AttemptCaller, op: PartitionOp) {
         let rejection =
             if let PartitionOp::Execute(seq, action) = &op { self.admit(ctx, id, seq, action) } else { None };
@@ -437,7 +448,7 @@ impl Replicas {
         match replica.handle_attempt(ctx, caller, op) {
             AttemptEffect::Proposed => {
                 self.flush_queue.proposed.push(id);
-                // Count the write now, so that admission control sees it before it is applied.
+                // Count the write's memory now, so that `admit` sees it before it is applied.
                 self.usage.recount(replica);
             }
             AttemptEffect::ReadQueued => {
@@ -451,6 +462,7 @@ impl Replicas {
                 }
             }
             AttemptEffect::Nothing => {
+                // The attempt may have left background work: sending a large revision to a watcher.
                 self.usage.note_unsettled(replica);
                 if replica.has_unsent {
                     // The attempt needed no entry of its own, but may have caused the deferred finishes to be proposed.
@@ -476,7 +488,8 @@ impl Replicas {
             let known = self.hinted_leader(ctx, id).or_else(|| ctx.claimant(id));
             return known.or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
         };
-        // Name only a live leader. Redirects between members would loop without backoff while there is none.
+        // Name only a live leader, and make no guess. Members without a leader would otherwise redirect the gateway to each
+        // other in a loop, without backoff.
         let leader = replica.log.leader().filter(|leader| ctx.member(leader.id).is_live());
         // A replica that is not a member yet gets no `Accept`, so only a hint can tell it who leads.
         if leader.is_none() && !replica.log.is_member(&ctx.process) {
@@ -555,7 +568,8 @@ impl Replicas {
             Some(replica) if replica.is_stopped => {}
             Some(replica) => replica.log.handle(&mut ctx.process, from, message, out),
             None => {
-                // The sender counts this node as a member, and does not know that it has no replica.
+                // There is no replica here. If the message shows that there should be one, or the replica is damaged, the node
+                // asks the sender for a snapshot.
                 let removed_at = self.removed_at.get(&id).copied().unwrap_or(0);
                 if message.requires_replica(removed_at) || self.damaged.contains_key(&id) {
                     self.notices.push(PartitionNotice::NeedsSnapshot(id, from));
@@ -582,13 +596,14 @@ impl Replicas {
             charge_work(ctx, &mut self.backlog, id, work_bytes);
         }
         if let Some(journal) = &mut ctx.journal {
+            // If the log has unwritten votes or state, the journal lists the replica for writing.
             persistence::track(journal, replica);
         }
         // A replica has recovered once it has caught up with a leader, or is no member and so has none to catch up with.
         if !self.recovering.is_empty() && (replica.log.is_current() || !replica.log.is_member(&ctx.process)) {
             self.recovering.remove(&id);
         }
-        // Votes confirm leadership just as replies to a leadership check do.
+        // The input may have been a follower's vote, which confirms the leader just as a reply to a leadership check does.
         replica.answer_reads(ctx);
         replica.limit_log(&ctx.config, &self.usage);
         let awaits_first_entry = replica.log.is_leader() && !replica.log.is_serving();
@@ -606,6 +621,7 @@ impl Replicas {
         for event in events {
             self.on_event(ctx, id, event);
         }
+        // If the partition has a leader again, the attempts that have waited for a handover go on.
         self.check_handover(ctx, id);
         self.schedule_expiry(ctx, id);
     }
@@ -620,6 +636,8 @@ impl Replicas {
             ctx.emit(Event::InvariantViolated(id, invariant));
         }
         replica.is_stopped = true;
+        // The replica neither leads nor follows from now on. What these calls put into the outbox is dropped below (invariant
+        // 4).
         replica.log.resign(&mut self.out);
         replica.log.suspect_leader(&mut self.out);
         replica.fail_pending(ctx);
@@ -657,11 +675,11 @@ impl Replicas {
     fn on_elected(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(replica) = self.all.get_mut(id) else { return };
         ctx.totals.elections_won += 1;
-        // The term has no end yet.
+        // `led_until` is when this node's last term ended, and lies in the far future during a term.
         replica.led_until = Some(Time(u64::MAX));
         replica.start_expiry(ctx);
-        // A member whose data directory was repaired may have lost the end of the log. The versions skip ahead, so that
-        // none of the lost ones is used again.
+        // An operator may have repaired a member's damaged data directory, which can lose the end of the log. The versions of
+        // values then skip ahead to `first`, so that none of the lost ones is used again.
         if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes)
             && replica.records.version_at(replica.log.chosen()) < first
         {
@@ -686,6 +704,7 @@ impl Replicas {
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
     fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
         if let Some(mut replica) = self.remove(ctx, id) {
+            // This frees the records, apart from what `former` keeps.
             self.retire(ctx, &mut replica);
             let removed_at = self.removed_at.entry(id).or_default();
             *removed_at = (*removed_at).max(members.index).max(replica.log.chosen());
@@ -698,7 +717,7 @@ impl Replicas {
         }
     }
 
-    /// Runs the elections, leader ticks and expiries that are due.
+    /// Runs all postponed work that is due, such as elections, ticks and expiries.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         let now = ctx.now;
         self.run_backlog(ctx);
@@ -709,7 +728,8 @@ impl Replicas {
         if self.next_tick.is_some_and(|at| at <= now) {
             self.tick_all(ctx);
         }
-        // A *thrifty* leadership check has gone to only a quorum. If it is overdue, all members are asked.
+        // To save messages, a leadership check may go to just a quorum (a *thrifty* check). If that is overdue, all members are
+        // asked.
         self.retry_thrifty_check(ctx);
         self.propose_due_finishes(ctx);
         self.expire_due(ctx);
@@ -729,10 +749,11 @@ impl Replicas {
     }
 
     /// Campaigns in a partition whose election is due, unless this node reaches no quorum, a large message is still in transit,
-    /// or this node should not be the candidate.
+    /// or it could not win now, for example because its disk has stalled.
     fn campaign_or_postpone(&mut self, ctx: &mut Context, id: PartitionId) {
-        let is_postponed = self.await_quorum(ctx, id);
-        if is_postponed {
+        // If this returns true, it has scheduled the election again.
+        let awaits_quorum = self.await_quorum(ctx, id);
+        if awaits_quorum {
             return;
         }
         if self.all.get(id).is_some_and(|replica| awaits_transit(ctx, replica)) {
@@ -777,7 +798,8 @@ impl Replicas {
         let out = prepare_outbox(&mut self.out, ctx);
         if let Some(replica) = self.all.get_mut(id) {
             let has_sent = core::mem::take(&mut replica.sent_since_tick);
-            // While entries are being replicated, a lagging member reports its gap by itself, so this tick is skipped.
+            // A lagging member reports its gap by itself when it gets a new entry, so the tick is skipped if entries were sent.
+            // That does not work for a *waiting* follower, to which the leader sends no new entries for now.
             let is_skipped = has_sent && !replica.log.has_waiting_follower();
             let needs_next_tick = is_skipped
                 || replica.log.tick_with_delays(&ctx.process, |follower| answer_ticks(ctx, follower), out);
@@ -786,8 +808,8 @@ impl Replicas {
             }
         }
         if let Some(journal) = &mut ctx.journal {
-            // The decided index is normally written only with the next entries. The log is truncated only once that index is
-            // synced, so the next batch has to include it.
+            // The index of the last decided entry is written lazily, with the partition's next entries. But the log is
+            // truncated only once that index is on disk, so `is_lazy_due` makes the next batch include such lazy state.
             journal.is_lazy_due |= self.all.get(id).is_some_and(|replica| replica.log.has_unwritten_state());
         }
         self.process_outputs(ctx, id);
@@ -795,7 +817,7 @@ impl Replicas {
 
     /// When `handle_timeout` has work to do next.
     pub(crate) fn next_timeout(&self, ctx: &Context) -> Option<Time> {
-        // A clock jump is only detected if a timer was due during it.
+        // A distant expiry still wakes the node soon (see `CLOCK_CHECK_INTERVAL`).
         let next_expiry = self.next_expiry.map(|at| {
             let clock_check = ctx.now + CLOCK_CHECK_INTERVAL.min(ctx.config.ping_interval * 2);
             at.max(self.expiries_paused_until).min(clock_check)
@@ -847,8 +869,8 @@ fn note_ring_contents(ctx: &mut Context, replica: &Partition) {
     }
 }
 
-/// Whether every quorum has a member with which this replica is exchanging a large message. A new ballot would have to
-/// wait for that, and then repeat it.
+/// Whether an election should wait for a large Paxos message that is being sent or received, because no quorum exists without
+/// the members at the other end. A new ballot would queue behind that message, and then repeat it.
 fn awaits_transit(ctx: &Context, replica: &Partition) -> bool {
     let is_busy = |id| {
         ctx.links.is_sending(id, Lane::Log(replica.id)) || ctx.links.is_arriving(id, Lane::Log(replica.id))

@@ -1,10 +1,13 @@
 //! A leader's part in taking a consistent view of all partitions, for clients' snapshots and for backups. It answers the messages
 //! of the node that coordinates this, and keeps the view until its snapshots have ended.
 //!
-//! A *cut* is the states that all partitions had at one instant. In its first phase, this node begins a *hold*, during which
-//! new writes wait in the partitions that it leads, and *pins* them, which freezes a copy-on-write view of each. In the second
-//! phase, it confirms the pins and ends the hold. The cut is then *open*: clients' snapshots can read its pins. A *link* is a
-//! full or an incremental backup in a chain of backups, and has pins of its own.
+//! A *cut* is the states that all partitions had at one instant, and the argument `cut` is its id. In its first phase, this
+//! node begins a *hold*, during which new writes wait in the partitions that it leads, and *pins* them, which freezes a
+//! copy-on-write view of each. In the second phase, it confirms the pins and ends the hold. The cut is then *open*: clients'
+//! snapshots, its *readers*, can read its pins.
+//!
+//! A cut can also be taken for a *link*, which is one backup in a chain of a full backup and incremental ones. Each partition
+//! is then pinned twice: once for any snapshots that share the cut, and once for the backup, which may outlive them.
 //!
 //! | input | stage afterwards | reply |
 //! |---|---|---|
@@ -21,8 +24,7 @@
 //!    proved that it led then. The first phase therefore needs no leadership check.
 //! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
 //! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory is short.
-//! 4. A link's pins are made with those of the snapshots, and are dropped with them until the cut is open. From then on, the
-//!    backup releases them.
+//! 4. If a cut fails before it is open, a link's pins are dropped too. Once it is open, only the backup releases them.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, send};
 use crate::context::Context;
@@ -43,7 +45,8 @@ use store::TxId;
 use store::backup::PinId;
 use store::chain::PartitionProgress;
 
-/// The longest pause after a hold that has delayed no write, and the wait for an obstacle without a known end.
+/// The longest pause after a hold that has delayed no write. A refused coordinator is also asked to wait this long, if the
+/// obstacle has no known end.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a cut is taken for.
@@ -57,16 +60,17 @@ pub(super) enum CutPurpose {
     },
 }
 
-/// The partitions that a link has pinned.
+/// The partitions that a link has pinned, each with the log position from which the next backup of the chain continues.
 type LinkPartitions = Vec<(PartitionId, PartitionProgress)>;
 
 /// How far the current cut has come.
 #[derive(Debug)]
 enum Stage {
-    /// The first `done_count` of the led partitions are dealt with. The next one waits for its undecided entries. `pins` collects
-    /// the reply.
+    /// The first `done_count` partitions of `led` are pinned or left out. The next one waits for its undecided entries. `pins`
+    /// collects the reply.
     Pinning { done_count: usize, pins: CutPins },
-    /// Waits for the second phase. The nonce tells these pins from those that a duplicate of the request could make later.
+    /// Waits for the second phase, which has to repeat the nonce of the reply. If this cut is dropped and a duplicate of the
+    /// request pins the partitions again, the new pins have another nonce, so the old confirmation does not apply to them.
     Pinned { nonce: u64 },
     /// Waits for the leadership checks.
     Confirming {
@@ -147,13 +151,14 @@ pub(super) struct CutParticipant {
     paused_until: Time,
 }
 
-/// The id under which the partitions know the hold of a cut.
+/// The id under which the partitions know the hold of a cut. The type is shared with other backups, which can take several
+/// rounds of holds. A cut here has only one.
 fn hold_id(cut: u64) -> PinId {
     PinId { backup: cut, round: 0 }
 }
 
 /// The backup id under which a link's pins are kept. The snapshots' pins are kept under the id of the cut itself.
-fn link_id(cut: u64) -> u64 {
+fn link_pins_id(cut: u64) -> u64 {
     link_pin(cut).backup
 }
 
@@ -193,8 +198,8 @@ impl CutParticipant {
             return;
         }
         let is_link = purpose != CutPurpose::Snapshots;
-        // The next incremental backup reads the logs of changed keys, also of partitions that this node leads only later. This
-        // flag raises the memory limit of those logs.
+        // Each replica keeps a log of the keys that have changed, from which the next incremental backup is read. `is_watched`
+        // raises the memory limit of those logs. It is set even if this node leads nothing, since it may lead by then.
         ctx.memory.is_watched |= is_link;
         let leading = replicas.iter().filter(|p| p.log.is_leader());
         let led: Vec<_> = leading.map(|p| LedPartition { id: p.id, last: p.log.last() }).collect();
@@ -217,7 +222,8 @@ impl CutParticipant {
             }
         }
         if is_link {
-            replicas.expect_pins(ctx, link_id(cut));
+            // This sets a deadline at which the link's pins are dropped if the backup does not use them.
+            replicas.expect_pins(ctx, link_pins_id(cut));
         }
         self.current = Some(Participation {
             cut,
@@ -230,6 +236,7 @@ impl CutParticipant {
             },
             hold_began: ctx.now,
             hold_until: Some(until),
+            // After the hold, there is time for the confirmation to arrive and for the leadership checks.
             deadline: until + 2 * ctx.timeout(Timing::Reply),
         });
         self.advance(ctx, replicas);
@@ -239,7 +246,7 @@ impl CutParticipant {
     fn has_seen(&self, replicas: &Replicas, cut: u64) -> bool {
         self.current.as_ref().is_some_and(|current| current.cut == cut)
             || self.open.iter().any(|open| open.cut == cut)
-            || replicas.knows_backup(link_id(cut))
+            || replicas.knows_backup(link_pins_id(cut))
     }
 
     /// Why this node takes part in no cut now, and for how long.
@@ -274,9 +281,11 @@ impl CutParticipant {
         }
         // Invariant 1: leadership is proved only for the partitions whose log still ends at the pinned entry.
         let is_unchanged = |p: &Partition| p.at_cut(cut).is_some_and(|view| view.index() == p.log.last());
-        // The promise count shows whether the coordinator still follows this leader, so that it can count towards the quorums.
+        // If the coordinator follows this node in a partition, its message can count as its answer to the leadership check. Its
+        // `promise_count` shows whether it has promised another leader since its last vote.
         let caller = (current.coordinator.id, confirmation.promise_count);
         let proofs = LeadershipProofs::begin(ctx, replicas, caller, is_unchanged);
+        // `resolve_cut` searches this list by bisection.
         confirmation.committed.sort_unstable();
         current.stage = Stage::Confirming { confirmation, proofs, confirmed: PartitionSet::default() };
         self.end_hold(ctx, replicas);
@@ -340,7 +349,8 @@ impl CutParticipant {
         };
         let Stage::Confirming { confirmation, confirmed, .. } = stage else { return };
         let CutConfirmation { committed, readers, .. } = confirmation;
-        // A confirmed pin learns which transactions have committed, and any other is dropped.
+        // In a confirmed partition, the pin gets the writes of the committed transactions that had locks there. The pins of all
+        // other partitions are dropped.
         let mut resolve_pins = |pins_id: u64| {
             for LedPartition { id, .. } in &led {
                 replicas.change(*id, |p| match confirmed.contains(*id) {
@@ -351,9 +361,10 @@ impl CutParticipant {
         };
         resolve_pins(cut);
         if link.is_some() {
-            resolve_pins(link_id(cut));
+            resolve_pins(link_pins_id(cut));
         }
-        // Only a link's cut gets here without room for its snapshots, which are then lost.
+        // `obstacle` does not apply `CUTS_MAX` to a link, so its cut may exceed that limit. It then registers no snapshots, and
+        // they cannot be read here.
         let readers_max = if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 };
         let readers = readers.into_iter().take(readers_max).map(|(id, terms)| {
             (id, Reader { ends_at: ctx.now + terms.ttl.min(CLIENT_SNAPSHOT_TTL_MAX), user: terms.user })
@@ -362,6 +373,8 @@ impl CutParticipant {
         let pause = self.paused_until.since(ctx.now);
         let reply = if let Some(mut partitions) = link {
             partitions.retain(|(id, _)| confirmed.contains(*id));
+            // Repairing a damaged replica changes values but not their versions, so the backup has to learn of the latest
+            // repair.
             CutMessage::LinkConfirmed(cut, ChainPins { partitions, repair: ctx.last_repair }, pause)
         } else {
             CutMessage::Confirmed(cut, confirmed, pause)
@@ -377,7 +390,7 @@ impl CutParticipant {
     }
 
     /// Whether a user may have another cut: the user reads none, or fewer than the number of cuts that could still be opened.
-    /// The first user thus gets half of `CUTS_MAX`, and the next half of the rest.
+    /// So no user can take all cuts. With a limit of 8, for example, the first user would get 4, and the next one 2.
     pub(super) fn has_share_left(&self, ctx: &Context, user: u64) -> bool {
         let held = self.open.iter().filter(|open| open.users.get(&user).is_some_and(|end| *end > ctx.now));
         held.count() < CUTS_MAX.saturating_sub(self.open.len()).max(1)
@@ -394,8 +407,8 @@ impl CutParticipant {
     /// Drops all that a failed cut has left, even if this node has confirmed its part.
     pub(super) fn abort(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
         self.drop_cut(ctx, replicas, cut);
-        if replicas.knows_backup(link_id(cut)) {
-            replicas.release_backup(ctx, link_id(cut));
+        if replicas.knows_backup(link_pins_id(cut)) {
+            replicas.release_backup(ctx, link_pins_id(cut));
         }
     }
 
@@ -404,7 +417,7 @@ impl CutParticipant {
         if self.current.as_ref().is_some_and(|current| current.cut == cut) {
             self.end_hold(ctx, replicas);
             if self.current.take().is_some_and(|current| current.link.is_some()) {
-                replicas.release_backup(ctx, link_id(cut));
+                replicas.release_backup(ctx, link_pins_id(cut));
             }
             replicas.unpin(cut);
         } else if let Some(position) = self.open.iter().position(|open| open.cut == cut) {
@@ -414,9 +427,10 @@ impl CutParticipant {
     }
 
     /// When the next cut has to be dropped, and which one that is.
-    fn next_end(&self, ctx: &Context, replicas: &Replicas) -> Option<(Time, u64)> {
+    fn next_drop(&self, ctx: &Context, replicas: &Replicas) -> Option<(Time, u64)> {
         let current = self.current.as_ref().map(|current| (current.deadline, current.cut));
         let ends = self.open.iter().map(|open| (open.ends_at, open.cut)).chain(current);
+        // The open cuts are in order of age, and the current one is the youngest.
         let (_, oldest) = ends.clone().next()?;
         let (earliest_end, earliest) = ends.min()?;
         // Invariant 3: if the pins take too much memory, the oldest cut ends now, unless another is due anyway.
@@ -430,14 +444,14 @@ impl CutParticipant {
             self.end_hold(ctx, replicas);
         }
         self.advance(ctx, replicas);
-        if let Some((_, cut)) = self.next_end(ctx, replicas).filter(|(at, _)| *at <= ctx.now) {
+        if let Some((_, cut)) = self.next_drop(ctx, replicas).filter(|(at, _)| *at <= ctx.now) {
             self.drop_cut(ctx, replicas, cut);
         }
     }
 
     /// When `handle_timeout` next has something to do.
     pub(super) fn next_timeout(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
-        let (end, _) = self.next_end(ctx, replicas)?;
+        let (end, _) = self.next_drop(ctx, replicas)?;
         let Some(current) = &self.current else { return Some(end) };
         let next_advance = match &current.stage {
             Stage::Pinning { done_count, .. } => {

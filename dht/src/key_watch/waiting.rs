@@ -9,11 +9,13 @@
 //! example, a request arrives at `[7, 3]` while the feed is at `[7, 9]`. It is current in partition 0, and reads partition 1
 //! after entry 3.
 //!
-//! A watch can also send the keys that exist already, as a *listing*. A position's `progress` records such unfinished work,
-//! which a log index cannot express. Two special indexes are no log positions: `CURSOR_NOW` asks the leader for its current
+//! A watch can begin with a *listing*, which sends the keys that exist already as events. A log index cannot say how far a
+//! listing has come, or that only some events of a large entry were sent. So a position also has a `progress` for each
+//! partition with such unfinished work. Two special indexes are no log positions: `CURSOR_NOW` asks the leader for its current
 //! index, and `CURSOR_UNLISTED` means that the partition's listing has yet to begin.
 //!
-//! Invariant: its events are exactly those between the position with which it has arrived and the one that it has now.
+//! Invariant: a request's `events` are exactly those between the position with which it has arrived and the one that it has
+//! now.
 
 use super::interests::disjoint;
 use core::ops::Range;
@@ -35,7 +37,8 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 pub(super) enum Goal {
     /// The changes after its position.
     Changes,
-    /// The current position. It is behind in the partitions whose leaders have yet to reply.
+    /// No events, but the current position, from which a new watcher starts. The request counts as behind in each partition
+    /// until that partition's leader has replied.
     Start,
     /// Only which leaders are unreachable. It runs like `Start`, but ends early, and names the partitions without a reply.
     Probe,
@@ -56,13 +59,15 @@ pub(super) struct Waiting {
     pub(super) id: RequestId,
     pub(super) goal: Goal,
     pub(super) began: Time,
+    /// The watched prefixes of keys, of which none includes another.
     pub(super) prefixes: Vec<Key>,
     /// The numbers of the partitions that the watcher follows, which may be only a part of all.
     pub(super) share: Range<usize>,
     pub(super) events_max: usize,
 
     // How far it has come in each partition.
-    /// It is up to date only for the partitions in which the request is behind.
+    /// Valid only for the partitions in `behind`. In the others, the feed's position applies, and `complete_position` copies it
+    /// here for the reply.
     pub(super) position: WatchPosition,
     pub(super) behind: BTreeSet<PartitionId>,
     pub(super) doubts: BTreeMap<PartitionId, Doubt>,
@@ -93,6 +98,7 @@ impl Waiting {
             None => Goal::Start,
         };
         let start = || {
+            // A new watcher asks the leaders of its own partitions. The indexes of the other partitions are not used.
             let index = |slot| if share.contains(&slot) { CURSOR_NOW } else { 0 };
             WatchPosition { ring, indexes: (0..count).map(index).collect(), progress: BTreeMap::new() }
         };
@@ -141,7 +147,7 @@ impl Waiting {
     /// Completes `position` for the reply, with its feed's position wherever the request is current.
     pub(super) fn complete_position(&mut self, feed_indexes: &[Index]) {
         if self.goal != Goal::Changes {
-            // Its position has come from the leaders.
+            // `Start` and `Probe` never follow the feed. Their positions have come from the leaders.
             return;
         }
         let (indexes, share) = (&mut self.position.indexes, self.share.clone());
@@ -162,7 +168,8 @@ impl Waiting {
     /// Whether the request can be answered before its time is up.
     pub(super) fn is_ready(&self) -> bool {
         match self.goal {
-            // The reply waits for the reads in flight, and until every doubt is resolved.
+            // A reply now would discard the reads in flight. It would also end the doubts, whose waiting time the next request
+            // would start again, so that a loss might never be reported.
             Goal::Changes => self.has_news && self.reading.is_empty() && self.doubts.is_empty(),
             Goal::Start | Goal::Probe => self.behind.is_empty(),
         }
@@ -184,13 +191,13 @@ impl Waiting {
         }
     }
 
-    /// Handles a report that answers one of the request's own reads. Returns whether its position has moved, or why the sender
-    /// cannot continue from that position.
+    /// Handles a report that answers one of the request's own reads. The report covers the entries after `report.after` and up
+    /// to `report.up_to`. Returns whether the position has moved, or why the sender cannot continue from it.
     pub(super) fn on_report(&mut self, read: &Read, report: &WatchReport) -> Result<bool, PositionLoss> {
         let partition = report.partition;
         let Some(&index) = self.position.indexes.get(partition.index()) else { return Ok(false) };
         let progress = self.position.progress.get(&partition);
-        // The reply of another node may have moved the position since.
+        // The report is outdated if the position has moved since the read was sent, for example by another node's reply.
         if !self.behind.contains(&partition)
             || read.cursors.get(&partition) != Some(&index)
             || read.progress.get(&partition) != progress
@@ -204,7 +211,7 @@ impl Waiting {
         }
         self.lag = self.lag.max(Duration::from_millis(report.lag_ms));
         let events = Vec::from_iter(&report.events);
-        let has_begun_work = index == CURSOR_UNLISTED || progress.is_some();
+        let had_unfinished_work = index == CURSOR_UNLISTED || progress.is_some();
         let has_moved = report.up_to != index || report.progress.as_deref() != progress || !events.is_empty();
         // A request without events takes a report of any size, since its sender has kept to the limits as far as it could.
         let fits = self.events.is_empty() || self.has_room(&events);
@@ -213,7 +220,8 @@ impl Waiting {
             return Ok(false);
         }
         self.take(partition, &events);
-        self.has_news |= has_begun_work;
+        // A step of a listing is worth a reply even without events, whereas an index that has merely advanced is not.
+        self.has_news |= had_unfinished_work;
         self.position.indexes[partition.index()] = report.up_to;
         match &report.progress {
             Some(progress) => self.position.progress.insert(partition, Progress::clone(progress)),
@@ -227,7 +235,9 @@ impl Waiting {
 /// The position from which a request has asked one node to read.
 #[derive(Debug)]
 pub(super) struct Read {
+    /// The feed's number for the request.
     pub(super) request: u64,
+    /// The request's indexes and progress when the read was sent, in the partitions that it asks about.
     pub(super) cursors: BTreeMap<PartitionId, Index>,
     pub(super) progress: BTreeMap<PartitionId, Progress>,
 }

@@ -3,7 +3,8 @@
 //! entries are applied, and decides when to propose.
 //!
 //! A *collection* is an MVCC key space with leases and history, as in etcd. A *plain* key is outside any collection, and may
-//! have a TTL of its own.
+//! have a TTL of its own. Revisions have no timestamps, so the leader *samples* which revision each collection has as time
+//! passes. A sample that is older than `history_retention` says how far to compact.
 //!
 //! Only the leader has timers. They use *running time*, which leaves out the node's stalls and clock jumps, and a new leader
 //! restarts them. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full. One is logged
@@ -63,21 +64,22 @@ pub(super) struct Expiry {
     /// No leadership check begins before this.
     paused_until: Time,
     handover: Option<Handover>,
-    /// The last entry of the latest round that `settle_timers` has added to a checkpoint. The next round waits until this is
-    /// decided.
+    /// A large checkpoint takes several rounds, and `settle_timers` proposes all but the first. This is the last entry of the
+    /// latest such round. The next round waits until it is decided.
     checkpoint_index: Index,
-    /// Samples of which revision each collection had at which time, from which the revisions older than `history_retention` are
-    /// known. They are the only part that outlives a term.
+    /// The samples of revisions from this node's earlier terms, kept while it does not lead. Otherwise no sample would get old
+    /// enough if terms are shorter than `history_retention`.
     earlier_samples: EarlierSamples,
 }
 
-/// The checkpoints for a planned end of the term.
+/// The checkpoints for a planned end of the term. A handover can take a while or fail, so its checkpoint is repeated whenever
+/// it has become too old.
 #[derive(Clone, Copy, Debug)]
 struct Handover {
     /// When the first and the latest checkpoint were proposed.
-    first_at: Time,
-    last_at: Time,
-    /// The last entry of the checkpoint that was proposed at `last_at`.
+    first_checkpoint_at: Time,
+    last_checkpoint_at: Time,
+    /// The last entry of the checkpoint that was proposed at `last_checkpoint_at`.
     index: Index,
 }
 
@@ -85,13 +87,16 @@ impl Handover {
     /// The age at which its latest checkpoint is repeated. It grows with the handover's duration, so that one which keeps
     /// failing logs less and less often: after 8 s, every 2 s.
     fn checkpoint_age_max(&self, config: &Config) -> Duration {
-        HANDOVER_AGE_MIN.max(self.last_at.since(self.first_at) / 4).min(config.ttl_checkpoint_interval)
+        HANDOVER_AGE_MIN
+            .max(self.last_checkpoint_at.since(self.first_checkpoint_at) / 4)
+            .min(config.ttl_checkpoint_interval)
     }
 
-    /// Whether its latest checkpoint is so old that a further one belongs to another handover. The limit is well above
-    /// `checkpoint_age_max`.
+    /// Whether this handover was apparently given up, because no checkpoint has followed for far longer than
+    /// `checkpoint_age_max`. The next checkpoint then begins a new handover.
     fn has_lapsed(&self, now: Time) -> bool {
-        now.since(self.last_at) > self.last_at.since(self.first_at) + 4 * HANDOVER_AGE_MIN
+        now.since(self.last_checkpoint_at)
+            > self.last_checkpoint_at.since(self.first_checkpoint_at) + 4 * HANDOVER_AGE_MIN
     }
 }
 
@@ -139,7 +144,8 @@ fn due_compactions(ctx: &Context, timers: &mut ExpiryTimers, records: &Records) 
         if let Command::Compact { collection: name, first } = command
             && let Some(oldest_read) = records.oldest_cut_revision().filter(|read| *read < *first)
         {
-            // The compaction stops short of the snapshot. A new sample brings another compaction one retention period later.
+            // A snapshot still reads `oldest_read`, so the compaction stops there. The sample that made it due is used up, so a
+            // new one is taken, which brings another compaction one retention period later.
             let collection = records.collections().get(name);
             timers.sample_revision(now, name, collection.revision(), retention);
             *first = oldest_read.max(collection.compacted());
@@ -181,8 +187,8 @@ impl Partition {
         }
     }
 
-    /// What is left now of the TTL that a key had when a backup pinned it with this version. The result may be too high, but is
-    /// never too low.
+    /// The remaining TTL to store in a backup, for a key that had `version` and a TTL of `ttl_ms` at the backup's cut. It is
+    /// what is left now, when the key is read. The result may be too high, but is never too low.
     pub(crate) fn pinned_ttl_ms(&self, ctx: &Context, key: &Key, version: Index, ttl_ms: u64) -> u64 {
         // The version that started the TTL. It is older than `version` if that write has kept the key's TTL.
         let started = self.records.pinned_ttl_start(key, version);
@@ -190,8 +196,9 @@ impl Partition {
         if is_running && let Some(left) = self.ttl(ctx, key) {
             return u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         }
-        // That TTL has no timer: it has ended since the cut, or the transaction that writes the key still has it locked. So its
-        // age is estimated from the version that started it.
+        // That TTL has no timer: it has ended since the cut, or the transaction that writes the key still has it locked. Its
+        // age is then estimated from the version that started it. The timers and the last checkpoint each give a lower bound
+        // for that age, and the larger one is closer.
         let age_ms =
             self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, started));
         ttl_ms.saturating_sub(age_ms.max(self.records.logged_age_ms(started)))
@@ -207,7 +214,8 @@ impl Partition {
         }
     }
 
-    /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged.
+    /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged, which is 0 if
+    /// there is nothing to wait for.
     pub(super) fn renew(&mut self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<Index, Rejection> {
         let collection = self.records.collections().get(name);
         let mut renewals_to_log = Vec::new();
@@ -216,11 +224,12 @@ impl Partition {
         for (id, lease) in ids.iter().filter_map(|id| Some((*id, collection.lease(*id)?))) {
             let timers = self.expiry.timers(&ctx.config);
             let expiring = Expiring::Lease(name.clone(), id, lease.granted);
-            // A new leader starts its timers gradually, so this one may be missing.
+            // A new leader starts its timers gradually. If this one is missing, `resume` starts it from the log's state.
             timers.resume(ctx.running_time, &self.records, &expiring);
             awaited_index = awaited_index.max(timers.renewal_index(&expiring));
-            // A renewal is logged only if the log has a remaining time for its lease, in order to clear that time. The next
-            // leader would otherwise continue from it, and end the lease early.
+            // A renewal is logged only if a checkpoint has a remaining time for its lease, in order to clear that time. For
+            // example, a checkpoint says that 2 s of 60 s are left. After a renewal, the next leader must not continue from 2
+            // s.
             if timers.is_checkpointed(&expiring) {
                 renewals_to_log.push(LeaseCheckpoint {
                     lease: id,
@@ -249,18 +258,22 @@ impl Partition {
         commands.into_iter().all(|command| self.propose_internal(command))
     }
 
-    /// The plain keys to which a command may give a TTL, with their new versions. The command is not applied yet.
+    /// The plain keys to which a command may give a TTL, with their new versions. The caller passes them to `start_ttls` after
+    /// it has applied the command. They are collected before that, because applying `FinishTx` removes the locks that name
+    /// them.
     pub(super) fn ttl_writes(&self, index: Index, command: &Command) -> Vec<(Key, Index)> {
         if !self.expiry.is_started {
             return Vec::new();
         }
         match command {
+            // A transaction's writes wait in its locks, as *intents*, until this command applies them.
             Command::FinishTx { tx, commits: true } => {
                 let locks =
                     self.records.locks().filter(|(_, lock)| lock.tx == *tx && lock.intent.ttl_ms().is_some());
                 locks.map(|(key, lock)| (key.clone(), lock.version)).collect()
             }
             Command::Execute { action, .. } if action.may_start_ttl() => {
+                // `locks` names all plain keys that the action touches.
                 action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
             }
             Command::Execute { .. }
@@ -293,7 +306,8 @@ impl Partition {
         }
     }
 
-    /// Starts the timers of collections that an applied command requires, and compacts a history that has grown too large.
+    /// Follows up on an applied command that concerns a collection: starts the timers of new leases and restores, and compacts
+    /// a history that has grown too large.
     pub(super) fn track_expiry(&mut self, ctx: &Context, index: Index, command: &Command) {
         if !self.expiry.is_started {
             return;
@@ -345,8 +359,9 @@ impl Partition {
         }
     }
 
-    /// Handles a step of a collection's restore. While the restore is loading, this restarts the timer that discards it if it
-    /// is abandoned. When it has finished, this starts the timers of the restored leases.
+    /// Handles a step of restoring one collection from a backup, which loads a hidden (*staged*) copy and then swaps it in.
+    /// Each step of the loading restarts the timer that discards an abandoned copy. The last step starts the timers of the
+    /// restored leases.
     fn track_restore(&mut self, ctx: &Context, index: Index, name: &Key, step: &AdminStep) {
         let (records, timers) = (&self.records, self.expiry.timers(&ctx.config));
         // A restore is identified by the index of its first step, which each `Load` repeats.
@@ -360,6 +375,7 @@ impl Partition {
             );
         }
         let collection = records.collections().get(name);
+        // The revision shows whether this entry has really replaced the collection, or was refused.
         if matches!(step, AdminStep::FinishRestore { .. } | AdminStep::FinishKeepingLocks { .. })
             && collection.revision() == index
         {
@@ -367,15 +383,16 @@ impl Partition {
         }
     }
 
-    /// Compacts a history that has grown too large while its collection was busy with background work, such as storing the
-    /// tombstones of a large deletion. It does nothing until that work is done, that is, until the collection is *settled*.
+    /// Checks the limits of a collection's history again after background work, such as storing the tombstones of a large
+    /// deletion, has added to it. Does nothing until that work is done, that is, until the collection is *settled*.
     pub(super) fn limit_history(&mut self, ctx: &Context, name: &Key) {
         if self.expiry.is_started
             && self.log.is_serving()
             && self.records.collections().get(name).is_settled()
         {
             // No entry has the index 0, so no revision is sampled.
-            self.track_history(ctx, 0, name);
+            let no_entry = 0;
+            self.track_history(ctx, no_entry, name);
         }
     }
 
@@ -414,7 +431,8 @@ impl Partition {
         }
     }
 
-    /// The number of timers that [`Partition::expire_due`] would have to handle now.
+    /// The number of timers that [`Partition::expire_due`] would have to look at now, with which the caller limits its work.
+    /// The "checks" in the name are these looks, and not leadership checks.
     pub(crate) fn due_checks(&self, ctx: &Context) -> usize {
         if self.expiry.is_checking {
             return 0;
@@ -442,7 +460,8 @@ impl Partition {
             .collection_history_bytes_max(collection.quota_bytes(), ring::to_u64(collection.data_bytes()));
         let max = HistoryLimits { revisions: config.history_revisions_max, bytes };
         if collection.needs_purge() {
-            // Compacted versions count as history until a *purge* has freed them, so that comes before any further compaction.
+            // A compaction only marks old versions as gone, and a *purge* then frees them batch by batch. Until then they count
+            // towards the limits, so the purge comes before any further compaction.
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
         } else if let Some(first_within_limits) = collection.retention_compaction_point(max) {
             let oldest_read = self.records.oldest_cut_revision().unwrap_or(Index::MAX);
@@ -454,8 +473,8 @@ impl Partition {
         }
     }
 
-    /// When `expire_due` or `release_holds` next has work: an expiry, a compaction, or the timeout of a waiting watch or of a
-    /// hold.
+    /// When the node has to wake this partition next: for an expiry, a compaction, or the timeout of a waiting watch or of a
+    /// hold. `expire_due` handles all but the last.
     #[inline]
     pub(crate) fn next_expiry(&self, ctx: &Context) -> Option<Time> {
         let timer_due = self.expiry.timers.as_ref().and_then(|timers| {
@@ -531,15 +550,17 @@ impl Partition {
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context) -> bool {
         let now = ctx.running_time;
         let Some(handover) = self.expiry.handover else { return self.propose_handover_checkpoint(ctx) };
-        let checkpoint_age = now.since(handover.last_at);
-        // The handover waits a limited time for the checkpoint's further rounds, and then for its entries to be decided.
+        let checkpoint_age = now.since(handover.last_checkpoint_at);
+        // The checkpoint has further rounds to propose. The handover waits for them, but only for a limited time.
         if self.is_checkpointing() {
-            return now.since(handover.first_at) >= HANDOVER_WAIT_MAX;
+            return now.since(handover.first_checkpoint_at) >= HANDOVER_WAIT_MAX;
         }
         let is_undecided = handover.index.max(self.expiry.checkpoint_index) > self.log.chosen();
+        // It waits briefly for the checkpoint to be decided, too.
         if is_undecided {
             return checkpoint_age >= HANDOVER_AGE_MIN;
         }
+        // The checkpoint is decided. It is repeated only if it has become too old.
         if checkpoint_age < handover.checkpoint_age_max(&ctx.config) {
             return true;
         }
@@ -559,13 +580,13 @@ impl Partition {
         if commands.is_empty() || !self.propose_all(commands) {
             return true;
         }
-        let earlier = self.expiry.handover.filter(|handover| !handover.has_lapsed(now));
+        let ongoing = self.expiry.handover.filter(|handover| !handover.has_lapsed(now));
         self.expiry.handover = Some(Handover {
-            first_at: earlier.map_or(now, |handover| handover.first_at),
-            last_at: now,
+            first_checkpoint_at: ongoing.map_or(now, |handover| handover.first_checkpoint_at),
+            last_checkpoint_at: now,
             index: self.log.last(),
         });
         // A handover waits only for its first checkpoint. With a slow log, each one would be too old by the time it is decided.
-        earlier.is_some()
+        ongoing.is_some()
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Freshness {
     /// The answers to the open check: each member, with the index at which its votes end.
     reports: SmallVec<[(NodeId, Index); 3]>,
     latest: Option<Confirmation>,
-    /// The last confirmation that precedes all of the replica's key locks. A lock's transaction may have committed in another
+    /// An older confirmation, from before all of the replica's key locks. A lock's transaction may have committed in another
     /// partition at any time since, so a locked key is only as fresh as a confirmation from before its lock.
     before_locks: Option<Confirmation>,
 }
@@ -74,6 +74,8 @@ impl Partition {
         // A lock has the version of the entry that took it, and `version_at` converts a log index into such a version.
         let first_lock = self.records.locks().map(|(_, lock)| lock.version).min().unwrap_or(Index::MAX);
         let previous = freshness.latest.replace(Confirmation { index, at: check.began });
+        // The replaced confirmation is kept if it precedes all locks. For example, the confirmations are at the entries 40, 45
+        // and 50, and entry 42 has locked a key. `before_locks` then stays at 40.
         if previous.is_some_and(|previous| self.records.version_at(previous.index) < first_lock) {
             freshness.before_locks = previous;
         }
@@ -84,10 +86,10 @@ impl Partition {
     pub(crate) fn age(&mut self, ctx: &Context, lock: Option<Index>) -> Option<Duration> {
         self.conclude_check(ctx);
         // If this node is a quorum by itself, it needs no check to know that its replica is current.
-        let alone = self.log.decided_bound(&ctx.process, &[(ctx.me.id, self.log.votes_end())]);
-        let now = alone.map(|index| Confirmation { index, at: ctx.now });
+        let bound_if_alone = self.log.decided_bound(&ctx.process, &[(ctx.me.id, self.log.votes_end())]);
+        let immediate = bound_if_alone.map(|index| Confirmation { index, at: ctx.now });
         let mut newest_first =
-            [now, self.freshness.latest, self.freshness.before_locks].into_iter().flatten();
+            [immediate, self.freshness.latest, self.freshness.before_locks].into_iter().flatten();
         let valid = newest_first.find(|confirmation| {
             lock.is_none_or(|lock| self.records.version_at(confirmation.index) < lock)
         })?;

@@ -18,10 +18,11 @@ use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
 use store::{Index, Key, LeaseId, StoreError};
 
-/// The keys of a lease that a query asks for: one page of them (`LeaseKeysAfter`), the first that has none of some prefixes
-/// (`LeaseOutside`), or else all.
+/// The keys of a lease that a query asks for. `Lease` gets all of them, and `LeaseKeysAfter` one page. `LeaseOutside` gets at
+/// most one: the first key that is under none of the query's prefixes.
 fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) -> Vec<Key> {
     if let Query::LeaseKeysAfter(_, after) = query {
+        // `after` has the revision of the first page and the last key so far. All pages are read at that revision.
         let revision = after.as_ref().map_or(collection.revision(), |(revision, _)| *revision);
         return collection.lease_keys_at(lease, revision, after.as_ref().map(|(_, key)| key));
     }
@@ -29,36 +30,39 @@ fn selected_keys(collection: &store::Collection, lease: LeaseId, query: &Query) 
     let Query::LeaseOutside(_, prefixes) = query else { return keys.cloned().collect() };
     // The prefixes are sorted, so one pass is enough. Jumping to the end of a prefix keeps the cost
     // independent of the number of keys under it.
-    let mut first = keys.next();
+    let mut candidate = keys.next();
     for prefix in prefixes.iter().map(Key::as_bytes) {
-        if first.is_some_and(|key| key.as_bytes().starts_with(prefix)) {
+        if candidate.is_some_and(|key| key.as_bytes().starts_with(prefix)) {
             // A prefix without an end, such as the empty one, covers all remaining keys.
             let RangeEnd::Before(end) = KeyRange::prefix(prefix).until else { return Vec::new() };
-            first = collection.lease_keys(lease, end).next();
+            candidate = collection.lease_keys(lease, end).next();
         }
     }
-    first.into_iter().cloned().collect()
+    candidate.into_iter().cloned().collect()
 }
 
 impl Partition {
-    /// One page of a collection's leases. It is empty if this replica is behind the one that sent the first page.
+    /// One page of a collection's leases. All pages show the leases as they were at the first page, so `after` has the `index`
+    /// in that page's reply, and the last lease so far. The page is empty if this replica has yet to reach that index.
     pub(crate) fn lease_page(&self, name: &Key, after: Option<(Index, LeaseId)>) -> QueryData {
         let (collection, index) =
             (self.records.collections().get(name), self.records.version_at(self.log.chosen()));
         let leases = match after {
             None => collection.leases_after(None).take(LEASE_PAGE_LEN).map(|(id, _)| id).collect(),
-            // `first` is the index at which the first page was read, and `last` is the last lease that was returned.
-            Some((first, last)) if first <= index => collection.leases_at(first, Some(last)),
+            Some((first_page_index, last_lease)) if first_page_index <= index => {
+                collection.leases_at(first_page_index, Some(last_lease))
+            }
             Some(_) => Vec::new(),
         };
         QueryData::LeasePage { index, total: to_u64(collection.lease_count()), leases }
     }
 
-    /// Summarizes leases. One that is expiring has no time left, because waiting for each expiry could outlast the deadline.
+    /// Summarizes leases, each with its number of keys and its first key. An expiring lease is reported with no time left.
+    /// Unlike a query of one lease, this does not wait for the expiry, because waiting for many could outlast the deadline.
     fn lease_summaries(&self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<QueryData, StoreError> {
         let collection = self.records.collections().get(name);
-        // While a large deletion is still storing its tombstones, counting a lease's keys would visit all keys of that
-        // deletion.
+        // A large deletion stores its tombstones in the background (`is_deleting`). Meanwhile, counting a lease's keys would
+        // visit all keys of that deletion, so the query is refused as too large.
         if ids.len() > LEASE_SUMMARIES_MAX || collection.is_deleting() {
             return Err(StoreError::TooLarge);
         }
@@ -93,8 +97,9 @@ impl Partition {
         } else if let Query::Txn(txn) = &query {
             // All transactions that wait for one leadership check run at once when it ends, which blocks the event loop. Their
             // total cost is therefore bounded, by the same limit as that of the log's undecided entries.
-            let cost_bytes =
-                txn.size_bytes() + self.records.collections().get(&collection).txn_work_bytes(txn, 0);
+            let pending_write_bytes = 0;
+            let cost_bytes = txn.size_bytes()
+                + self.records.collections().get(&collection).txn_work_bytes(txn, pending_write_bytes);
             if self.pending.read_cost_bytes >= ctx.config.undecided_bytes_max {
                 caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
                 return AttemptEffect::Nothing;
@@ -121,16 +126,19 @@ impl Partition {
             | Query::JointRevisions(_)
             | Query::Versions(..) => false,
         };
-        // The lease is still in the records, but a renewal could no longer save it.
+        // The lease is still in the records, but a renewal could no longer save it. So the query is queued for another
+        // leadership check, which also waits for the entries that were sent before it, and returns here.
         if waits {
             self.queue_read(caller, ReadTarget::Query(name, Box::new(query)));
             return;
         }
         if let Query::Renew(ids) = &query {
+            // `renew` restarts the timers, and returns the log index that the reply has to wait for. Most renewals need no
+            // entry.
             match self.renew(ctx, &name, ids) {
                 Ok(index) if index <= self.log.chosen() => {}
-                // The renewal must be in the log before it is acknowledged, or the next leader could end the
-                // lease early.
+                // This renewal must be in the log before it is acknowledged, or the next leader could end the lease early. The
+                // query returns here once that entry is applied.
                 Ok(index) => return self.defer_read(caller, ReadTarget::Query(name, Box::new(query)), index),
                 Err(rejection) => return caller.respond(ctx, AttemptResult::Rejected(rejection)),
             }
@@ -154,6 +162,7 @@ impl Partition {
             Query::Changes { after, include_previous } => {
                 return self.answer_watch(ctx, caller, name, *after, *include_previous);
             }
+            // Those of the given revisions whose commits also wrote keys outside the collection.
             Query::JointRevisions(among) => collection.joint_revisions(among).map(QueryData::JointRevisions),
             Query::Txn(txn) => collection.read_txn(txn).map(QueryData::Txn),
             Query::LeasesAfter(after) => Ok(self.lease_page(&name, *after)),
@@ -180,7 +189,7 @@ impl Partition {
         };
         // These queries have no budget in bytes, so their size is checked afterwards. They may fill only three quarters of a
         // message, because `size_bytes` counts 8 bytes for a lease ID, whose encoding can take 10.
-        let is_list = matches!(
+        let has_no_budget = matches!(
             query,
             Query::Leases
                 | Query::Lease(_)
@@ -191,7 +200,7 @@ impl Partition {
         );
         let result =
             data.map(|data| QueryResult { revision: collection.revision(), data }).and_then(|result| {
-                if is_list && result.size_bytes() > bytes_max / 4 * 3 {
+                if has_no_budget && result.size_bytes() > bytes_max / 4 * 3 {
                     Err(StoreError::TooLarge)
                 } else {
                     Ok(result)
@@ -200,9 +209,10 @@ impl Partition {
         caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
     }
 
-    /// Whether to serve a query by a follower read, in which the leader only names a log index and this replica supplies the
-    /// keys. That saves transferring a range of keys from the leader. It requires a quorum of two at most: the leader's vote
-    /// and its own then tell a follower that an entry is decided, without waiting for a further message.
+    /// Whether to serve a query by a *follower read*: the leader only names a log index, and this replica supplies the keys
+    /// once it has applied that entry. That saves transferring a range of keys from the leader. It is chosen only with a quorum
+    /// of two at most. The leader's vote and the follower's own then show that an entry is decided, so the follower waits for
+    /// no further message.
     pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
         let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
         is_range && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2

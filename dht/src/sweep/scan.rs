@@ -6,7 +6,8 @@
 //! the module `find` calls `Scans::run` with one *slice* of work at a time, so that the event loop is not blocked.
 //!
 //! Work is counted in bytes, and a step to the next key or partition counts as `STEP_WORK_BYTES`. A search with a filter, a
-//! *find*, reads one partition after the other. A listing reads them in groups ([`merge`]).
+//! *find*, reads one partition after the other, by a secondary index if one fits. A *listing*, which has no filter, reads
+//! several partitions at once, and merges their keys in order ([`merge`]).
 //!
 //! A scan reads either the current state or a client's snapshot. For the current state, it needs a *proof* for each partition:
 //! a quorum's confirmation that this node still leads. For a snapshot, it reads the *pinned* replicas, which keep their state
@@ -62,7 +63,8 @@ impl Unread {
                 replicas.iter().filter(|p| is_wanted(p) && p.can_search(cut)).map(|p| p.id).collect(),
             )
         } else {
-            // The count shows whether the gateway still follows this node. If so, the request is itself one confirmation.
+            // If the gateway follows this node in a partition, its request can count as its own confirmation. `promise_count`
+            // shows whether it has promised another leader since its last vote.
             let caller = (gateway.id, request.promise_count);
             Unread::Led(LeadershipProofs::begin(ctx, replicas, caller, is_wanted))
         }
@@ -106,7 +108,8 @@ struct Scan {
     filter: Option<Arc<Filter>>,
     /// What to look up in each secondary index, which is computed once for all partitions.
     terms: FilterTerms,
-    /// The index that the last finished partition has used. The reply's `plan`, its statistics for the client, already names it.
+    /// The secondary index that the last finished partition has used. The reply's statistics for the client, its `plan`,
+    /// already name this index.
     named_index: Option<Arc<IndexDefinition>>,
 
     // How far it has come.
@@ -116,7 +119,7 @@ struct Scan {
     current: Option<PartitionScan>,
     /// The partitions that the page covers (invariant 1).
     covered: PartitionSet,
-    /// The page so far. Its `merge` collects the keys, and knows the page's budget and its end.
+    /// The page so far. Its field `merge` collects the keys, and knows the page's budget and its end.
     draft: PageDraft,
     /// When it replies with the partitions that it has read by then.
     deadline: Time,
@@ -225,7 +228,8 @@ impl Scan {
     fn merge_group(&mut self, ctx: &Context, replicas: &Replicas, first: &Partition, work_left: &mut usize) {
         let share = self.draft.merge.budget();
         let keys_max = to_usize(share.keys_max);
-        // All nodes scan at once, which delays every other operation, so the work for a key is weighted.
+        // A key counts as several steps, which makes the slices shorter. A sweep runs on all nodes at once, so long slices
+        // would delay every other operation.
         let key_work_bytes = PLAIN_SCAN_WEIGHT * STEP_WORK_BYTES;
         // Keys are hashed, so each partition is expected to have an equal part of the page.
         let partition_work_bytes = STEP_WORK_BYTES + key_work_bytes * keys_max / self.partition_count;
@@ -247,7 +251,8 @@ impl Scan {
 
     /// Counts the keys of one partition. The reply carries the total in `keys_read`.
     fn count(&mut self, p: &Partition, work_left: &mut usize) {
-        // The uncertain keys are those that a transaction is creating or deleting. The gateway reads them separately.
+        // The uncertain keys are those that a transaction is creating or deleting. They are sent by name and
+        // marked as unresolved, and the gateway reads them separately. Finding them takes one step for each lock.
         let (count, uncertain) = p.count_keys(&self.span);
         *work_left = work_left.saturating_sub(STEP_WORK_BYTES * (1 + p.records.locks().count()));
         self.covered.insert(p.id);
@@ -263,6 +268,7 @@ impl Scan {
 
     /// Chooses an index for a partition, and makes it the current one unless the index shows that nothing matches.
     fn begin_find(&mut self, ctx: &Context, p: &Partition, work_left: &mut usize) {
+        // The query needs no source of the filter, because the find gets the compiled one.
         let query = FindQuery {
             scope: FindScope::Plain(p.id),
             span: self.span.clone(),
@@ -353,7 +359,8 @@ impl Scan {
     }
 }
 
-/// Leaves the keys beyond the end of the page out of `span`. In reverse, those are the lower keys.
+/// Leaves the keys beyond the end of the page out of `span`. A reverse listing runs from high keys to low ones, so there the
+/// page's end raises the start of the span.
 fn narrow(span: &mut KeyRange, target: &SweepTarget, end: Option<&Key>) {
     match end {
         Some(end) if !target.is_reversed() => span.end_before(end),
@@ -420,7 +427,9 @@ impl Scans {
             }
             let Some(mut scan) = self.0.pop_front() else { return };
             if !scan.compile_filter(&mut compile, work_left) {
-                scan.reply(ctx, false);
+                // The filter cannot be compiled, so the reply covers no partition.
+                let is_unfinished = false;
+                scan.reply(ctx, is_unfinished);
                 continue;
             }
             scan.run(ctx, replicas, work_left);
@@ -434,10 +443,13 @@ impl Scans {
             let is_too_large = scan.held_bytes() * (self.0.len() + 1) > HELD_BYTES_MAX;
             if has_read_all || lacks_proof_for_too_long {
                 // This node can add nothing more. Partitions without a proof are left out of the reply (invariant 2).
-                scan.reply(ctx, false);
+                let is_unfinished = false;
+                scan.reply(ctx, is_unfinished);
             } else if (is_late && !scan.covered.is_empty()) || is_too_large {
-                // The scan could go on. So it replies as unfinished, and the gateway asks for the other partitions again.
-                scan.reply(ctx, true);
+                // The scan could go on, so the gateway is to ask for the other partitions again. A late scan first completes one
+                // partition, or the sweep would make no progress.
+                let is_unfinished = true;
+                scan.reply(ctx, is_unfinished);
             } else {
                 self.0.push_back(scan);
             }

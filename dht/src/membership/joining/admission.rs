@@ -1,9 +1,9 @@
 //! Answers other nodes' requests to join this node's ring: admits the node, refuses it, or remembers it for later.
 //!
-//! A node that may create (*bootstrap*) a ring first creates an empty one, and waits on *probation* in case an existing ring
-//! takes it back. The nodes with which a ring is created are its *founders*, and have replicas from the start. A lone member of
-//! an empty ring prefers to bootstrap again, with the joining node as a founder. The parent module describes the whole
-//! procedure.
+//! A *ring* is a cluster. A node that may create (*bootstrap*) one first creates an empty ring, and waits on *probation* in
+//! case an existing ring invites it back with a *rejoin probe*. The nodes with which a ring is created are its *founders*, and
+//! have replicas from the start. So a lone member of an empty ring does not admit a joining node, but bootstraps again with
+//! that node as a founder. The parent module describes the whole procedure.
 //!
 //! In a join request, `has_ring` says that the sender is in a ring of its own, which it will abandon if it is admitted.
 //! `may_abandon_ring` holds if this node is alone in a ring without data. A ring's *feature level* says which features all its
@@ -22,11 +22,12 @@ use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 
 /// Why a node does not fit this ring, if it does not.
 fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Option<JoinRefusal> {
-    // The replication factor is checked only until the ring's placement settings, its layout, first change. After that, a node
-    // may be configured with any factor that the ring has had, and those are not recorded.
-    let own = ctx.layout().copies.get();
-    if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != own) {
-        return Some(JoinRefusal::ReplicationFactor { ring: own });
+    // The *layout* is the ring's replication factor and placement rule, and has version 0 until it first changes. The factor is
+    // checked only until then. Afterwards a node may be configured with any factor that the ring has had, and those are not
+    // recorded.
+    let ring_factor = ctx.layout().copies.get();
+    if ctx.layout().version == 0 && replication_factor.is_some_and(|factor| factor != ring_factor) {
+        return Some(JoinRefusal::ReplicationFactor { ring: ring_factor });
     }
     // Only a durable node can keep its id at another address.
     let has_other_address = ctx.members.get(node.id).is_some_and(|m| m.info.node.addr != node.addr);
@@ -38,10 +39,12 @@ fn refusal(ctx: &Context, node: NodeRef, replication_factor: Option<u8>) -> Opti
 
 /// The answer of a node that admits no other at the moment.
 fn refusal_for_now(ctx: &Context, replicas: &Replicas, node: NodeRef) -> JoinRefusal {
-    // A ring with data may exist here although this node cannot admit the sender. For example, a node in `Phase::Held` is a
-    // member that waits for its ring's feature level to be raised, and does not serve yet.
+    // The sender may be on probation, and must not bootstrap a second ring if this node belongs to one with data.
+    // That is so if this node is `Held`: a member that does not serve until its ring's feature level is raised.
     let still_has_data = ctx.phase == Phase::Held
+        // Or if it is leaving, and its replicas are not empty.
         || (ctx.phase == Phase::Leaving && replicas.may_have_data())
+        // Or if the sender is durable, and the ring is known to have data.
         || (node.id.is_durable() && ctx.members.has_data());
     // `FormerRing` keeps the node from bootstrapping, while `NotReady` tells it that there is no ring here.
     if still_has_data { JoinRefusal::FormerRing } else { JoinRefusal::NotReady }
@@ -93,8 +96,9 @@ impl Joining {
             ctx.members.record_contact(ctx.now, from.id);
             return self.bootstrap.send_join_accepted(ctx, from, position);
         }
-        // This ring is empty. As a founder of a new one, the node gets replicas without a transfer. `keeps_ring` is set if the
-        // last such bootstrap was skipped because it would have failed pending client operations.
+        // If this node is alone in an empty ring, it schedules a new bootstrap, so that the sender gets its replicas as a
+        // founder, without a transfer. The exception is `keeps_ring`: the last such bootstrap was skipped, because it would
+        // have failed pending client operations.
         if !self.keeps_ring && may_abandon_ring(ctx, replicas) {
             self.bootstrap.add_pending_join(ctx, info, has_ring);
             return self.bootstrap.schedule_rebootstrap(ctx, has_ring);
@@ -109,6 +113,7 @@ impl Joining {
         // then, 1 marks its join as unconfirmed.
         info.incarnation = 1;
         info.state = MemberState::Alive;
+        // The new member holds no replica yet, and starts with this node's layout.
         info.replicas = 0;
         info.layout = ctx.members.me().layout;
         ctx.members.merge(ctx.now, vec![info]);
@@ -137,8 +142,8 @@ impl Joining {
         ctx.send(node, answer);
     }
 
-    /// Remembers a node to admit, or to invite with a rejoin probe, as soon as this node is a member of a ring. It may also
-    /// extend this node's probation (`defer_until`).
+    /// Remembers a node to admit, or to invite with a rejoin probe, as soon as this node is a member of a ring. If the sender
+    /// should bootstrap first, this node also puts off the end of its own probation, to `defer_until`.
     ///
     /// For example, nodes 3 and 7 start together, and each creates a ring and asks the other to join. Node 7 then stays on
     /// probation, so that node 3 can bootstrap first and invite it.
@@ -148,18 +153,20 @@ impl Joining {
         }
         let id = info.node.id;
         let is_new = self.bootstrap.add_pending_join(ctx, info, has_ring);
-        // Of founders that ask to join each other, the lowest id bootstraps. If several did, each might admit a node and be
-        // unable to merge. So only the request of a founder with a lower id makes this node wait.
+        // Of the nodes on probation that ask to join each other, only the lowest id may bootstrap. If several did, each might
+        // admit another node, and their rings could no longer merge. So this node waits only for a sender with a ring and a
+        // lower id.
         if !has_ring || id >= ctx.me.id {
             return;
         }
-        // Nodes extend their probation while they wait for their join addresses, and the other founder may be the last to
-        // connect to them. If that may have happened, its request still counts for `lag` after this node's own probation.
-        let is_extended = ctx.me.id.is_durable() || self.seed_states.has_waited;
-        let lag = if is_extended { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
-        // Normally only the first request makes this node wait. An extended probation can outlast that wait, so repeated
-        // requests then renew it. The time limit keeps a founder that never bootstraps from delaying this node for ever.
-        if (is_new || is_extended) && ctx.now < self.probation_until + lag {
+        // A probation starts over while a join address has not answered. The sender's may then end later than this node's, if
+        // it was the last to connect to that address. This is assumed if this node is durable or has itself waited in that way.
+        // The sender's requests then still count for `grace` after the regular end of this node's probation.
+        let sender_may_be_late = ctx.me.id.is_durable() || self.seed_states.has_waited;
+        let grace = if sender_may_be_late { ROUND_TRIP_ASSUMED * 4 } else { Duration::ZERO };
+        // Normally only the first request makes this node wait. A late sender can outlast that wait, so its repeated requests
+        // renew it. The time limit keeps a sender that never bootstraps from delaying this node for ever.
+        if (is_new || sender_may_be_late) && ctx.now < self.probation_until + grace {
             // By then, the other founder must have bootstrapped and probed this node.
             let until = ctx.now + probation_period(ctx) + ctx.config.rejoin_probe_interval;
             self.defer_until = self.defer_until.max(until);

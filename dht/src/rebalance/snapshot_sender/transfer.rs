@@ -7,13 +7,16 @@
 //! with a *probe*, an empty chunk. For example, the chunks 0 to 4 are sent, and 2 is lost. The receiver acknowledges two chunks,
 //! and drops 3 and 4. A probe gets the answer "two" again, so the sender repeats chunk 2, and after its ack 3 and 4.
 //!
-//! Writes go on during a transfer. The *remainder* is the data that is not in a chunk yet, and it grows when a key that was sent
-//! is written again. If it does not shrink, the transfer does one of three things:
+//! Writes go on during a transfer, and each chunk is normally *built* from the live records just before it is sent. The
+//! *remainder* is the data that is not in a chunk yet, and it grows when a key that was sent is written again. If it does not
+//! shrink, the transfer does one of three things:
 //!
 //! - It *builds ahead*, if the link is faster than the log grows: it builds all remaining chunks without waiting for the link.
 //!   That fixes the snapshot at one log index, and the receiver gets later writes from the log.
 //! - It throttles the writes, if it carries a *last copy*: a replica without which the partition's data would be lost.
 //! - Otherwise it fails as *outrun*.
+//!
+//! A `Chase` has the numbers for that choice: the bytes of the chunks built and of the entries logged since some moment.
 
 use super::chase::Chase;
 use super::{CHECK_INTERVAL, PROBE_NUMBER, Purpose, silence_max};
@@ -54,6 +57,7 @@ pub(super) enum TransferFault {
 }
 
 /// The stream of snapshot messages to one node. A message's *position* is the number of bytes in the stream up to its end.
+/// Positions tell which of two messages was sent first, also across transfers, and whether a message has left this node.
 #[derive(Debug)]
 pub(super) struct SnapshotLane {
     /// The receiver.
@@ -64,6 +68,7 @@ pub(super) struct SnapshotLane {
     acked_position: usize,
     /// When that ack arrived.
     acked_at: Time,
+    /// The size of the chunks that were acknowledged, and of those that await their ack.
     pub(super) acked_bytes: usize,
     pub(super) unacked_bytes: usize,
     /// The part of the window that the unacknowledged chunks take. It can be less than their size (see `add_unacked_chunk`).
@@ -90,12 +95,14 @@ impl SnapshotLane {
     pub(super) fn send(&mut self, ctx: &mut Context, message: Message) -> usize {
         let size_bytes = size_estimate(&message);
         self.position += size_bytes;
+        // The link's backlog includes the message from now on, although the transport reports it only later.
         ctx.count_for_link(self.to.id, Lane::of(&message, size_bytes), size_bytes);
         ctx.send(self.to, message);
         self.position
     }
 
-    /// Whether the message that ends at `position` is still in this node's send queue.
+    /// Whether the message that ends at `position` is still in this node's send queue. The queue has the last bytes of the stream,
+    /// so that is the case if it is longer than all that was sent after the message.
     fn is_queued(&self, ctx: &Context, position: usize) -> bool {
         self.position - position < ctx.links.backlog_bytes(self.to.id, Class::Snapshot)
     }
@@ -135,8 +142,8 @@ struct RemainderSample {
     times_above_least: u32,
     /// The size of the partition's records at that time.
     partition_bytes: usize,
-    /// The bytes that were built and logged since then.
-    chase: Chase,
+    /// The bytes that were built and logged since this measurement.
+    chase_since: Chase,
 }
 
 /// The transfer of one partition to one node.
@@ -147,8 +154,9 @@ pub(super) struct OutgoingTransfer {
     partition: PartitionId,
     pub(super) began: Time,
     pub(super) purpose: Purpose,
-    /// Whether a `LastCopy` message tells the receiver that the data would be lost without this transfer.
-    is_last_copy: bool,
+    /// Whether the first chunk is preceded by a `LastCopy` message, which tells the receiver that the data would be lost
+    /// without this transfer.
+    announces_last_copy: bool,
 
     // The chunks that are built.
     /// Those that were sent and are not acknowledged, oldest first. They are kept for a repetition.
@@ -161,7 +169,8 @@ pub(super) struct OutgoingTransfer {
     chase: Chase,
     /// An upper bound of the snapshot's size when it began.
     initial_bytes: usize,
-    /// The state of the log when the last chunk was built. `None` means that there are further chunks to build.
+    /// The log's index and members when the final chunk was built, which are sent with that chunk. `None` means that there are
+    /// further chunks to build.
     log_snapshot: Option<LogSnapshot>,
 
     // Acknowledgements and losses.
@@ -193,8 +202,8 @@ impl OutgoingTransfer {
             partition: p.id,
             began: ctx.now,
             purpose,
-            // A *first copy* goes to a learner while no other copy stays or is on its way. Only that gets the notice.
-            is_last_copy: purpose == Purpose::FIRST_COPY && is_last_copy(ctx, p),
+            // `FIRST_COPY` means that the receiver is a learner, and that no other copy stays in the ring or is on its way.
+            announces_last_copy: purpose == Purpose::FIRST_COPY && is_last_copy(ctx, p),
             unacked: VecDeque::new(),
             builds_ahead: false,
             ahead: VecDeque::new(),
@@ -210,12 +219,13 @@ impl OutgoingTransfer {
             probe: None,
             unbuilt_bytes: p.records.bytes(),
             last_sample: RemainderSample {
+                // Nothing is measured yet. With the largest sizes, the first measurement counts as progress.
                 at: ctx.now,
                 bytes: usize::MAX,
                 least_bytes: usize::MAX,
                 times_above_least: 0,
                 partition_bytes: p.records.bytes(),
-                chase: Chase::starting_now(p),
+                chase_since: Chase::starting_now(p),
             },
         }
     }
@@ -274,7 +284,7 @@ impl OutgoingTransfer {
         }
         let partition = self.partition;
         // The notice precedes the first chunk whenever that is sent, because the two may have been lost together.
-        if self.is_last_copy && self.next_to_send == 0 {
+        if self.announces_last_copy && self.next_to_send == 0 {
             lane.send(ctx, Message::LastCopy { partition });
         }
         let next = self
@@ -302,8 +312,8 @@ impl OutgoingTransfer {
         p: &mut Partition,
         to: NodeRef,
     ) -> Option<(SnapshotChunk, usize)> {
-        // After a `LastCopy` or its own request, the receiver waits only briefly for the first chunk. A large snapshot therefore
-        // opens with an empty chunk, which arrives in time.
+        // A receiver that has got `LastCopy`, or has asked for the snapshot, waits only briefly for the first chunk. A snapshot
+        // of several chunks therefore opens with an empty one, which arrives in time.
         let is_opening = self.next_to_send == 0
             && !self.builds_ahead
             && p.records.bytes() > ctx.config.snapshot_chunk_bytes_max;
@@ -312,8 +322,9 @@ impl OutgoingTransfer {
         let size_bytes = chunk.size_bytes();
         self.unbuilt_bytes = self.unbuilt_bytes.saturating_sub(size_bytes);
         self.chase.on_built(size_bytes);
-        self.last_sample.chase.on_built(size_bytes);
-        // If the chunks outgrow the initial data plus the logged writes, small writes keep making it send large values again.
+        self.last_sample.chase_since.on_built(size_bytes);
+        // The transfer also builds ahead if its chunks are larger than the initial data and the logged writes can explain. That
+        // happens if small writes, such as changes of a TTL, keep making it send large values again.
         self.builds_ahead |= self.chase.is_amplified(p, self.initial_bytes);
         if chunk.is_last() {
             // Retain the entries decided from here on, so that the receiver can catch up from the log.
@@ -368,7 +379,8 @@ impl OutgoingTransfer {
             }
             None => self.build_chunk(ctx, p, lane.to)?,
         };
-        // Throttled writes get half of the transfer's rate, so that its remainder shrinks.
+        // `write_credit_bytes` is set only while writes are throttled, and is what they may still write. They get half of each
+        // chunk's size, so that the remainder shrinks.
         p.write_credit_bytes = p.write_credit_bytes.map(|bytes| bytes + size_bytes / 2);
         lane.unacked_bytes += size_bytes;
         // No chunk takes the whole window, so that the link is busy while the receiver stores a large one.
@@ -386,9 +398,11 @@ impl OutgoingTransfer {
         lane: &mut SnapshotLane,
     ) -> Result<(), TransferFault> {
         if chunks == 0 && self.acked > 0 && self.probe.is_some() {
-            // The receiver has dropped this transfer. Earlier chunks cannot be sent again.
+            // The receiver had acknowledged chunks, and now answers a probe with none, so it has dropped this transfer. The
+            // acknowledged chunks are freed, and cannot be sent again.
             return Err(TransferFault::Interrupted);
         } else if chunks < self.acked {
+            // An old ack has arrived late.
             return Ok(());
         }
         let now = ctx.now;
@@ -399,7 +413,8 @@ impl OutgoingTransfer {
         if has_found_loss {
             let is_first_lost_again = chunks == 0 && self.is_recovering;
             if is_first_lost_again && now.since(self.began) >= silence_max(ctx, lane.to.id) {
-                // The receiver answers probes, but takes no chunk, and its refusals are lost. Only a newer snapshot can help.
+                // The receiver answers probes, but has never taken chunk 0. It is probably refusing the snapshot, and its
+                // refusals are lost. Only a transfer of a newer snapshot can help.
                 return Err(TransferFault::Interrupted);
             }
             self.next_to_send = chunks;
@@ -426,6 +441,7 @@ impl OutgoingTransfer {
     ) -> Result<(), TransferFault> {
         let to = lane.to.id;
         let p = replicas.get_mut(self.partition).ok_or(TransferFault::Interrupted)?;
+        // A transfer to a learner that is no longer needed is cancelled, unless all its chunks are sent already.
         let is_for_learner = self.purpose != Purpose::CatchUp;
         if ctx.member(to).is_gone()
             || (is_for_learner && self.has_new_chunk() && is_learner_obsolete(ctx, p, to))
@@ -495,10 +511,11 @@ impl OutgoingTransfer {
         let sample = self.measure_remainder(ctx, p);
         self.last_sample = sample;
         self.unbuilt_bytes = sample.bytes;
+        // The remainder is smaller than ever, so the transfer is making progress.
         if sample.times_above_least == 0 {
             return Ok(());
         }
-        if !self.builds_ahead && last.chase.is_link_faster_than_log(p) {
+        if !self.builds_ahead && last.chase_since.is_link_faster_than_log(p) {
             self.builds_ahead = true;
         } else if is_last_copy(ctx, p) {
             // A last copy has to arrive. From now on, writes need the credit that each new chunk grants.
@@ -520,8 +537,8 @@ impl OutgoingTransfer {
         let times_above_least =
             if bytes < last.least_bytes || bytes == 0 { 0 } else { last.times_above_least + 1 };
         let least_bytes = last.least_bytes.min(bytes);
-        let chase = Chase::starting_now(p);
-        RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes, chase }
+        let chase_since = Chase::starting_now(p);
+        RemainderSample { at: ctx.now, bytes, least_bytes, times_above_least, partition_bytes, chase_since }
     }
 }
 

@@ -44,9 +44,9 @@ pub(super) struct Fetch {
     in_flight: usize,
     /// The indexes of the reads whose values were too large.
     omitted: Vec<usize>,
-    /// The sum of the limits of all repeated reads, and how much of that sum has been requested with
-    /// `CoordinatorOutput::Reserve`.
+    /// The memory that the omitted values need: the sum of the limits of all repeated reads.
     large_bytes: usize,
+    /// How much of that has been requested with `CoordinatorOutput::Reserve`.
     reserved_bytes: usize,
     fetched: Fetched,
     failure: Option<Failure>,
@@ -96,8 +96,8 @@ impl Fetch {
 impl Coordinator {
     /// Starts a round of reads.
     pub(super) fn read(&mut self, stage: Stage, keys: Vec<Key>) {
-        // Only the steps need values, and `results` is set once they are executed. The stages `Rereading` and `Validating` only
-        // check that keys are unchanged, for which their versions are enough.
+        // Values are needed only to execute the steps, which has happened if `results` is set. The stages `Rereading` and
+        // `Validating` only check that keys are unchanged, for which their versions are enough.
         let needs_values = self.results.is_none()
             && !keys.is_empty()
             && stage != Stage::Rereading
@@ -128,9 +128,10 @@ impl Coordinator {
     /// Handles the result of the read with this index in `Fetch::reads`.
     pub(super) fn on_fetch_result(&mut self, index: usize, result: OperationResult) {
         let Some(fetch) = &mut self.fetch else { return };
-        // The client keeps the log position at which it has read in each partition, the *read point*. If it later repeats its
-        // commit, a partition can tell from that position whether it may have forgotten the commit's id. This works only if the
-        // position precedes every copy of the commit, so a read of the committing call itself is not recorded.
+        // The client gets the log position at which it has read in each partition, the *read point*, in the reply's `trailer`.
+        // If it later sends its commit twice, the partition can tell whether it would still remember a first copy, because
+        // every copy comes after that position. A read in the committing call may itself come after a first copy, so it is not
+        // recorded.
         if let OperationResult::Answered(
             AttemptResult::TxRead { point, .. } | AttemptResult::ValueOmitted { point, .. },
         ) = result
@@ -140,9 +141,9 @@ impl Coordinator {
             self.log.trailer.read_points.insert(partition, point);
         }
         fetch.in_flight -= 1;
-        // A transaction that is retried after a conflict has a `turn`, with which it queues for its keys by age
-        // (`txn::reservations`). This read has waited in that queue for too long. The client gets its place, so that it can
-        // continue from there.
+        // A transaction that is retried after a conflict has a `turn`: its place in the leaders' queues for its keys, where
+        // older transactions come first (`txn::reservations`). `Locked` then means that this read has waited there for too
+        // long. The failure tells the client its place, so that it keeps that place when it tries again.
         if let Some(turn) = self.call.turn
             && result == OperationResult::Rejected(Rejection::Locked)
         {
@@ -182,6 +183,7 @@ impl Coordinator {
         {
             let Read { key, value_bytes_max, .. } = &fetch.reads[index];
             let partition = self.partitions.locate(key.as_bytes()).0;
+            // A read waits for its turn only at the keys that the transaction reserves until its commit.
             let turn = if self.call.request.reserved_keys.contains(key) { self.call.turn } else { None };
             let read = GatewayOp::TxRead {
                 key: key.clone(),
