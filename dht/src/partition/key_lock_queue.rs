@@ -188,7 +188,7 @@ impl Partition {
         if self.answer_if_overwritten(ctx, &request) {
             return AttemptEffect::Nothing;
         }
-        self.grant_or_enqueue(ctx, caller, request)
+        self.grant_or_enqueue(ctx, request)
     }
 
     /// Whether an action is proposed without a look at the queue. A step of a commit never is, because `grant` has to put
@@ -219,13 +219,8 @@ impl Partition {
     }
 
     /// Proposes an arriving request if nothing is in its way. Otherwise queues it, or rejects the attempt of `caller`.
-    fn grant_or_enqueue(
-        &mut self,
-        ctx: &mut Context,
-        caller: AttemptCaller,
-        request: LockRequest,
-    ) -> AttemptEffect {
-        let queue = &self.pending.locks;
+    fn grant_or_enqueue(&mut self, ctx: &mut Context, request: LockRequest) -> AttemptEffect {
+        let (queue, caller) = (&self.pending.locks, request.caller);
         let position = queue.waiting.partition_point(|other| other.seniority <= request.seniority);
         if !self.must_wait(ctx, &request, |key, mode| queue.is_claimed_before(position, key, mode)) {
             return self.grant(ctx, request);
