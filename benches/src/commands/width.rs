@@ -104,7 +104,7 @@ fn print_lines(
             let Ok(rounds) = result else { continue };
             match measure(row, *via, &call, &Round { runs: runs_of(*via), profile: None }) {
                 Ok(ms) => rounds.push(ms),
-                Err(reason) => *result = Err(reason),
+                Err(reason) => *result = Err(format!("through {}: {reason}", via.name())),
             }
         }
     }
