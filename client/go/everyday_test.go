@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc/codes"
+
+	pb "kvnode/v1"
 )
 
 func TestATTLIsReadChangedAndKept(t *testing.T) {
@@ -68,6 +70,23 @@ func TestAPrefixIsListedInReverseAndDeletedAcrossPages(t *testing.T) {
 		equal(t, must(keys.DeletePrefix(ctx, p+"a")), uint64(len(ops)))
 		equal(t, listed(keys, Query{Prefix: p}), []string{"b=0"})
 	})
+}
+
+func TestABatchOfDeletesFromAFullPageHasFewPartitions(t *testing.T) {
+	routes := newRoutes(&pb.LeadersResponse{ReplicationFactor: 3, Leaders: make([]uint32, 1024)}, nil)
+	keys := make([]string, deletePageKeys)
+	for i := range keys {
+		keys[i] = fmt.Sprint("k/", i)
+	}
+	sortByPartition(keys)
+	for ; len(keys) > 0; keys = keys[pageKeys:] {
+		partitions := map[int]bool{}
+		for _, key := range keys[:pageKeys] {
+			partitions[routes.partitionOf(key)] = true
+		}
+		// In the order of the keys, it would have about 400.
+		equal(t, len(partitions) < 80, true)
+	}
 }
 
 func TestAPrefixThatWasDeletedInPartIsNotReportedAsUntouched(t *testing.T) {

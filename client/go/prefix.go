@@ -11,6 +11,8 @@ import (
 
 const (
 	pageKeys = 500
+	// So many plain keys are listed and sorted before they are divided into batches of deletes.
+	deletePageKeys = 10_000
 	// The last key of a batch of deletes may exceed this.
 	deleteBatchBytesMax = 64 << 10
 	// The same for each revision of a collection's deletion that needs several.
@@ -47,14 +49,20 @@ func isRefusal(err error, code string) bool {
 }
 
 func (k KeySpace) deletePlainKeysWithPrefix(ctx context.Context, prefix string) (deleted uint64, err error) {
-	var ops []Op
-	bytes, opsMax := 0, pageKeys
-	flush := func() error {
-		for len(ops) > 0 {
-			batch := ops
-			if len(batch) > opsMax {
-				batch = batch[:opsMax]
-			}
+	request, opsMax := &pb.ListKeysRequest{Prefix: prefix, Limit: deletePageKeys}, pageKeys
+	for {
+		page, err := pb.NewKvClient(k.transport).ListKeys(ctx, request)
+		if err != nil {
+			return deleted, err
+		}
+		keys := make([]string, len(page.Keys))
+		for i, listed := range page.Keys {
+			keys[i], request.After = listed.Key, &listed.Key
+		}
+		// Each partition of a batch needs its own messages and votes, so a batch should have few of them.
+		sortByPartition(keys)
+		for len(keys) > 0 {
+			batch := firstDeletes(keys, opsMax)
 			results, failure := k.batch(ctx, batch)
 			if isRefusal(failure, codeRequestsFull) && len(batch) > 1 {
 				// A node that is short of memory still takes small requests.
@@ -70,24 +78,23 @@ func (k KeySpace) deletePlainKeysWithPrefix(ctx context.Context, prefix string) 
 				}
 			}
 			if failure != nil {
-				return failure
+				return deleted, failure
 			}
-			ops = ops[len(batch):]
+			keys = keys[len(batch):]
 		}
-		bytes = 0
-		return nil
-	}
-	err = k.listPlainKeys(ctx, prefix, false, func(entry Entry) error {
-		ops, bytes = append(ops, OpDelete(entry.Key)), bytes+len(entry.Key)
-		if len(ops) < pageKeys && bytes < deleteBatchBytesMax {
-			return nil
+		if !page.IsMore {
+			return deleted, nil
 		}
-		return flush()
-	})
-	if err == nil {
-		err = flush()
 	}
-	return deleted, err
+}
+
+// firstDeletes returns the deletes of as many keys as fit into a batch.
+func firstDeletes(keys []string, opsMax int) (ops []Op) {
+	for bytes := 0; len(ops) < len(keys) && len(ops) < opsMax && bytes < deleteBatchBytesMax; {
+		key := keys[len(ops)]
+		ops, bytes = append(ops, OpDelete(key)), bytes+len(key)
+	}
+	return ops
 }
 
 func (k KeySpace) deleteItemsWithPrefix(ctx context.Context, prefix string) (deleted uint64, err error) {
@@ -121,7 +128,7 @@ func (k KeySpace) listInReverse(ctx context.Context, q Query, visit func(Entry) 
 	if k.isCollection {
 		return k.listItemsInReverse(ctx, q, visit)
 	}
-	return k.listPlainKeys(ctx, q.Prefix, true, func(entry Entry) (err error) {
+	return k.listPlainKeysInReverse(ctx, q.Prefix, func(entry Entry) (err error) {
 		if !q.KeysOnly {
 			if entry, err = k.Entry(ctx, entry.Key); errors.Is(err, ErrNotFound) {
 				return nil
@@ -133,8 +140,8 @@ func (k KeySpace) listInReverse(ctx context.Context, q Query, visit func(Entry) 
 	})
 }
 
-func (k KeySpace) listPlainKeys(ctx context.Context, prefix string, reverse bool, visit func(Entry) error) error {
-	request := &pb.ListKeysRequest{Prefix: prefix, Limit: pageKeys, Reverse: reverse}
+func (k KeySpace) listPlainKeysInReverse(ctx context.Context, prefix string, visit func(Entry) error) error {
+	request := &pb.ListKeysRequest{Prefix: prefix, Limit: pageKeys, Reverse: true}
 	for {
 		page, err := pb.NewKvClient(k.transport).ListKeys(ctx, request)
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"math/big"
 	"math/bits"
+	"sort"
 	"sync"
 	"time"
 
@@ -15,6 +16,8 @@ const (
 	refreshInterval = 3 * time.Second
 	// No ring has this ID.
 	unknownRing = "unknown"
+	// The default of --replication-factor, on which a key's partition depends.
+	usualReplicationFactor = 3
 )
 
 // routes maps keys to the leaders of their partitions. An outdated route only costs a hop, since any node of the ring
@@ -47,10 +50,26 @@ func newRoutes(view *pb.LeadersResponse, members map[string]*node) *routes {
 	return r
 }
 
-func (r *routes) partitionOf(key string) int {
+// offsetOf returns a key's place in its slot, which is divided into the partitions.
+func offsetOf(key string, slotLength *big.Int) *big.Int {
 	digest := sha256.Sum256([]byte(key))
 	n := new(big.Int).SetBytes(digest[:16])
-	return int(n.Mod(n, r.slotLength).Div(n, r.partitionLength).Int64())
+	return n.Mod(n, slotLength)
+}
+
+func (r *routes) partitionOf(key string) int {
+	offset := offsetOf(key, r.slotLength)
+	return int(offset.Div(offset, r.partitionLength).Int64())
+}
+
+// sortByPartition needs no routes. If the ring has another replication factor, each partition's keys form a few runs.
+func sortByPartition(keys []string) {
+	slotLength := new(big.Int).Div(powerOfTwo(128), big.NewInt(usualReplicationFactor))
+	offsets := make(map[string]*big.Int, len(keys))
+	for _, key := range keys {
+		offsets[key] = offsetOf(key, slotLength)
+	}
+	sort.Slice(keys, func(i, j int) bool { return offsets[keys[i]].Cmp(offsets[keys[j]]) < 0 })
 }
 
 func (r *routes) leaderOf(key string) *node {

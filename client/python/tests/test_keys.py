@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import kvnode
+from kvnode import _routes
 from support import TIMEOUT_S, Case, shared_ring, slow, take, until
 
 
@@ -380,6 +381,22 @@ class PlainKeys(Verbs, Case):
             self.assertRaisesRegex(kvnode.OutcomeUnknownError, "2 keys were deleted", self.keys.delete_prefix, self.p)
             self.assertRaises(kvnode.UnavailableError, self.keys.delete_prefix, self.p)
         self.assertEqual(self.keys.delete_prefix(self.p), 1)
+
+    def test_the_batches_of_a_deletion_share_at_most_one_partition(self):
+        self.fill({str(n): n for n in range(600)})
+        transport = self.kv._inner._transport
+        call, batches = transport.call, []
+        leaders = _routes.Leaders({"nodes": [], "leaders": [0] * 1024, "replication_factor": 3})
+
+        async def record(method, request, effect, **more):
+            if method == "kv/batch":
+                batches.append({leaders.partition_of(each["delete"]["key"]) for each in request["operations"]})
+            return await call(method, request, effect, **more)
+
+        with mock.patch.object(transport, "call", record):
+            self.assertEqual(self.keys.delete_prefix(self.p), 600)
+        first, second = batches
+        self.assertLessEqual(len(first & second), 1)
 
     def test_a_prefix_is_deleted_in_smaller_batches_if_the_node_is_short_of_memory(self):
         self.fill({str(n): n for n in range(9)})

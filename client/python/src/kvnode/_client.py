@@ -74,7 +74,8 @@ class Client(KeySpace):
         return ttl_of(await self._transport.call("kv/describe", {"key": key}, Effect.READ))
 
     async def delete_prefix(self, prefix: str) -> int:
-        return await _prefix.delete_all(self._transport, self.ls(prefix))
+        request = {"prefix": prefix, "limit": _prefix.SORTED_KEYS_MAX}
+        return await _prefix.delete_all(self._transport, Pages(self._transport, "kv/list_keys", request, listed_keys))
 
     def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
         return Pages(self._transport, "kv/list_keys", {"prefix": prefix, "reverse": reverse}, listed_keys)

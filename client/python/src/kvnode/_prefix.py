@@ -5,6 +5,7 @@ Invariant: a failure is reported as not applied only if no key was deleted.
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from ._routes import partition_order
 from ._transport import Transport
 from ._wire import NO_MEMORY_FOR_REQUEST, Message, error_of_operation
 from ._writes import write
@@ -17,6 +18,9 @@ BATCH_BYTES_MAX = 64 << 10
 # The same for each revision of a collection's deletion that needs several.
 PART_KEYS_MAX = 50_000
 PART_BYTES_MAX = 4 << 20
+# The same for the plain keys that are listed and sorted before they are divided into batches.
+SORTED_KEYS_MAX = 10_000
+SORTED_BYTES_MAX = 1 << 20
 
 
 async def delete_all(transport: Transport, keys: AsyncIterator[str]) -> int:
@@ -24,8 +28,8 @@ async def delete_all(transport: Transport, keys: AsyncIterator[str]) -> int:
     deleted, keys_max = 0, BATCH_KEYS_MAX
     try:
         unsent: list[str] = []
-        while unsent := unsent or await _next_keys(keys, BATCH_KEYS_MAX, BATCH_BYTES_MAX):
-            batch = unsent[:keys_max]
+        while unsent := unsent or await _next_by_partition(keys):
+            batch = _first_batch(unsent, keys_max)
             request = {"operations": [{"delete": {"key": key}} for key in batch]}
             try:
                 results = (await write(transport, "kv/batch", request))["results"]
@@ -72,6 +76,20 @@ async def delete_items(
 def _stopped_after(deleted: int, error: Error) -> OutcomeUnknownError:
     message = f"{deleted} keys were deleted before this error: {error.message}"
     return OutcomeUnknownError(error.code, message, error.cause, f"call delete_prefix again; {error.fix}", error.facts)
+
+
+async def _next_by_partition(keys: AsyncIterator[str]) -> list[str]:
+    """Each partition of a batch needs its own messages and votes, so a batch should have few of them."""
+    return sorted(await _next_keys(keys, SORTED_KEYS_MAX, SORTED_BYTES_MAX), key=partition_order)
+
+
+def _first_batch(keys: list[str], keys_max: int) -> list[str]:
+    size_bytes = 0
+    for count, key in enumerate(keys, 1):
+        size_bytes += len(key.encode())
+        if count == keys_max or size_bytes >= BATCH_BYTES_MAX:
+            return keys[:count]
+    return keys
 
 
 async def _next_keys(keys: AsyncIterator[str], keys_max: int, bytes_max: int) -> list[str]:

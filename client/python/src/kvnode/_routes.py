@@ -3,16 +3,26 @@
 from ._wire import Message
 
 HASHES = 1 << 128
+# The default of --replication-factor, on which a key's partition depends.
+USUAL_REPLICATION_FACTOR = 3
+
+
+def _position(key: str) -> int:
+    # A short-lived client never routes, and the module would add a tenth to its start.
+    import hashlib
+
+    return int.from_bytes(hashlib.sha256(key.encode()).digest()[:16], "big")
+
+
+def partition_order(key: str) -> int:
+    """Sorts keys by their partitions. With another replication factor, each partition's keys form a few runs."""
+    return _position(key) % (HASHES // USUAL_REPLICATION_FACTOR)
 
 
 class Leaders:
     """One node's recent view of the leaders, from a response of `Cluster.Leaders`."""
 
     def __init__(self, view: Message) -> None:
-        # A short-lived client never routes, and the module would add a tenth to its start.
-        import hashlib
-
-        self._sha256 = hashlib.sha256
         ids = dict(enumerate(view["nodes"]))
         self._ids: list[str] = [ids.get(index, "") for index in view["leaders"]]
         # As in ring/src/partition.rs. The factor is the one that the ring hashes with, and not its number of copies.
@@ -20,8 +30,7 @@ class Leaders:
         self._partition_length: int = (self._slot_length - 1) // len(self._ids) + 1
 
     def partition_of(self, key: str) -> int:
-        position = int.from_bytes(self._sha256(key.encode()).digest()[:16], "big")
-        return position % self._slot_length // self._partition_length
+        return _position(key) % self._slot_length // self._partition_length
 
     def leader_of(self, key: str) -> str:
         """Returns the leader's ID, which is empty if it is unknown."""
