@@ -1,6 +1,7 @@
 //! Unmodified etcd clients: their own test suites, and a service discovery library.
 
-use harness::binary::{kvnode, scratch, workspace};
+use harness::binary::{debug_kvnode, kvnode, scratch, workspace};
+use harness::process::Node;
 use harness::python::{self, Packages, interpreter};
 use harness::{Res, Ring};
 use std::path::Path;
@@ -28,6 +29,8 @@ pub(crate) const CLIENTS: Packages = Packages {
 const AETCD: [&str; 4] = ["test_kv.py", "test_lease.py", "test_lock.py", "test_watch.py"];
 const ETCD3: &str = "TestEtcd3 and not lock and not establishment and not serializable and \
     (watch or transaction or lease or compact or replace or range or prefix or status)";
+/// This test of `etcd3` compacts at revision 2. A ring's revisions start from the clock, so it gets a ring that starts at 1.
+const ETCD3_AT_REVISION_2: &str = "test_watch_key_with_revision_compacted";
 
 fn run(command: &mut Command) -> Res<String> {
     let out = command.output().map_err(|e| format!("cannot run {command:?}: {e}"))?;
@@ -65,24 +68,28 @@ fn unpacked(python: &Path, dir: &Path, name: &str, version: &str) -> Res<std::pa
 
 pub(crate) fn clients() -> Res<()> {
     let nodes = Ring::processes(3).start_nodes()?;
-    let at = format!("http://{}", nodes[1].endpoint());
+    let small_versions = [("WIRE_TEST_SMALL_VERSIONS", "1")];
+    let from_revision_1 = Ring::processes(1).program(debug_kvnode()?).env(&small_versions).start_node()?;
     let (python, dir) = (interpreter(CLIENTS)?, scratch("etcd-suites")?);
-    let pytest = |folder: &Path| {
+    let pytest = |folder: &Path, node: &Node| {
+        let url = format!("http://{}", node.endpoint());
         let mut command = Command::new(&python);
         command.current_dir(folder).args(["-B", "-m", "pytest", "--quiet", "-p", "no:cacheprovider"]);
-        command.env("TEST_ETCD_HTTP_URL", &at).env("PYTHON_ETCD_HTTP_URL", &at);
+        command.env("TEST_ETCD_HTTP_URL", &url).env("PYTHON_ETCD_HTTP_URL", &url);
         command
     };
-    // This suite runs first, because it expects that nothing has been compacted.
     let etcd3 = unpacked(&python, &dir, "etcd3", "0.12.0")?;
-    let mut command = pytest(&etcd3);
-    // Its generated code is too old for protobuf's native decoder.
-    command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
-    let printed = run(command.args(["tests/test_etcd3.py", "-k", ETCD3]))?;
-    println!("etcd3: {}", printed.lines().last().unwrap_or_default());
+    let others = format!("{ETCD3} and not {ETCD3_AT_REVISION_2}");
+    for (node, tests) in [(&nodes[1], others.as_str()), (&from_revision_1, ETCD3_AT_REVISION_2)] {
+        let mut command = pytest(&etcd3, node);
+        // Its generated code is too old for protobuf's native decoder.
+        command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
+        let printed = run(command.args(["tests/test_etcd3.py", "-k", tests]))?;
+        println!("etcd3: {}", printed.lines().last().unwrap_or_default());
+    }
     let aetcd = unpacked(&python, &dir, "aetcd", "1.0.0")?;
     let files = AETCD.iter().map(|f| format!("tests/integration/{f}"));
-    let printed = run(pytest(&aetcd)
+    let printed = run(pytest(&aetcd, &nodes[1])
         .args(["-o", "addopts=", "-o", "asyncio_mode=auto", "-k", "not serializable"])
         .args(files))?;
     println!("aetcd: {}", printed.lines().last().unwrap_or_default());
