@@ -9,7 +9,7 @@
 # The classic builder runs every stage above the target, so the stages that need no base image come first.
 
 # The compiler's image; override it if this one is unavailable.
-ARG RUST=rust:1.95-bookworm
+ARG RUST=rust:1.100-bookworm
 
 # An empty directory. Without a shell, only COPY can give it an owner.
 FROM scratch AS empty

@@ -48,8 +48,8 @@ jobs:
           persist-credentials: false
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal
+          rustup default 1.100
       - name: Test the fallbacks and the data directory
         run: cargo test --locked -p kvnode-platform && cargo test --locked -p kvnode-core-tests --test wal
       - name: Build the program and run a node

@@ -100,8 +100,8 @@ jobs:
       # What is shipped is built without a cache.
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal --component llvm-tools
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component llvm-tools
+          rustup default 1.100
       - name: Build the archive and the Debian package
         run: cargo xtask packages
       - name: Build the image

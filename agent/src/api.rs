@@ -9,7 +9,6 @@ use crate::host_routes::HostCall;
 use crate::process_routes::{Body, ProcessRoute, whole};
 use bytes::Bytes;
 use consul::at_agent::request::HostRequest;
-use core::convert::Infallible;
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -54,7 +53,7 @@ struct Api {
     host: Arc<Host>,
 }
 
-pub(crate) async fn serve(listener: &TcpListener, host: &Arc<Host>) -> Infallible {
+pub(crate) async fn serve(listener: &TcpListener, host: &Arc<Host>) -> ! {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
@@ -73,7 +72,7 @@ impl Api {
         let _ = net::configure(&stream).and_then(|()| platform::set_send_timeout(&stream, TRANSFER_TIMEOUT));
         let service = service_fn(|request| async move {
             let response = self.answer(request, &accounts.begin_call()).await;
-            Ok::<_, Infallible>(response.unwrap_or_else(|report| error_response(&report).map(whole)))
+            Ok::<_, !>(response.unwrap_or_else(|report| error_response(&report).map(whole)))
         });
         let mut builder = http1::Builder::new();
         builder.title_case_headers(true).max_buf_size(HEAD_BYTES_MAX);

@@ -3,7 +3,6 @@
 use crate::host::{Contact, Host, Presence, RETRY_INTERVAL, jittered};
 use crate::log::Level;
 use client::Error;
-use core::convert::Infallible;
 use core::time::Duration;
 use formats::discovery::host::{HEARTBEAT_INTERVAL, Heartbeat, HeartbeatReply};
 use http::StatusCode;
@@ -24,14 +23,14 @@ const REFUSALS: [StatusCode; 5] = [
     StatusCode::INSUFFICIENT_STORAGE,
 ];
 
-pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, String>) -> Infallible {
+pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, String>) -> ! {
     let (name, log, mut logged) = (host.name_text(), host.log, None);
     let mut confirms_history = false;
     loop {
         let mut presence = host.presence.lock().await;
         if *presence == Presence::Left {
             drop(presence);
-            return core::future::pending().await;
+            core::future::pending::<!>().await;
         }
         *presence = Presence::At(address);
         let heartbeat = Heartbeat { confirms_history, ..host.checks.heartbeat(address, meta.clone()) };

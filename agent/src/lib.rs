@@ -28,7 +28,6 @@ mod write_back;
 pub use host::{Host, HostSettings};
 
 use config::discovery::Recursion;
-use core::convert::Infallible;
 use core::time::Duration;
 use host::Contact;
 use std::collections::BTreeMap;
@@ -44,7 +43,7 @@ const LEAVE_DELAY: Duration = Duration::from_secs(1);
 
 impl Host {
     /// Keeps the host and its registrations in the ring, until this is dropped. [`Ports::serve`] must run too.
-    pub async fn run(&self, address: IpAddr, meta: BTreeMap<String, String>) -> Infallible {
+    pub async fn run(&self, address: IpAddr, meta: BTreeMap<String, String>) -> ! {
         tokio::select! {
             never = heartbeats::run(self, address, meta) => never,
             never = ring_choice::follow_members(self) => never,
@@ -89,9 +88,9 @@ impl Ports {
         };
         tokio::select! {
             _ = futures_util::future::join(dns, api) => {}
-            never = host.permissions.refresh_periodically() => match never {},
-            never = ring_choice::follow_successors(host) => match never {},
-            never = saver::run(host) => match never {},
+            never = host.permissions.refresh_periodically() => never,
+            never = ring_choice::follow_successors(host) => never,
+            never = saver::run(host) => never,
             () = left => {}
         }
     }

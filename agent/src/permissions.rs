@@ -7,7 +7,6 @@
 use crate::forward::{Forwarder, with_authorization};
 use auth::Caller;
 use bytes::Bytes;
-use core::convert::Infallible;
 use core::time::Duration;
 use formats::discovery::host::{PERMISSIONS_PATH, ServicePermissions};
 use http::{Request, StatusCode};
@@ -125,7 +124,7 @@ impl Permissions {
         valid.as_ref().map(Caller::with_service_permissions)
     }
 
-    pub(crate) async fn refresh_periodically(&self) -> Infallible {
+    pub(crate) async fn refresh_periodically(&self) -> ! {
         loop {
             sleep(REFRESH_INTERVAL).await;
             let all = Vec::from_iter(self.seen.lock().keys().cloned());

@@ -7,7 +7,6 @@ use crate::host::Host;
 use crate::host_routes::HostCall;
 use crate::log::{self, Level};
 use bytes::Bytes;
-use core::convert::Infallible;
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use futures_util::StreamExt;
@@ -22,7 +21,7 @@ use serde_json::json;
 use std::sync::Arc;
 use tokio::time::sleep;
 
-pub(crate) type Body = UnsyncBoxBody<Bytes, Infallible>;
+pub(crate) type Body = UnsyncBoxBody<Bytes, !>;
 
 /// How often the permission of a caller who follows the log is checked again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -7,7 +7,6 @@ use crate::host::{Contact, Host, RETRY_INTERVAL, jittered};
 use crate::log::Level;
 use client::Error;
 use core::cmp::Reverse;
-use core::convert::Infallible;
 use core::time::Duration;
 use ring::RingId;
 use ring::backoff::Backoff;
@@ -20,7 +19,7 @@ const ROUNDS_MIN_IF_SPLIT: u32 = 15;
 /// The pause between two readings of the members doubles up to this. A ring that has just been set up still grows.
 const MEMBERS_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
-pub(crate) async fn follow_successors(host: &Host) -> Infallible {
+pub(crate) async fn follow_successors(host: &Host) -> ! {
     loop {
         host.wait_for_contact(|contact| contact == Contact::Outage).await;
         tokio::select! {
@@ -48,7 +47,7 @@ async fn find_successor(host: &Host) -> RingId {
     }
 }
 
-pub(crate) async fn follow_members(host: &Host) -> Infallible {
+pub(crate) async fn follow_members(host: &Host) -> ! {
     let log = host.log;
     let (mut pauses, mut has_warned, mut known) =
         (Backoff::new(RETRY_INTERVAL, MEMBERS_INTERVAL_MAX), false, 0);

@@ -2,14 +2,13 @@
 
 use crate::host::Host;
 use crate::state_dir::SavedState;
-use core::convert::Infallible;
 use core::mem::take;
 use formats::discovery::host::HEARTBEAT_INTERVAL;
 use std::sync::Arc;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-pub(crate) async fn run(host: &Arc<Host>) -> Infallible {
+pub(crate) async fn run(host: &Arc<Host>) -> ! {
     let mut requests = host.saves_requested.subscribe();
     loop {
         let requested = *requests.borrow_and_update();

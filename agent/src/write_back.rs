@@ -7,7 +7,6 @@ use crate::host::{Contact, Host, RETRY_INTERVAL, jittered};
 use crate::log::Level;
 use crate::registrations::pending::PendingWrite;
 use consul::at_agent::definition::Subject;
-use core::convert::Infallible;
 use core::time::Duration;
 use errors::abbreviate;
 use futures_util::future::join_all;
@@ -18,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// The pause before a request is repeated that the ring has refused. Its user may be restored later, or memory may be freed.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(6);
 
-pub(crate) async fn run(host: &Host) -> Infallible {
+pub(crate) async fn run(host: &Host) -> ! {
     loop {
         host.wait_for_contact(|contact| contact == Contact::Alive).await;
         tokio::select! {

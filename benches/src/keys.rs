@@ -2,7 +2,7 @@
 
 use crate::key_text;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 
 /// The skew of YCSB's Zipfian distribution.

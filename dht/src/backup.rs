@@ -30,7 +30,7 @@ use messages::api::{Failure, Reply, RequestId};
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::ChainPosition;
 use messages::message::{AttemptResult, Rejection};
-use rand_core::RngCore;
+use rand_core::Rng;
 use restore::RestorePhase;
 use ring::{NodeRef, PartitionId};
 use standby::StandbyPhase;

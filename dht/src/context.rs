@@ -45,7 +45,7 @@ use paxos::{BOOT_SHIFT, Index, ProcessState};
 use peers::Peers;
 use placement::PlacementView;
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use reboots::Reboots;
 use restore_wait::RestoreWait;
 use ring::layout::{Layout, PlacementRule};

@@ -91,7 +91,7 @@ use messages::sweep::{LocalSweep, SweepQuery};
 use messages::trace::Trace;
 use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 use ring::layout::Layout;
 use ring::members::{DetectorConfig, MemberInfo, Members};
 use ring::{NodeRef, PartitionId, Partitions, RingId, Space, Time};

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// Consecutive entries of a log. Writes spread over many partitions, so most messages have one or two.
-pub type Entries<C> = SmallVec<[Arc<Entry<C>>; 2]>;
+pub type Entries<C> = SmallVec<Arc<Entry<C>>, 2>;
 
 /// Space for at most this many entries is allocated before they are decoded.
 const RESERVED_MAX: usize = 1024;

@@ -12,7 +12,7 @@ pub fn encode(entry: &ItemLogEntry) -> v1::ItemLogEntry {
         ItemLogEntry::Key(key, _) => Some(String::from_utf8_lossy(key.as_bytes()).into_owned()),
         ItemLogEntry::Range(_) => None,
     };
-    let bytes = postcard::to_extend(entry, Vec::new()).expect("an entry can be encoded");
+    let bytes = postcard::to_vec(entry).expect("an entry can be encoded");
     v1::ItemLogEntry { key, entry: bytes.into() }
 }
 

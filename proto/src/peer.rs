@@ -22,7 +22,7 @@ pub use identity::Identity;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use core::num::NonZeroU64;
-use messages::bounded::DecodeBudget;
+use messages::bounded::{DecodeBudget, PostcardError};
 use messages::{Message, Trace};
 use postcard::ser_flavors::Flavor;
 use ring::RingId;
@@ -40,8 +40,8 @@ pub enum PeerWireError {
     #[error("not a protobuf message: {0}")]
     Protobuf(#[from] prost::DecodeError),
     /// Invalid `postcard` data.
-    #[error("not a valid peer message: {0}")]
-    Message(#[from] postcard::Error),
+    #[error("not a valid peer message: {0:?}")]
+    Message(#[from] PostcardError),
     /// The frame ends within a message.
     #[error("the frame is truncated")]
     Truncated,
@@ -73,15 +73,17 @@ struct BufferSink<'a>(&'a mut BytesMut);
 
 impl Flavor for BufferSink<'_> {
     type Output = ();
+    type PushError = !;
+    type FinalizeError = !;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), !> {
         self.0.extend_from_slice(&[byte]);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         // Most calls write a short varint, and a copy of a fixed length needs no call of `memcpy`.
         match *bytes {
             [first] => self.0.extend_from_slice(&[first]),
@@ -91,7 +93,7 @@ impl Flavor for BufferSink<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }

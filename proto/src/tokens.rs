@@ -81,7 +81,7 @@ pub fn decode_position(token: &[u8], prefixes: &[Key]) -> Option<WatchPosition> 
 
 /// The token of a commit's point.
 pub fn encode_point(point: &CommitPoint) -> Vec<u8> {
-    let mut out = postcard::to_extend(point, vec![POINT_FORMAT]).unwrap_or_default();
+    let mut out = postcard::serialize_with_flavor(point, vec![POINT_FORMAT]).unwrap_or_default();
     out.extend(checksum(&out, &[]));
     out
 }

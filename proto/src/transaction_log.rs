@@ -33,9 +33,9 @@ pub fn encode(log: &TxLog) -> Vec<u8> {
     let mut header = Vec::with_capacity(USUAL_BYTES);
     header.push(VERSION);
     let encoded = if log.trailer == TxLogTrailer::default() {
-        postcard::to_extend(&carried, header)
+        postcard::serialize_with_flavor(&carried, header)
     } else {
-        postcard::to_extend(&(&carried, &log.trailer), header)
+        postcard::serialize_with_flavor(&(&carried, &log.trailer), header)
     };
     encoded.unwrap_or_default()
 }

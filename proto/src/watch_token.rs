@@ -51,7 +51,7 @@ pub fn encode(position: &WatchPosition, scope: Scope, prefixes: &[Key], share: S
     let (count, first) = (number(position.indexes.len()), number(range.start));
     let cursors: Vec<u64> = position.indexes[range].iter().map(cursor).collect();
     let token = (scope, position.ring.0, count, first, cursors, &position.progress);
-    let mut out = postcard::to_extend(&token, vec![FORMAT]).unwrap_or_default();
+    let mut out = postcard::serialize_with_flavor(&token, vec![FORMAT]).unwrap_or_default();
     out.extend(checksum(&out, prefixes));
     out
 }

@@ -46,7 +46,7 @@ use lookup::{LookupPurpose, Lookups};
 use neighbours::{Neighbours, PositionNeighbours};
 use queries::{NeighbourQueries, QueryTimeout};
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 use std::collections::VecDeque;
 
 /// The settings of Chord.

@@ -28,7 +28,7 @@ use serde::Serialize;
 const GOLDEN: &str = include_str!("golden/level-2.txt");
 
 fn line(label: &str, sample: &impl Serialize) -> String {
-    let hex: String = postcard::to_allocvec(sample).unwrap().iter().map(|b| format!("{b:02x}")).collect();
+    let hex: String = postcard::to_vec(sample).unwrap().iter().map(|b| format!("{b:02x}")).collect();
     format!("{label} {hex}\n")
 }
 

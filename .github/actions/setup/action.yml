@@ -17,8 +17,8 @@ runs:
     - name: Install Rust
       shell: bash
       run: |
-        rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-        rustup default 1.95
+        rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt
+        rustup default 1.100
     # The scripts run as root, in a checkout that belongs to the runner's user.
     - name: Trust the checkout
       shell: bash

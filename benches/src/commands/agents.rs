@@ -114,7 +114,7 @@ async fn simulate(settings: Settings, ring: &Ring, target: SocketAddr) -> Res<Ve
         let (api, [high, low]) = (http.local_addr().map_err(|e| e.to_string())?, number.to_be_bytes());
         let alive = async move {
             tokio::select! {
-                never = host.run([127, 1, high, low].into(), BTreeMap::new()) => match never {},
+                never = host.run([127, 1, high, low].into(), BTreeMap::new()) => never,
                 () = Ports { http, dns: None }.serve(&host) => {}
             }
         };

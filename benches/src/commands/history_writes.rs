@@ -10,7 +10,6 @@ use client::{Client, v1};
 use harness::binary::scratch;
 use harness::{Res, Ring};
 use proto::v1::documents_client::DocumentsClient;
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -102,7 +101,7 @@ async fn compare_with_consumer(label: &str, own: &Side, other: &Side, settings: 
         while let Some(response) = responses.message().await.map_err(text)? {
             received.fetch_add(response.events.len().try_into().map_err(text)?, Ordering::Relaxed);
         }
-        Res::<Infallible>::Err("the watch has ended".to_owned())
+        Res::<!>::Err("the watch has ended".to_owned())
     };
     let write = async {
         compare(label, own, other, settings).await?;
@@ -116,7 +115,7 @@ async fn compare_with_consumer(label: &str, own: &Side, other: &Side, settings: 
         }
     };
     tokio::select! {
-        ended = consume => ended.map(|never| match never {}),
+        ended = consume => ended.map(|never| never),
         done = write => done,
     }
 }

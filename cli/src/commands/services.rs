@@ -210,7 +210,7 @@ impl Register {
         tokio::select! {
             refusal = registration.entry.follow(entry) => refusal,
             refusal = registration.report.follow(report), if self.keep_failing => refusal,
-            never = monitor.run([entry_sender, report_sender]) => match never {},
+            never = monitor.run([entry_sender, report_sender]) => never,
         }
     }
 }

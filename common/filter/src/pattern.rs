@@ -74,7 +74,7 @@ fn item_width_and_work(item: &ClassSetItem) -> (usize, usize) {
 
 impl ast::Visitor for Folding {
     type Output = usize;
-    type Err = core::convert::Infallible;
+    type Err = !;
 
     fn visit_pre(&mut self, node: &Ast) -> Result<(), Self::Err> {
         let sets_flag = |flags: &ast::Flags| flags.flag_state(ast::Flag::CaseInsensitive) == Some(true);

@@ -16,6 +16,9 @@ const DEPTH_MAX: usize = 64;
 /// Elements that a collection may allocate in advance because of the length that it claims.
 const PREALLOCATED_MAX: usize = 1024;
 
+/// Why bytes are not the `postcard` encoding of a value. Its `Debug` text says more than its `Display` text.
+pub type PostcardError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
+
 /// The memory that is left for decoding.
 #[derive(Debug)]
 pub struct DecodeBudget {
@@ -37,8 +40,8 @@ impl DecodeBudget {
 
     /// Deserializes a value and charges it, including its own size. Advances `bytes` past what it has read.
     #[inline]
-    pub fn decode<'de, T: Deserialize<'de>>(&self, bytes: &mut &'de [u8]) -> postcard::Result<T> {
-        self.charge::<T, postcard::Error>()?;
+    pub fn decode<'de, T: Deserialize<'de>>(&self, bytes: &mut &'de [u8]) -> Result<T, PostcardError> {
+        self.charge::<T, PostcardError>()?;
         let mut from = postcard::Deserializer::from_bytes(bytes);
         let decoded = T::deserialize(self.wrap(&mut from));
         *bytes = from.finalize()?;
@@ -259,7 +262,7 @@ mod tests {
     use store::collection::{Op, Txn};
 
     fn encoded(txn: &Txn) -> Vec<u8> {
-        postcard::to_allocvec(txn).expect("every transaction has an encoding")
+        postcard::to_vec(txn).expect("every transaction has an encoding")
     }
 
     #[test]

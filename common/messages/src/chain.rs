@@ -82,7 +82,7 @@ impl ChainPosition {
             repairs: self.repairs.iter().copied().collect(),
             marks: differences.collect(),
         };
-        postcard::to_extend(&stored, vec![POSITION_FORMAT]).expect("numbers have an encoding")
+        postcard::serialize_with_flavor(&stored, vec![POSITION_FORMAT]).expect("numbers have an encoding")
     }
 
     /// Returns `None` if the bytes are no position, or one of another format.

@@ -30,7 +30,7 @@ use crate::replication::Replicas;
 use messages::api::{Event, Phase, RecoveryReport, Reply, RequestId};
 use messages::message::Message;
 use paxos::Index;
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 use store::Key;

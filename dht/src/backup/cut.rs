@@ -24,7 +24,7 @@ use messages::api::Failure;
 use messages::api::backup::BackupError;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::partition_set::PartitionSet;
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
 use store::Key;

@@ -21,7 +21,7 @@ use messages::backup::{BackupOp, BackupOpResult};
 use messages::compat::LevelMin;
 use messages::message::AttemptResult;
 use paxos::Index;
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::backup::BackupEntry;

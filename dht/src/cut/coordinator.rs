@@ -31,7 +31,7 @@ use messages::cut::{
     ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
 use messages::partition_set::PartitionSet;
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

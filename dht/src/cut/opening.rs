@@ -15,7 +15,7 @@ use messages::api::backup::BackupError;
 use messages::api::{Failure, Reply, RequestId};
 use messages::chain::ChainPosition;
 use messages::cut::{ClientSnapshotId, ClientSnapshotReply, ClientSnapshotTerms, CutMessage, CutObstacle};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 

@@ -24,7 +24,7 @@ use super::sessions::Opening;
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
 use crate::context::Context;
 use messages::message::AttemptResult;
-use rand_core::RngCore;
+use rand_core::Rng;
 use store::{CommandResult, SessionName, SessionSeq};
 
 impl Gateway {

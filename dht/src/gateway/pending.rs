@@ -55,7 +55,7 @@ pub(super) struct PendingOperation {
     pub(super) awaits_opening: bool,
     /// Attempts that were sent and not rejected. A list instead of a count, because replies can be
     /// duplicated.
-    pub(super) unanswered: SmallVec<[u32; 2]>,
+    pub(super) unanswered: SmallVec<u32, 2>,
     /// The node to which the latest attempt went.
     pub(super) target: Option<NodeRef>,
     /// How often it has paused before another attempt.

@@ -32,7 +32,7 @@ use core::time::Duration;
 use messages::api::Phase;
 use messages::compat::Capability;
 use messages::message::{JoinGrant, Message, RingInfo};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::members::{MemberInfo, MemberState};
 use ring::{HashRing, NodeId, NodeKind, NodeRef, Placement, Position, Profile, RingId, Time};
 use std::collections::BTreeSet;

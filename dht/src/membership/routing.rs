@@ -18,7 +18,7 @@ use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::api::{ChordNeighbours, Phase, Reply, RequestId};
 use messages::message::Message;
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::chord::{Chord, ChordConfig, ChordMessage, ChordOutput, Peer};
 use ring::lookup_cache::LookupCache;
 use ring::members::{Member, MemberInfo};

@@ -20,7 +20,7 @@ use messages::api::Phase;
 use messages::compat::Level;
 use messages::storage::{NodeRecord, RingRecord, WalSpace, WriteBatch};
 use messages::verify::Provenance;
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::layout::{Layout, PlacementRule};
 use ring::members::{Member, MemberInfo, MemberState};
 use ring::{Load, NodeId, NodeRef, Partitions, Space, Time};

@@ -34,7 +34,7 @@ struct OpenCheck {
 pub(crate) struct Freshness {
     open: Option<OpenCheck>,
     /// The answers to the open check: each member, with the index at which its votes end.
-    reports: SmallVec<[(NodeId, Index); 3]>,
+    reports: SmallVec<(NodeId, Index), 3>,
     latest: Option<Confirmation>,
     /// An older confirmation, from before all of the replica's key locks. A lock's transaction may have committed in another
     /// partition at any time since, so a locked key is only as fresh as a confirmation from before its lock.

@@ -69,7 +69,7 @@ impl LockRequest {
 }
 
 /// The locks that an undecided entry asks for.
-type ProposedLocks = SmallVec<[(Key, LockMode); 1]>;
+type ProposedLocks = SmallVec<(Key, LockMode), 1>;
 
 /// The requests that wait at one leader, and the locks that its undecided entries claim.
 #[derive(Debug, Default)]

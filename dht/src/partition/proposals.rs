@@ -18,7 +18,7 @@ use paxos::Index;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
-type AttemptCallers = SmallVec<[AttemptCaller; 1]>;
+type AttemptCallers = SmallVec<AttemptCaller, 1>;
 
 #[derive(Debug)]
 struct Proposal {
@@ -52,7 +52,7 @@ impl Proposals {
     /// Adds a proposal that [`Proposals::join`] has not found.
     #[inline]
     pub(super) fn begin(&mut self, key: ProposalKey, index: Index, caller: AttemptCaller) {
-        let proposal = Proposal { index, callers: AttemptCallers::from_buf([caller]) };
+        let proposal = Proposal { index, callers: AttemptCallers::from([caller]) };
         if self.inline.is_none() {
             self.inline = Some((key, proposal));
         } else {

@@ -206,7 +206,7 @@ impl Partition {
             }
             highest_confirmed.is_some_and(|highest| check_id <= highest)
         };
-        let ready: SmallVec<[PendingRead; 1]> = self.pending.reads.extract_if(.., is_ready).collect();
+        let ready: SmallVec<PendingRead, 1> = self.pending.reads.extract_if(.., is_ready).collect();
         for read in ready {
             self.answer_read(ctx, read.caller, read.target);
         }

@@ -30,7 +30,7 @@ use smallvec::SmallVec;
 /// How long a thrifty check may take beyond two round trips, before all members are asked.
 const THRIFTY_GRACE: Duration = Duration::from_millis(5);
 
-pub(super) type Peers = SmallVec<[NodeRef; 8]>;
+pub(super) type Peers = SmallVec<NodeRef, 8>;
 
 /// Which reads a leadership check is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -166,7 +166,7 @@ impl Replicas {
         self.flush_queue.reading.sort_unstable();
         self.flush_queue.reading.dedup();
         let mut peers = Peers::new();
-        let mut checked: SmallVec<[PartitionId; 16]> = SmallVec::new();
+        let mut checked: SmallVec<PartitionId, 16> = SmallVec::new();
         // The partitions that need fresh votes instead of a check.
         let mut outdated: Vec<PartitionId> = Vec::new();
         for id in &self.flush_queue.reading {

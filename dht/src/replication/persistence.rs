@@ -29,7 +29,7 @@ use messages::partition_set::PartitionSet;
 use messages::storage::WalRecord;
 use messages::verify::Provenance;
 use paxos::{ElectionDelay, Index, LogSnapshot, Outbox, SyncPoint};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::BTreeSet;
 use store::Records;

@@ -33,7 +33,7 @@ impl Replicas {
         if messages.len() < MESSAGES_MIN {
             return;
         }
-        let targets: SmallVec<[(&Partition, &Message); PREFETCHED_MESSAGES_MAX]> =
+        let targets: SmallVec<(&Partition, &Message), PREFETCHED_MESSAGES_MAX> =
             messages.iter().filter_map(|message| Some((self.get(message.partition()?)?, message))).collect();
         // Pass 1: fields from different parts of each replica's struct.
         for (replica, _) in &targets {

@@ -123,10 +123,10 @@ enum Stage {
 }
 
 /// The operations of a round, each with its index.
-type Operations = SmallVec<[(usize, PartitionId, GatewayOp); 2]>;
+type Operations = SmallVec<(usize, PartitionId, GatewayOp), 2>;
 
 /// The results of a round, each with the index of its operation.
-type Round = SmallVec<[(usize, OperationResult); 2]>;
+type Round = SmallVec<(usize, OperationResult), 2>;
 
 /// A call, with what its runs pass on to each other.
 #[derive(Clone, Debug)]

@@ -18,7 +18,7 @@ use messages::Message;
 use messages::api::Event;
 use messages::partition_set::PartitionSet;
 use messages::verify::{DifferenceReport, Divergence, KeptReport, Verdict, VerifyMessage};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use messages::api::{Failure, Reply, RequestId};
 use messages::verify::{ComparisonState, DiskCheck, VerifyMessage, VerifyReport};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
 

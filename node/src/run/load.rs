@@ -114,8 +114,8 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     };
     tokio::select! {
         loaded = loaded => loaded,
-        never = pages => match never {},
-        never = reports => match never {},
+        never = pages => never,
+        never = reports => never,
         never = log => never,
     }
 }

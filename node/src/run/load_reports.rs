@@ -4,7 +4,6 @@
 
 use crate::seeds;
 use crate::setup::Setup;
-use core::convert::Infallible;
 use core::future::pending;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
@@ -22,18 +21,13 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// Reports `loaded_bytes` to the stored members and the join addresses, until the future is dropped.
-pub(super) async fn send(
-    dir: DataDir,
-    loaded_bytes: &AtomicU64,
-    setup: &Setup,
-    own: SocketAddr,
-) -> Infallible {
+pub(super) async fn send(dir: DataDir, loaded_bytes: &AtomicU64, setup: &Setup, own: SocketAddr) -> ! {
     let interval =
         (setup.settings.core.replace_after / REPORTS_PER_GRACE_PERIOD).clamp(INTERVAL_MIN, INTERVAL_MAX);
     // A short start needs no report, and does not pay for the search.
     sleep(interval).await;
     let stored = spawn_blocking(move || (dir.node_id(), dir.recent_node_record())).await;
-    let Ok((Ok(Some(id)), node)) = stored else { return pending().await };
+    let Ok((Ok(Some(id)), node)) = stored else { pending::<!>().await };
     let members = node.and_then(|node| node.ring).map_or(Vec::new(), |ring| ring.members);
     let mut reports = JoinSet::new();
     loop {

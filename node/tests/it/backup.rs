@@ -20,7 +20,7 @@ use crate::data_commands::{error_code, run};
 use client::{Client, Condition, Data, Edit, Error, Span, Value, v1};
 use harness::process::Node;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value as Json;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

@@ -131,7 +131,7 @@ impl FollowerProgress {
 }
 
 /// Every read scans the followers, so two are stored inline.
-type Followers = SmallVec<[FollowerProgress; 2]>;
+type Followers = SmallVec<FollowerProgress, 2>;
 
 /// The state of a leader.
 #[derive(Clone, Debug)]

@@ -270,9 +270,9 @@ fn survivors_make_progress_while_fewer_than_a_quorum_are_proved_dead() {
             s.write(size - 1, "x");
             s.tick(size - 1);
             s.isolated = (0..dead).collect();
-            for n in dead..size {
+            for process in &mut s.processes[dead..size] {
                 for gone in 0..dead {
-                    assert!(s.processes[n].prove_dead(node(gone).id));
+                    assert!(process.prove_dead(node(gone).id));
                 }
             }
             s.call(size - 1, |r, _, out| r.suspect_leader(out));

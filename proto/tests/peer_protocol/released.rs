@@ -275,7 +275,7 @@ fn effects(level: Level) -> (String, usize) {
             assert!(Level::L6.includes(command.level_min()), "{command:?}");
             let result = records.apply(index, &command);
             let state = records.digest(None, usize::MAX).expect("there is no history").hash;
-            hash = extend_hash(hash, &postcard::to_allocvec(&(&result, state)).expect("it can be encoded"));
+            hash = extend_hash(hash, &postcard::to_vec(&(&result, state)).expect("it can be encoded"));
             kinds_of_results.insert(core::mem::discriminant(&result));
         }
         text += &format!("{seed} {hash:016x}\n");

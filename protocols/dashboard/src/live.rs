@@ -4,7 +4,6 @@
 
 use super::{Dashboard, chord};
 use bytes::Bytes;
-use core::convert::Infallible;
 use futures_util::{StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -65,7 +64,7 @@ pub(super) fn start_stream(dashboard: Arc<Dashboard>, placement: Placement, slot
         drop(slot);
     });
     let events = stream::poll_fn(move |context| events.poll_recv(context));
-    Body::new(StreamBody::new(events.map(|event| Ok::<_, Infallible>(Frame::data(event)))))
+    Body::new(StreamBody::new(events.map(|event| Ok::<_, !>(Frame::data(event)))))
 }
 
 /// Omits the member list of a large ring from a state, unless it is due or a member has changed its state.

@@ -3,7 +3,6 @@
 use crate::documents::{count, malformed};
 use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
-use core::convert::Infallible;
 use messages::key_watch::{EventKind, Share, WatchEvent};
 use proto::client_api::{ValueForm, wire_tree_bytes};
 use proto::error::ApiError;
@@ -93,7 +92,7 @@ impl GrpcApi {
         &self,
         mut watcher: ChangeWatcher,
         responses: &mpsc::Sender<Result<Encoded, Status>>,
-    ) -> Result<Infallible, ApiError> {
+    ) -> Result<!, ApiError> {
         let (mut batch, mut sent_position) = (watcher.first(), Vec::new());
         loop {
             let place = responses.reserve().await.map_err(|_| closed(HandleError::NotSubmitted))?;

@@ -3,7 +3,6 @@
 use crate::collections::collection_key;
 use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
-use core::convert::Infallible;
 use errors::Diagnostic;
 use messages::cut::ClientSnapshotId;
 use messages::find::Found;
@@ -267,7 +266,7 @@ impl GrpcApi {
         &self,
         mut watcher: KeyWatcher,
         responses: &mpsc::Sender<Result<Encoded, Status>>,
-    ) -> Result<Infallible, ApiError> {
+    ) -> Result<!, ApiError> {
         let mut batch = watcher.first();
         loop {
             let mut bytes: usize = batch.events.iter().map(event_bytes).sum();

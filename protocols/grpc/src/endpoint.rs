@@ -8,7 +8,6 @@ use crate::json::{self, JsonMethods};
 use crate::limits::request_check;
 use auth::Caller;
 use bytes::Bytes;
-use core::convert::Infallible;
 use errors::Diagnostic;
 use http::{HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
@@ -70,7 +69,7 @@ impl GrpcService {
         create: impl Fn(GrpcApi) -> S + Send + Sync + 'static,
     ) -> GrpcService
     where
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+        S: Service<Request<Body>, Response = Response<Body>, Error = !>,
         S::Future: Send + 'static,
     {
         let handler: Handler = Arc::new(move |api, request| Box::pin(create(api).call(request)));

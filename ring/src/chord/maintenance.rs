@@ -6,7 +6,7 @@ use super::{Chord, ChordMessage, ChordOutput, ChordPhase, LookupPurpose, Peer, S
 use crate::ident::{NodeId, NodeRef};
 use crate::space::Position;
 use crate::time::Time;
-use rand_core::RngCore;
+use rand_core::Rng;
 
 impl Chord {
     /// Starts a self-lookup through the next join host, unless that host is one of the successors.

@@ -12,7 +12,7 @@ use crate::ident::{NodeId, NodeRef};
 use crate::time::Time;
 use core::time::Duration;
 use rand_chacha::ChaCha8Rng;
-use rand_core::RngCore;
+use rand_core::Rng;
 use std::collections::BTreeSet;
 
 /// A node probes one replaced member in this time.

@@ -6,7 +6,7 @@ mod single_node;
 use super::*;
 use crate::space::Position;
 use core::time::Duration;
-use rand_core::RngCore;
+use rand_core::Rng;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 fn node(i: u64) -> NodeRef {

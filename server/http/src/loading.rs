@@ -4,7 +4,6 @@ use crate::client_identity::{ClientIdentity, identify};
 use crate::pages::{error_response, respond};
 use crate::protocol::is_grpc;
 use config::sources::Sources;
-use core::convert::Infallible;
 use core::future::ready;
 use core::pin::pin;
 use core::time::Duration;
@@ -37,7 +36,7 @@ pub fn serve(
     tls: Option<Arc<NodeTls>>,
     sources: Sources,
     percent: watch::Receiver<u64>,
-) -> BoxFuture<'_, Infallible> {
+) -> BoxFuture<'_, !> {
     // Boxed, so that the caller's crate does not compile another HTTP server.
     Box::pin(accept(listener, tls, sources, percent))
 }
@@ -47,7 +46,7 @@ async fn accept(
     tls: Option<Arc<NodeTls>>,
     sources: Sources,
     percent: watch::Receiver<u64>,
-) -> Infallible {
+) -> ! {
     let (slots, loaded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), CancellationToken::new());
     let _loaded = loaded.clone().drop_guard();
     loop {
@@ -70,8 +69,7 @@ async fn serve_connection(
     loaded: CancellationToken,
 ) -> Option<()> {
     let (stream, identity) = identify(socket, tls.as_deref(), &sources).await?;
-    let service =
-        service_fn(|request| ready(Ok::<_, Infallible>(answer(&request, &identity, *percent.borrow()))));
+    let service = service_fn(|request| ready(Ok::<_, !>(answer(&request, &identity, *percent.borrow()))));
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().keep_alive(false);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));

@@ -11,7 +11,6 @@ use crate::stream::ClientStream;
 use crate::unary::{FastCall, Responder};
 use auth::Caller;
 use bytes::Bytes;
-use core::convert::Infallible;
 use errors::{Diagnostic, TOO_MANY_CONNECTIONS};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::{HeaderMap, Request, Response};
@@ -27,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
 
 /// The response to a request on the slow path.
-pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, !>>;
 
 /// Creates a protocol. It is called once, in the runtime of the slow path.
 pub type Constructor = fn(&ProtocolSetup) -> io::Result<Box<dyn Protocol>>;

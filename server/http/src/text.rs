@@ -1,7 +1,6 @@
 //! The JSON text of a response. A long one is kept in pieces, because a buffer that grows is copied and so takes twice its size.
 
 use bytes::Bytes;
-use core::convert::Infallible;
 use core::pin::Pin;
 use core::task::{Context, Poll};
 use errors::Diagnostic;
@@ -40,12 +39,9 @@ impl Iterator for Pieces {
 
 impl Body for Pieces {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         Poll::Ready(self.0.pop_front().map(|piece| Ok(Frame::data(piece))))
     }
 

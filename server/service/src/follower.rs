@@ -12,7 +12,6 @@
 
 use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
 use crate::error::collection_error;
-use core::convert::Infallible;
 use core::future::pending;
 use core::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -106,7 +105,7 @@ impl<C: Contents> Follower<C> {
         tokio::select! {
             () = self.replicate() => {}
             () = self.confirm_periodically() => {}
-            never = self.seed() => match never {},
+            never = self.seed() => never,
         }
     }
 
@@ -222,7 +221,7 @@ impl<C: Contents> Follower<C> {
     }
 
     /// Until there is a copy, tries to take one from any replica.
-    async fn seed(&self) -> Infallible {
+    async fn seed(&self) -> ! {
         let range = RangeQuery { limit: SEED_KEYS_MAX, ..RangeQuery::of(KeyRange::all()) };
         let started = Instant::now();
         while self.contents.borrow().is_none() {

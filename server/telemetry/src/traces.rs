@@ -22,7 +22,7 @@ use core::time::Duration;
 use messages::message::{AttemptResult, Rejection};
 use messages::{Message, Trace};
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use ring::{NodeId, NodeRef, Time};
 use std::collections::HashMap;
 use std::net::SocketAddr;

@@ -191,9 +191,9 @@ mod tests {
     fn a_quota_in_bytes_alone_is_encoded_as_an_option() {
         for bytes in [None, Some(0), Some(1 << 40)] {
             let quota = CollectionQuota { bytes, keys: None };
-            assert_eq!(postcard::to_allocvec(&quota), postcard::to_allocvec(&bytes));
+            assert_eq!(postcard::to_vec(&quota), postcard::to_vec(&bytes));
             let with_keys = CollectionQuota { keys: Some(3), ..quota };
-            assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&with_keys).unwrap()), Ok(with_keys));
+            assert_eq!(postcard::from_bytes(&postcard::to_vec(&with_keys).unwrap()), Ok(with_keys));
         }
     }
 

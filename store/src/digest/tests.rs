@@ -65,7 +65,7 @@ fn the_hashes_and_the_ends_of_slices_keep_their_values() {
 #[test]
 fn a_flipped_bit_changes_the_hash() {
     let mut log = sample();
-    let intact = postcard::to_extend(&chunk(&mut log.records), Vec::new()).unwrap();
+    let intact = postcard::to_vec(&chunk(&mut log.records)).unwrap();
     let mut hashes = BTreeSet::from([log.records.digest(None, usize::MAX).unwrap().hash]);
     for text in ["plain key", "plain value", "locked key", "intent", "item", "former value", "current value"]
     {

@@ -37,7 +37,7 @@ use ring::PartitionId;
 use smallvec::SmallVec;
 
 /// A transaction usually has one key in a partition.
-pub(super) type PerKey<T> = SmallVec<[T; 1]>;
+pub(super) type PerKey<T> = SmallVec<T, 1>;
 
 /// The evaluation of keys that are all in their expected states.
 pub(super) struct Validated {

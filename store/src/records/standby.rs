@@ -67,8 +67,8 @@ fn stage_name() -> Key {
 fn staged_item(change: &StagedChange) -> Option<CollectionItem> {
     let position = change.position();
     let sort_prefix = u8::from(matches!(position, BackupPosition::Lease(..)));
-    let key = postcard::to_extend(&position, vec![sort_prefix]).ok()?;
-    let value = postcard::to_allocvec(change).ok()?;
+    let key = postcard::serialize_with_flavor(&position, vec![sort_prefix]).ok()?;
+    let value = postcard::to_vec(change).ok()?;
     Some(CollectionItem {
         key: Key::new(&key),
         value: Some(Value::bytes(&value)),

@@ -55,7 +55,7 @@ fn step(log: &mut TestLog, kind: u8, n: u64) {
 /// Passes the next chunk through its encoding, and checks its size.
 fn transfer(from: &mut Records, to: &mut IncomingSnapshot) -> Option<Records> {
     let chunk = from.next_chunk(1, CHUNK_BYTES).expect("the snapshot is open");
-    let encoded = postcard::to_allocvec(&chunk).unwrap();
+    let encoded = postcard::to_vec(&chunk).unwrap();
     assert!(encoded.len() <= chunk.size_bytes(), "{} bytes count as {}", encoded.len(), chunk.size_bytes());
     assert!(chunk.size_bytes() <= CHUNK_BYTES + 3 * VALUE_BYTES + METADATA_BYTES, "{}", chunk.size_bytes());
     let is_last = chunk.is_last();

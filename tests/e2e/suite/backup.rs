@@ -45,7 +45,7 @@ async fn connect(nodes: &[Node]) -> Res<Client> {
 
 /// Moves money between accounts until it is dropped. Each transfer also creates or deletes a receipt for its teller.
 async fn teller(kv: Client, teller: u64, transfers: Arc<AtomicU64>) {
-    for n in 0u64.. {
+    for n in 0..u64::MAX {
         let (from, to) = ((n * 7 + teller) % ACCOUNTS, (n * 11 + teller * 5) % ACCOUNTS);
         let transfer = kv.transaction(|tx| async move {
             tx.add_on_number(&format!("account/{from}"), &Value::int(-3)).await?;

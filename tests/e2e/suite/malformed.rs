@@ -4,7 +4,7 @@ use harness::poll::ensure;
 use harness::process::OVERLAY_PORT;
 use harness::{Res, Ring, cli, grpc};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

@@ -10,7 +10,7 @@
 
 use decoders::{ALL, Decoder};
 use rand_chacha::ChaCha8Rng;
-use rand_chacha::rand_core::{RngCore, SeedableRng};
+use rand_chacha::rand_core::{Rng, SeedableRng};
 use std::sync::LazyLock;
 
 /// Decoder runs per libFuzzer input.

@@ -6,7 +6,7 @@
 
 use core::time::Duration;
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 
 /// The component that a random stream belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

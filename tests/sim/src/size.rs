@@ -1,7 +1,7 @@
 //! Sizes, measured by walking a value with the peer protocol's encoder instead of asking the node.
 
 use dht::partition::Partition;
-use postcard::ser_flavors::{Flavor, Size};
+use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use store::ValueRef;
 use store::collection::KeyRange;
@@ -11,7 +11,7 @@ const ALLOCATION_BYTES_MIN: usize = 32;
 
 /// The size of a value on the wire.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, Size::default()).expect("everything in a message has an encoding")
+    postcard::serialized_size(value).expect("everything in a message has an encoding")
 }
 
 /// Collects the address and length of each key and value, which the encoder passes on without a copy.
@@ -19,19 +19,21 @@ struct Allocations<'a>(&'a mut Vec<(usize, usize)>);
 
 impl Flavor for Allocations<'_> {
     type Output = ();
+    type PushError = !;
+    type FinalizeError = !;
 
-    fn try_push(&mut self, _byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, _byte: u8) -> Result<(), !> {
         Ok(())
     }
 
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         if bytes.len() >= ALLOCATION_BYTES_MIN {
             self.0.push((bytes.as_ptr().addr(), bytes.len()));
         }
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), !> {
         Ok(())
     }
 }

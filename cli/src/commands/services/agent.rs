@@ -129,7 +129,7 @@ impl Agent {
                 Ok(self.register_containers(&engine, place, &own, &host).await)
             };
             tokio::select! {
-                never = host.run(address, self.meta.iter().cloned().collect()) => match never {},
+                never = host.run(address, self.meta.iter().cloned().collect()) => never,
                 ended = containers => ended,
             }
         };

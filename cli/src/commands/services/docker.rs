@@ -26,7 +26,6 @@ use errors::{Diagnostic, Exit, key_text};
 use formats::discovery::records::{Kind, REGISTRY, ReportedCheck};
 use formats::discovery::{COLLECTION, Details};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -101,7 +100,7 @@ pub(super) async fn run(
     let mut reports = Entries::new(client, REGISTRY, Kind::Report.prefix(), ttl);
     tokio::select! {
         _ = signals.next() => {}
-        never = follower.follow([healthy_sender, failing_sender], ttl) => match never {},
+        never = follower.follow([healthy_sender, failing_sender], ttl) => never,
         refusal = entries.follow(healthy) => return Err(diagnose(refusal)),
         refusal = reports.follow(failing), if keeps_failing => return Err(diagnose(refusal)),
     }
@@ -127,7 +126,7 @@ struct Follower {
 
 impl Follower {
     /// Publishes every change. The instances outlast a silent engine by `ttl`, because containers can survive its restart.
-    async fn follow(&mut self, instances: [watch::Sender<Instances>; 2], ttl: Duration) -> Infallible {
+    async fn follow(&mut self, instances: [watch::Sender<Instances>; 2], ttl: Duration) -> ! {
         let (mut listed_at, mut reported_at) = (Instant::now(), None);
         loop {
             let Err(e) = self.follow_events(&instances, &mut listed_at).await;
@@ -148,7 +147,7 @@ impl Follower {
         &mut self,
         instances: &[watch::Sender<Instances>; 2],
         listed_at: &mut Instant,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         let mut events = self.engine.events().await?;
         // The events that end these states may have been missed.
         self.stopping.clear();

@@ -7,7 +7,6 @@ use formats::discovery::Details;
 use formats::discovery::records::{Report, ReportedCheck, Status, encode};
 use futures_util::future::join_all;
 use probe::check::HealthCheck;
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 use tls::{Files, MaybeTlsStream};
@@ -37,7 +36,7 @@ fn summary(output: &str) -> &str {
 
 impl Monitor<'_> {
     /// Publishes every change of the entry and of the report. It runs beside the calls to the ring, so that an outage delays no check.
-    pub(super) async fn run(&self, wanted: [watch::Sender<Wanted>; 2]) -> Infallible {
+    pub(super) async fn run(&self, wanted: [watch::Sender<Wanted>; 2]) -> ! {
         let mut thresholds = vec![self.thresholds.clone(); self.checks.len()];
         let unknown =
             |check: &HealthCheck| ReportedCheck { url: check.url.clone(), ..ReportedCheck::default() };

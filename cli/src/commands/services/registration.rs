@@ -10,7 +10,6 @@ use crate::outage::retry_reason;
 use crate::output::print_stderr;
 use client::{Client, Collection, Edit, Error, Item, Lease, Span, Value};
 use futures_util::future::try_join_all;
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -98,7 +97,7 @@ impl Registration {
         ));
     }
 
-    async fn maintain(&mut self, value: &Value) -> Result<Infallible, Error> {
+    async fn maintain(&mut self, value: &Value) -> Result<!, Error> {
         let mut last_problem = None;
         loop {
             let next_write = Instant::now() + WRITE_INTERVAL;

@@ -16,7 +16,7 @@ use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::{Event, Phase};
 use messages::message::{JoinGrant, JoinRefusal, Message};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::NodeRef;
 use ring::members::{MemberInfo, MemberState, ROUND_TRIP_ASSUMED};
 

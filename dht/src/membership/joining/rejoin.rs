@@ -28,7 +28,7 @@ use crate::membership::greetings;
 use crate::replication::Replicas;
 use messages::api::{Event, Phase};
 use messages::message::{Message, RingInfo};
-use rand_core::RngCore;
+use rand_core::Rng;
 use ring::members::{MemberState, ROUND_TRIP_ASSUMED};
 use ring::{NodeId, NodeRef, RingId};
 use std::collections::BTreeSet;

@@ -29,7 +29,7 @@ use crate::gateway::{GatewayOp, OperationResult};
 use crate::txn::quota::{CALL_VALUE_BYTES, STEP_VALUE_BYTES};
 use messages::api::{Failure, Reply, TxOutcome};
 use messages::message::{AttemptResult, Rejection};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use store::transaction::access::{Evaluated, Evaluation};
 use store::{Action, CommandResult, SessionSeq, TxStatus};
 
@@ -43,7 +43,7 @@ impl Coordinator {
     /// release a transaction's locks only after they have aborted it, so a pending one still has all of them.
     pub(super) fn confirm(&mut self) {
         let tx = self.tx.expect("it holds locks");
-        self.submit(Stage::Confirming, smallvec![(0, self.decider, GatewayOp::TxStatus(tx))]);
+        self.submit(Stage::Confirming, SmallVec::from([(0, self.decider, GatewayOp::TxStatus(tx))]));
     }
 
     pub(super) fn on_confirmed(&mut self, result: &OperationResult) -> Result<(), Failure> {
@@ -73,7 +73,7 @@ impl Coordinator {
             // A commit that has taken no locks has no id, and is an ordinary write.
             None => GatewayOp::Execute(action),
         };
-        self.submit(Stage::Deciding, smallvec![(0, self.decider, operation)]);
+        self.submit(Stage::Deciding, SmallVec::from([(0, self.decider, operation)]));
     }
 
     /// Handles the result of the conclusion. An error means that the run ends with that failure.
@@ -181,7 +181,10 @@ impl Coordinator {
     fn abort(&mut self) {
         // Without an id, the transaction has taken no locks that depend on its decision.
         let Some(tx) = self.tx else { return self.unlock() };
-        self.submit(Stage::Aborting, smallvec![(0, self.decider, GatewayOp::Execute(Action::Abort { tx }))]);
+        self.submit(
+            Stage::Aborting,
+            SmallVec::from([(0, self.decider, GatewayOp::Execute(Action::Abort { tx }))]),
+        );
     }
 
     pub(super) fn on_aborted(&mut self, result: &OperationResult) {

@@ -176,7 +176,7 @@ impl Coordinator {
     /// The client sessions that the commit needs. In an *ordinary* session, a partition applies this node's retried writes
     /// only once. A transaction that takes locks also needs a transaction id, which is a sequence number in a separate session
     /// for decisions. Before the commit is planned, the result is a guess, so that the sessions can open during the reads.
-    pub(in crate::txn) fn sessions(&self) -> SmallVec<[SessionKey; 4]> {
+    pub(in crate::txn) fn sessions(&self) -> SmallVec<SessionKey, 4> {
         if self.is_allocating_id() {
             // The commit is planned and waits for its transaction id, so its sessions are known exactly.
             let locked = self.participants.iter().filter(|participant| self.needs_locks(participant));

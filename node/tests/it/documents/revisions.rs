@@ -7,6 +7,7 @@ use client::{Client, Collection, Edit, Error, Range, Span, UndoOptions, Value};
 use harness::process::Node;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 async fn connect(node: &Node, name: &str) -> Collection {
     Client::builder([node.endpoint()]).deadline(TIMEOUT).connect().await.unwrap().collection(name)
@@ -173,7 +174,13 @@ async fn a_range_brings_back_the_flags_of_consuls_keys() {
     let last = send("DELETE", "a").await;
     let without_middle = c.undo_ranges(&[first..=first, last..=last], "", UndoOptions::default()).await;
     assert!(matches!(without_middle, Err(Error::Conflict { .. })), "{without_middle:?}");
-    assert_eq!(c.undo_ranges(&[first..=last], "", UndoOptions::default()).await.unwrap().restored, 1);
+    assert_eq!(
+        c.undo_ranges(&[RangeInclusive::new(first, last)], "", UndoOptions::default())
+            .await
+            .unwrap()
+            .restored,
+        1
+    );
     let read: Json = serde_json::from_str(&node.http("GET", "/v1/kv/a", &[], "").body).unwrap();
     assert_eq!(read[0]["Flags"], 1);
 }

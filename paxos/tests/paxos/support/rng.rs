@@ -1,7 +1,7 @@
 //! A seeded random number generator.
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 
 pub struct SeededRng(ChaCha8Rng);
 

@@ -14,7 +14,6 @@ use crate::registrar::plan::{collection, put_op, release};
 use crate::registrar::reaper::Reaper;
 use crate::session::ties;
 use auth::Caller;
-use core::convert::Infallible;
 use core::time::Duration;
 use formats::discovery::records::{Id, Kind, Marker, encode};
 use service::Api;
@@ -59,7 +58,7 @@ fn has_work(view: &View) -> bool {
 }
 
 impl Runner {
-    async fn stay_registered(&self) -> Infallible {
+    async fn stay_registered(&self) -> ! {
         let (catalog, mut lease) = (self.api.catalog(), None);
         loop {
             if catalog.last_known().is_some_and(|view| has_work(&view))
@@ -92,7 +91,7 @@ impl Runner {
         Ok(())
     }
 
-    async fn run_checks(&self) -> Infallible {
+    async fn run_checks(&self) -> ! {
         let (mut checker, mut reaper, mut revision) =
             (Checker::new(&self.api, &self.own), Reaper::default(), 0);
         loop {
@@ -114,7 +113,7 @@ impl Runner {
     }
 
     /// One runner ends the sessions whose checks have failed. With the last check the runners go too, so then every node does.
-    async fn end_sessions(&self) -> Infallible {
+    async fn end_sessions(&self) -> ! {
         let (caller, indexes) = (Caller::default(), RangeIndexes::new(&self.api));
         let keyspace = Keyspace::new(&self.api, &caller, &indexes);
         let (mut seen, mut done) = (1, None);
@@ -134,7 +133,7 @@ impl Runner {
         }
     }
 
-    async fn mirror(&self) -> Infallible {
+    async fn mirror(&self) -> ! {
         let mut done = None;
         loop {
             // An incomplete registry does not show which copies are obsolete.

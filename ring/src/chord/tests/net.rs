@@ -7,7 +7,7 @@ use crate::time::Time;
 use core::cmp::Reverse;
 use core::time::Duration;
 use rand_chacha::ChaCha8Rng;
-use rand_core::{RngCore, SeedableRng};
+use rand_core::{Rng, SeedableRng};
 use std::collections::BinaryHeap;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -187,7 +187,7 @@ impl Net {
             let nth = order.iter().position(|p| *p == m.chord.me()).expect("it is up");
             let length = self.config.successors.min(order.len() - 1);
             let list: Vec<Peer> = (1..=length).map(|i| at(nth + i)).collect();
-            let before = Some(at(nth + order.len() - 1)).filter(|_| order.len() > 1);
+            let before = (order.len() > 1).then(|| at(nth + order.len() - 1));
             let is_right = m.chord.predecessor() == before && m.chord.successors().first() == list.first();
             next += usize::from(!is_right || !m.chord.is_member());
             lists += usize::from(m.chord.successors() != list);

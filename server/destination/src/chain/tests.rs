@@ -14,6 +14,7 @@ use std::io::Write;
 const HOUR_S: u64 = 3600;
 const DAY_S: u64 = 24 * HOUR_S;
 
+#[expect(deprecated, reason = "a secret has an X25519 key")]
 fn new_key() -> String {
     age::x25519::Identity::generate().to_string().expose_secret().to_owned()
 }

@@ -65,7 +65,7 @@ pub(super) fn is_loopback(host: &str) -> bool {
 
 /// The proxy at `url`, unless it is no URL or `exemptions` covers `server`.
 fn intercept(url: &str, exemptions: &str, server: &Uri) -> Option<Intercept> {
-    Matcher::builder().all(url).no(exemptions).build().intercept(server)
+    Matcher::builder().all(url).no(exemptions).build_strict().ok()?.intercept(server)
 }
 
 /// `NO_PROXY` in the notation of [`Matcher`], which has no ports, wildcards or brackets, and whose `*` covers only names.

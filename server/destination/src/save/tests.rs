@@ -13,6 +13,7 @@ use store::backup::BackupEntry;
 use store::{Key, Value};
 use tempfile::TempDir;
 
+#[expect(deprecated, reason = "a secret has an X25519 key")]
 fn new_key() -> String {
     age::x25519::Identity::generate().to_string().expose_secret().to_owned()
 }

@@ -3,7 +3,7 @@ use super::*;
 use bytes::Bytes;
 use core::fmt::Write;
 use core::future::poll_fn;
-use core::iter::from_fn;
+use core::iter::{from_fn, repeat_with};
 use core::task::Waker;
 use messages::Request;
 use std::sync::Arc;
@@ -347,8 +347,9 @@ fn a_full_node_serves_reads_and_an_exhausted_one_serves_small_calls_and_itself()
 fn a_connection_pays_for_its_most_calls_and_makes_way_when_memory_is_short() {
     let budget = budget_of(10_000 * CALL_BYTES);
     let (first, second) = (Connection::new(&budget), Connection::new(&budget));
-    let burst =
-        |c: &Connection| Vec::from_iter(from_fn(|| Some(c.begin_call()).filter(|_| c.admit_calls().is_ok())));
+    let burst = |c: &Connection| {
+        Vec::from_iter(repeat_with(|| c.begin_call()).take_while(|_| c.admit_calls().is_ok()))
+    };
     assert_eq!(burst(&first).len(), FREE_CALLS + 5000);
     assert!(budget.held() == 5000 * CALL_BYTES && !first.is_wasteful());
     let calls = burst(&second);

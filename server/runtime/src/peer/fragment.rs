@@ -38,7 +38,8 @@ impl FragmentHeader {
     /// Returns the header for a frame, and the bytes that its fragments carry.
     pub(super) fn pack(class: Class, lane: Lane, frame: Bytes, compresses: bool) -> (FragmentHeader, Bytes) {
         let frame_bytes = frame.len();
-        let compressed = compresses.then(|| lz4_flex::compress(&frame)).filter(|c| c.len() < frame_bytes);
+        let compressed =
+            compresses.then(|| lz4_flex::block::compress(&frame)).filter(|c| c.len() < frame_bytes);
         let packed = compressed.map_or(frame, Bytes::from);
         let channel = CHANNELS.iter().position(|c| *c == class).expect("small messages are not fragmented");
         let partition = if let Lane::Log(id) = lane { id.0 } else { NO_PARTITION };
@@ -50,8 +51,9 @@ impl FragmentHeader {
         if self.packed_bytes == self.frame_bytes {
             return Ok(packed);
         }
-        let frame =
-            lz4_flex::decompress(&packed, self.frame_bytes).ok().filter(|f| f.len() == self.frame_bytes);
+        let frame = lz4_flex::block::decompress(&packed, self.frame_bytes)
+            .ok()
+            .filter(|f| f.len() == self.frame_bytes);
         frame.map(Bytes::from).ok_or(PeerWireError::OutOfRange("compressed frame"))
     }
 

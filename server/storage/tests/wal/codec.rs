@@ -122,7 +122,7 @@ fn field(tag: u8, content: Vec<u8>) -> Vec<u8> {
 fn an_endlessly_nested_transaction_is_an_error() {
     let action = Action::Edit { collection: Key::new(b"c"), edit: CollectionEdit::Txn(Txn::default()) };
     let command = EntryPayload::Apply(Command::Execute { seq: SessionSeq::default(), action });
-    let mut payload = postcard::to_allocvec(&command).unwrap();
+    let mut payload = postcard::to_vec(&command).unwrap();
     let record = |payload| delimited(field(3, field(6, field(3, payload)))).into();
     assert!(decode(record(payload.clone()), &[]).is_ok());
     // The transaction's three empty lists become: no comparisons, and one operation that is a transaction.

@@ -3,7 +3,6 @@
 use crate::samples::{BATCHES, NODE, log_record};
 use crate::support::{CRASHES, Node, SEGMENT_BYTES, crash, disk_with, open, replay, segment, stored};
 use messages::storage::WriteBatch;
-use std::convert::Infallible;
 use storage::memory_disk::{Loss, MemoryDisk};
 use storage::{Error, Location};
 
@@ -172,7 +171,7 @@ fn end_positions_and_progress_continue_across_restarts_and_deletions() {
         assert!(read_bytes < progress.read_bytes && progress.read_bytes < progress.total_bytes);
         read_bytes = progress.read_bytes;
         replayed.push(position);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     })
     .unwrap();
     let replayed: Vec<u64> = replayed.windows(2).map(|pair| pair[1] - pair[0]).collect();
@@ -187,7 +186,7 @@ fn positions_include_the_space_that_large_batches_leave_unused() {
     let dir = open(&disk_with(&[batch(1), batch(2)], SEGMENT_BYTES)).unwrap();
     dir.replay(|_, position, _| {
         positions.push(position);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     })
     .unwrap();
     // All of a segment but its header and its seal.

@@ -2,7 +2,6 @@
 
 use crate::samples::{BATCHES, NODE};
 use messages::storage::WriteBatch;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::memory_disk::{Loss, MemoryDisk};
@@ -30,7 +29,7 @@ pub(crate) fn replay(dir: &DataDir) -> Result<(Vec<WriteBatch>, Replayed), Error
     let mut batches = Vec::new();
     let replayed = dir.replay(|batch, _, _| {
         batches.push(batch);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     })?;
     Ok((batches, replayed))
 }

@@ -417,7 +417,7 @@ fn a_snapshot_streams_the_events_in_bounded_chunks_and_a_missing_run_is_a_violat
     assert!(log.records.snapshot_remainder_bytes(1, 10).unwrap() > log.records.history_bytes());
     let chunks: Vec<_> = core::iter::from_fn(|| log.records.next_chunk(1, 1000)).collect();
     for chunk in &chunks {
-        let encoded = postcard::to_allocvec(chunk).unwrap().len();
+        let encoded = postcard::to_vec(chunk).unwrap().len();
         assert!(
             encoded <= chunk.size_bytes() && chunk.size_bytes() < 2500,
             "{encoded} {}",

@@ -220,7 +220,7 @@ fn a_transaction_grants_only_the_leases_of_the_puts_that_it_applies() {
     assert_eq!((leases(&log), log.records.violation()), (vec![5], None));
 
     let put = Op::Put(Put { key: key("a"), value: None, lease: Some(LeaseId(5)), include_previous: false });
-    let bytes = postcard::to_allocvec(&granting(vec![put], Vec::new(), &[5])).unwrap();
+    let bytes = postcard::to_vec(&granting(vec![put], Vec::new(), &[5])).unwrap();
     assert_eq!(bytes, [7, 0, 1, 1, 1, b'a', 0, 1, 10, 0, 0, 1, 10, 60, 0], "logs store it like this");
 }
 

@@ -25,7 +25,7 @@ const VAULT: &str = "vault";
 
 /// Moves money from the accounts into a collection until it is dropped.
 async fn saver(kv: Client) {
-    for n in 0u64.. {
+    for n in 0..u64::MAX {
         let deposit = kv.transaction(|tx| async move {
             tx.add_on_number(&format!("account/{}", n % ACCOUNTS), &Value::int(-1)).await?;
             tx.collection(VAULT).add_on_number("savings", &Value::int(1)).await

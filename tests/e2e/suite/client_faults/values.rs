@@ -16,7 +16,7 @@ use super::site::Site;
 use client::Data;
 use harness::Res;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const CASES: u64 = 400;
 const DEPTH_MAX: u32 = 3;

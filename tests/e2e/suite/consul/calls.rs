@@ -2,7 +2,7 @@
 
 use harness::Res;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

@@ -236,7 +236,7 @@ async fn log_number(kv: &Client) -> Res<i64> {
 }
 
 async fn transfer(kv: Client, ledger: Shared) {
-    for n in 1.. {
+    for n in 1..i64::MAX {
         let operations = &[
             Operation::add_on_number(&account(n), &Value::int(-n)),
             Operation::add_on_number(&account(n + 3), &Value::int(n)),
@@ -253,7 +253,7 @@ async fn transfer(kv: Client, ledger: Shared) {
 }
 
 async fn append(kv: Client, ledger: Shared, first: i64) {
-    for number in first.. {
+    for number in first..i64::MAX {
         let put =
             PutRequest { key: LOG_KEY.into(), value: number.to_string().into(), ..PutRequest::default() };
         let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];

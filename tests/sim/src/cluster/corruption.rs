@@ -18,7 +18,7 @@ fn flip(records: &mut Records, text: &[u8]) -> bool {
     records.begin_snapshot(COPY_ID);
     let (mut copy, mut is_found) = (IncomingSnapshot::default(), false);
     while let Some(chunk) = records.next_chunk(COPY_ID, usize::MAX) {
-        let mut bytes = postcard::to_extend(&chunk, Vec::new()).expect("a chunk has an encoding");
+        let mut bytes = postcard::to_vec(&chunk).expect("a chunk has an encoding");
         while let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
             bytes[at] ^= 1;
             is_found = true;

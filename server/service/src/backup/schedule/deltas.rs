@@ -132,6 +132,7 @@ impl Holder<'_> {
     }
 
     /// Brings the chain up to date, and notes that in `record`. Returns the moment up to which all writes are saved.
+    #[expect(clippy::result_large_err, reason = "it returns once for each delta")]
     async fn save(&mut self, record: &mut ChainRecord) -> Result<Moment, Unsaved> {
         let Schedule { api, settings } = *self.schedule;
         let schedule = ScheduleRecord::read(&*api.ring_collection.sync().await?);
@@ -181,6 +182,7 @@ impl Holder<'_> {
     }
 
     /// Adds a delta if anything has changed. After an error of the ring, the chain stays open for the next attempt.
+    #[expect(clippy::result_large_err, reason = "it returns once for each delta")]
     async fn extend(&mut self, mut chain: OpenChain, task: ChainTask) -> Result<OpenChain, Unsaved> {
         let Schedule { api, settings } = *self.schedule;
         let (end, unchanged_at) = (chain.tip.end.clone(), chain.unchanged_at.clone());

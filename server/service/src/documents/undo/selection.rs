@@ -33,7 +33,7 @@ impl Selection {
         let accepts_partial = request.partial;
         if ranges.is_empty() && prefix.is_empty() {
             return Ok(Selection {
-                ranges: vec![*revision..=*revision],
+                ranges: vec![RangeInclusive::new(*revision, *revision)],
                 prefix: String::new(),
                 accepts_partial,
             });

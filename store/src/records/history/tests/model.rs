@@ -149,7 +149,7 @@ proptest! {
             // The chunks lag behind the writes, so trims and changes of the rules overtake the cursor.
             if n % 2 == 0 {
                 let chunk = log.records.next_chunk(1, 900).expect("the snapshot is open");
-                let chunk = postcard::from_bytes(&postcard::to_allocvec(&chunk).unwrap()).unwrap();
+                let chunk = postcard::from_bytes(&postcard::to_vec(&chunk).unwrap()).unwrap();
                 if let Some(copy) = incoming.receive(chunk) {
                     prop_assert_eq!((copy.digest(None, usize::MAX), copy.violation()), (log.records.digest(None, usize::MAX), None));
                     prop_assert_eq!(copy.history().bytes(), log.records.history().bytes());
