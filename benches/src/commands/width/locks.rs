@@ -13,7 +13,7 @@ use proto::etcd::v3lockpb::{LockRequest, UnlockRequest};
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -23,6 +23,8 @@ const NAME: &str = "lock";
 const JOINING_MAX: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
+/// The time between two clients that leave the queue.
+const LEAVING_PAUSE: Duration = Duration::from_millis(3);
 
 /// A client that has acquired the lock. Dropping it makes the client unlock.
 type Holder = oneshot::Sender<()>;
@@ -67,6 +69,8 @@ async fn wait_for_length(channel: &Channel, length: usize) -> Res<()> {
 /// The clients of the lock.
 pub(super) struct LockQueue {
     clients: JoinSet<()>,
+    /// In the order in which the clients have joined.
+    handles: Vec<AbortHandle>,
     reports: UnboundedReceiver<Res<Holder>>,
     holder: Option<Holder>,
 }
@@ -80,9 +84,10 @@ impl LockQueue {
         waiters: usize,
     ) -> Res<LockQueue> {
         let ((sender, reports), mut clients) = (unbounded_channel(), JoinSet::new());
+        let mut handles = Vec::new();
         for (length, channel) in (1..=waiters + 1).zip(channels.iter().cycle()) {
             let (kv, channel, sender) = (kv.clone(), channel.clone(), sender.clone());
-            clients.spawn(async move {
+            handles.push(clients.spawn(async move {
                 let ended = if via == Interface::Collection {
                     compete_natively(kv, &sender).await.map_err(|e| e.to_string())
                 } else {
@@ -91,12 +96,12 @@ impl LockQueue {
                 if let Err(reason) = ended {
                     let _ = sender.send(Err(reason));
                 }
-            });
+            }));
             if length.is_multiple_of(JOINING_MAX) || length > waiters {
                 wait_for_length(&channels[0], length).await?;
             }
         }
-        let mut queue = LockQueue { clients, reports, holder: None };
+        let mut queue = LockQueue { clients, handles, reports, holder: None };
         queue.hand_over().await?;
         Ok(queue)
     }
@@ -111,6 +116,11 @@ impl LockQueue {
 
     /// Ends the clients. Their leases may stay.
     pub(super) async fn stop(mut self) {
+        // After a thousand waiters have left at once, etcd 3.5.1 may never wake a waiter again.
+        for client in self.handles.iter().rev() {
+            client.abort();
+            sleep(LEAVING_PAUSE).await;
+        }
         self.clients.shutdown().await;
     }
 }
