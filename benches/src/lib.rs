@@ -23,6 +23,9 @@ pub mod trend;
 pub mod usage;
 pub mod ycsb;
 
+// The microbenchmarks use it. Cargo would report it as unused, but a dev-dependency cannot be optional.
+#[cfg(feature = "micro")]
+use criterion as _;
 use harness::address::loopback;
 use harness::etcd::EtcdPlan;
 use harness::place::Place;

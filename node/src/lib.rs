@@ -11,6 +11,9 @@ mod test_hooks;
 mod welcome;
 
 use http_server::protocol::Constructor;
+// Cargo would report it as unused. `Cargo.toml` says why it is a dependency.
+#[cfg(feature = "shared-build")]
+use unicase as _;
 
 /// The protocols of the client port. The first that claims a path serves it.
 pub const PROTOCOLS: &[Constructor] = &[

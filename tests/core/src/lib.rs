@@ -41,5 +41,6 @@ pub fn run_tests_of(package: &str) -> ExitCode {
 
 /// Cargo tells a test its profile only by the folder of the program.
 fn is_release_build() -> bool {
-    env::current_exe().is_ok_and(|program| program.parent().is_some_and(|p| p.ends_with("release/deps")))
+    env::current_exe()
+        .is_ok_and(|program| program.ancestors().any(|folder| folder.ends_with("release/build")))
 }
