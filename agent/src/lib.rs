@@ -15,6 +15,7 @@ mod heartbeats;
 mod host;
 mod host_routes;
 pub mod log;
+mod pacing;
 mod permissions;
 mod private_file;
 mod process_routes;
