@@ -22,7 +22,7 @@ pub use identity::Identity;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use core::num::NonZeroU64;
-use messages::bounded::{DecodeBudget, PostcardError};
+use messages::bounded::{DecodeBudget, PostcardError, cause_of};
 use messages::{Message, Trace};
 use postcard::ser_flavors::Flavor;
 use ring::RingId;
@@ -40,7 +40,7 @@ pub enum PeerWireError {
     #[error("not a protobuf message: {0}")]
     Protobuf(#[from] prost::DecodeError),
     /// Invalid `postcard` data.
-    #[error("not a valid peer message: {0:?}")]
+    #[error("not a valid peer message: {}", cause_of(.0))]
     Message(#[from] PostcardError),
     /// The frame ends within a message.
     #[error("the frame is truncated")]

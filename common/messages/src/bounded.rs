@@ -16,8 +16,14 @@ const DEPTH_MAX: usize = 64;
 /// Elements that a collection may allocate in advance because of the length that it claims.
 const PREALLOCATED_MAX: usize = 1024;
 
-/// Why bytes are not the `postcard` encoding of a value. Its `Debug` text says more than its `Display` text.
+/// Why bytes are not the `postcard` encoding of a value.
 pub type PostcardError = postcard::DeserializerError<postcard::UnexpectedEnd, !>;
+
+/// The cause of such an error in words. The library's own text only names the variant.
+pub fn cause_of(error: &PostcardError) -> &'static str {
+    let is_truncated = matches!(error, PostcardError::Decode(postcard::DecodeError::Pop(_)));
+    if is_truncated { "it ends too early" } else { "it has an invalid field" }
+}
 
 /// The memory that is left for decoding.
 #[derive(Debug)]

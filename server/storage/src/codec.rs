@@ -10,7 +10,7 @@ mod section;
 
 use crate::to_usize;
 use bytes::Bytes;
-use messages::bounded::{DecodeBudget, PostcardError};
+use messages::bounded::{DecodeBudget, PostcardError, cause_of};
 use messages::storage::WalRecord;
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -47,7 +47,7 @@ pub enum DecodeError {
     #[error(transparent)]
     Protobuf(#[from] prost::DecodeError),
     /// A log entry or a snapshot chunk is not valid.
-    #[error("invalid entry or chunk: {0:?}")]
+    #[error("invalid entry or chunk: {}", cause_of(.0))]
     Payload(PostcardError),
     /// A record is of a kind that this release does not know.
     #[error("unknown record kind")]
