@@ -68,11 +68,11 @@ fn intercept(url: &str, exemptions: &str, server: &Uri) -> Option<Intercept> {
     Matcher::builder().all(url).no(exemptions).build_strict().ok()?.intercept(server)
 }
 
-/// `NO_PROXY` in the notation of [`Matcher`], which has no ports, wildcards or brackets, and whose `*` covers only names.
+/// `NO_PROXY` in the notation of [`Matcher`], which has no ports, partial wildcards or brackets.
 fn exemptions(env: &Env, port: u16) -> String {
     let port = format!(":{port}");
     let entries = variable(env, "NO_PROXY").unwrap_or_default().split([',', ' ']).map(|entry| match entry {
-        "*" => "*,0.0.0.0/0,::/0",
+        "*" => entry,
         _ => net::bare_host(entry.strip_suffix(&port).unwrap_or(entry)).trim_start_matches('*'),
     });
     Vec::from_iter(entries).join(",")
@@ -85,7 +85,7 @@ impl Proxy {
         let Some(url) = variable(env, name) else { return Ok(None) };
         let server = if host.contains(':') { format!("http://[{host}]") } else { format!("http://{host}") };
         let server: Uri = server.parse().map_err(|_| format!("{host} is not a host name"))?;
-        // The matcher ignores an invalid URL, which must be an error. So a valid one stands in for it here.
+        // An invalid URL is an error only if the proxy would be used. So a valid one stands in for it here.
         if is_loopback(host) || intercept("localhost", &exemptions(env, port), &server).is_none() {
             return Ok(None);
         }
