@@ -39,7 +39,7 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
         host.registrations.lock().begin_heartbeat();
         let sent_at = Instant::now();
         let reply = host.send(&heartbeat).await;
-        // A caller that has registered a local check waits for the next heartbeat, but only for one interval.
+        // The results of checks, and callers that have registered a local check, wait for the next heartbeat.
         let rest = rest_after(sent_at.elapsed()).clamp(BATCH_TIME, HEARTBEAT_INTERVAL / 2);
         // What looks like a deregistration at a node may be a write that a salvage has lost.
         let records = reply.as_ref().ok().and_then(|reply| reply.records.as_ref());

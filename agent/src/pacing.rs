@@ -5,6 +5,7 @@
 //!
 //! An agent therefore rests after a slow response. For example, a thousand agents that wait 0.5 s for each response rest for 2.7 s,
 //! and together send about 300 requests a second. A ring that serves fewer answers more slowly, which lengthens the rests.
+//! An agent cannot tell a crowd from a ring that is always slow, so it writes back more slowly to such a ring too.
 
 use core::time::Duration;
 
@@ -12,7 +13,7 @@ use core::time::Duration;
 const PROMPT_LATENCY: Duration = Duration::from_millis(200);
 /// The rest is this multiple of the further time.
 const REST_FACTOR: u32 = 9;
-const REST_MAX: Duration = Duration::from_secs(15);
+const REST_MAX: Duration = Duration::from_secs(8);
 
 /// The pause after a request that has taken `latency`.
 pub(crate) fn rest_after(latency: Duration) -> Duration {
