@@ -4,8 +4,10 @@ use harness::Res;
 
 /// A count fails if it exceeds its baseline by this much.
 pub const GROWTH_PERCENT_MAX: f64 = 5.0;
-/// The functions of mimalloc through which Rust allocates.
-const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+
+fn is_of_mimalloc(function: &str) -> bool {
+    function.trim_start_matches('_').starts_with("mi_")
+}
 
 /// The cost of some work in user space.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -28,8 +30,10 @@ impl Cost {
             } else if let Some(name) = line.strip_prefix("cfn=") {
                 callee = name;
             } else if let Some((calls, _)) = line.strip_prefix("calls=").and_then(|rest| rest.split_once(' '))
-                && ALLOCATORS.contains(&callee)
-                && !caller.starts_with("mi_")
+                && is_of_mimalloc(callee)
+                // Rust allocates through a dozen functions, such as `mi_wmalloc_small` and `mi_realloc`.
+                && callee.contains("alloc")
+                && !is_of_mimalloc(caller)
             {
                 cost.allocations += number(calls)?;
             }
@@ -75,7 +79,7 @@ mod tests {
 
     #[test]
     fn profiles_add_up_without_frees_and_the_allocators_own_calls() {
-        let profile = "fn=main\n0 9\ncfn=mi_malloc_aligned\ncalls=3 0\n0 60\ncfn=mi_free\ncalls=3 0\n0 30\n\
+        let profile = "fn=main\n0 9\ncfn=mi_wmalloc_small\ncalls=3 0\n0 60\ncfn=mi_free\ncalls=3 0\n0 30\n\
             cfn=mi_realloc_aligned\ncalls=1 0\n0 40\n\nfn=mi_realloc_aligned\ncfn=mi_malloc_aligned\ncalls=1 0\n0 20\n\ntotals: 139\n";
         assert_eq!(
             Cost::from_profiles(&profile.repeat(2)),
