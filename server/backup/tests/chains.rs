@@ -4,7 +4,7 @@
 use backup::chain::{Chain, ChainFiles, check};
 use backup::{ChainEnd, ChangeCounts, DeltaWriter, FileError, Header, LinkCut, Reader, Summary, Writer};
 use backup::{ExpiryTimes, TtlRule};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use errors::Diagnostic;
 use proptest::prelude::*;
 use ring::{Partitions, Space};
@@ -198,6 +198,20 @@ fn assert_broken(chain: &Chain, number: u32, problem: &str) {
     assert!(error.fix.ends_with(&format!("use {:?}", number.checked_sub(1))), "{error:?}");
 }
 
+/// The preamble of a valid file, and the kind and content of each block. LZ4 has many encodings of a content, and the format allows all.
+fn decompressed(file: &[u8]) -> Vec<Vec<u8>> {
+    verify(file).unwrap();
+    let (preamble, mut blocks) = file[..file.len() - Sha256::output_size()].split_at(16);
+    let mut parts = vec![preamble.to_vec()];
+    while let Some((head, rest)) = blocks.split_at_checked(17) {
+        let length = |at: usize| usize::try_from((&head[at..]).get_u32_le()).unwrap();
+        let (stored, next) = rest.split_at(length(1));
+        parts.push([&head[..1], &lz4_flex::block::decompress(stored, length(5)).unwrap()].concat());
+        blocks = next;
+    }
+    parts
+}
+
 #[test]
 fn the_golden_base_and_delta_are_read_written_and_merged() {
     let names = [plain("kept"), plain("put"), plain("deleted"), plain("unlisted"), item("gone", "k")];
@@ -220,7 +234,7 @@ fn the_golden_base_and_delta_are_read_written_and_merged() {
         Delete(BackupPosition::Quota(name("other"))),
     ];
     assert_eq!(base(&entries, 1), BASE);
-    assert_eq!(delta(BASE, "bob", &changes), FORMAT_4);
+    assert_eq!(decompressed(&delta(BASE, "bob", &changes)), decompressed(FORMAT_4));
 
     let mut file = FORMAT_4;
     assert_eq!(
