@@ -142,9 +142,10 @@ pub(crate) fn stored_values() -> Res<()> {
     client.put_value("k", list).map_err(|status| status.message().to_owned())?;
     let (key, value) = (field(1, b"k"), field(10, &stored_list()));
     let item = [field(1, b"etcd"), nested(&[3, 1], &[key.clone(), field(2, &value)].concat())].concat();
+    let all_keys = field(2, &field(2, b""));
     for (path, message, expected) in [
         ("/kvnode.v1.Collections/Edit", item, "200 OK"),
-        ("/kvnode.v1.Collections/Range", field(1, b"etcd"), NO_MEMORY_FOR_ANSWER),
+        ("/kvnode.v1.Collections/Range", [field(1, b"etcd"), all_keys].concat(), NO_MEMORY_FOR_ANSWER),
         ("/kvnode.v1.Kv/Batch", nested(&[1, 1], &key), NO_MEMORY_FOR_ANSWER),
         ("/kvnode.v1.Transactions/Execute", nested(&[2, 1], &key), NO_MEMORY_FOR_ANSWER),
         ("/kvnode.v1.Kv/AddOnNumber", [field(1, b"n"), field(2, &value)].concat(), "found list"),
