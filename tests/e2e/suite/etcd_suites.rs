@@ -69,7 +69,8 @@ fn unpacked(python: &Path, dir: &Path, name: &str, version: &str) -> Res<std::pa
 pub(crate) fn clients() -> Res<()> {
     let nodes = Ring::processes(3).start_nodes()?;
     let small_versions = [("WIRE_TEST_SMALL_VERSIONS", "1")];
-    let from_revision_1 = Ring::processes(1).program(debug_kvnode()?).env(&small_versions).start_node()?;
+    let from_revision_1 =
+        Ring::processes_from(20, 1).program(debug_kvnode()?).env(&small_versions).start_node()?;
     let (python, dir) = (interpreter(CLIENTS)?, scratch("etcd-suites")?);
     let pytest = |folder: &Path, node: &Node| {
         let url = format!("http://{}", node.endpoint());
