@@ -261,7 +261,7 @@ fn restarts_with_data(machine: &Machine, script: &str, read: &str) -> Res<()> {
     ensure(process(machine)? != before, || format!("{script} left the old process running: {output}"))?;
     let value = shell(machine, read).map_err(|e| format!("{e}; {script} printed: {output}"))?;
     ensure(value == "hello", || format!("after {script}: {value}"))?;
-    shell(machine, "! systemctl is-active kvnode-keeper").map(|_| ())
+    shell(machine, "test ! -e /run/kvnode-keeper-users.toml; ! systemctl is-active kvnode-keeper").map(|_| ())
 }
 
 /// Makes certificates and users, readable by root alone, and names them in the settings. No token is left for the scripts.
