@@ -97,7 +97,8 @@ impl Target {
 /// Extracts the deployment files of the previous release into `folder`.
 pub(crate) fn extract_previous(folder: &Path) -> Res<()> {
     let commit = Release::previous()?.commit;
-    let extract = format!("git archive {commit} deploy Dockerfile LICENSE | tar -x -C \"$0\"");
+    let extract =
+        format!("git archive {commit} deploy Dockerfile LICENSE THIRD-PARTY-NOTICES | tar -x -C \"$0\"");
     let status =
         Command::new("sh").args(["-c", &extract]).arg(folder).current_dir(binary::workspace()).status();
     ensure(status.is_ok_and(|s| s.success()), || format!("{extract} failed"))
