@@ -2,7 +2,6 @@
 
 use crate::host::{Contact, Host, Presence, RETRY_INTERVAL, jittered};
 use crate::log::Level;
-use crate::pacing::rest_after;
 use client::Error;
 use core::time::Duration;
 use formats::discovery::host::{HEARTBEAT_INTERVAL, Heartbeat, HeartbeatReply};
@@ -37,10 +36,7 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
         let heartbeat = Heartbeat { confirms_history, ..host.checks.heartbeat(address, meta.clone()) };
         host.scripts.begin_heartbeat();
         host.registrations.lock().begin_heartbeat();
-        let sent_at = Instant::now();
         let reply = host.send(&heartbeat).await;
-        // The results of checks, and callers that have registered a local check, wait for the next heartbeat.
-        let rest = rest_after(sent_at.elapsed()).clamp(BATCH_TIME, HEARTBEAT_INTERVAL / 2);
         // What looks like a deregistration at a node may be a write that a salvage has lost.
         let records = reply.as_ref().ok().and_then(|reply| reply.records.as_ref());
         confirms_history = !confirms_history
@@ -68,8 +64,8 @@ pub(crate) async fn run(host: &Host, address: IpAddr, meta: BTreeMap<String, Str
             sleep(jittered(RETRY_INTERVAL)).await;
             continue;
         }
-        sleep(rest).await;
-        let _ = timeout(HEARTBEAT_INTERVAL - rest, host.checks.due()).await;
+        sleep(BATCH_TIME).await;
+        let _ = timeout(HEARTBEAT_INTERVAL - BATCH_TIME, host.checks.due()).await;
     }
 }
 

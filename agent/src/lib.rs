@@ -15,7 +15,6 @@ mod heartbeats;
 mod host;
 mod host_routes;
 pub mod log;
-mod pacing;
 mod permissions;
 mod private_file;
 mod process_routes;

@@ -5,7 +5,6 @@
 use crate::forward::{is_outage, with_authorization};
 use crate::host::{Contact, Host, RETRY_INTERVAL, jittered};
 use crate::log::Level;
-use crate::pacing::rest_after;
 use crate::registrations::pending::PendingWrite;
 use consul::at_agent::definition::Subject;
 use core::time::Duration;
@@ -40,15 +39,11 @@ async fn send_all_due(host: &Host) {
         // Leaving empties the registrations under this lock, so nothing is sent afterwards.
         let has_left = host.has_left.write().await;
         let writes = host.current_registrations().next_writes(Instant::now());
-        let sent_at = Instant::now();
         let answered = join_all(writes.iter().map(|write| send(host, write))).await;
         drop(has_left);
         has_sent = true;
-        let rest = rest_after(sent_at.elapsed());
         if answered.contains(&false) {
-            sleep(jittered(rest.max(RETRY_INTERVAL))).await;
-        } else if !rest.is_zero() && host.registrations.lock().has_pending() {
-            sleep(jittered(rest)).await;
+            sleep(jittered(RETRY_INTERVAL)).await;
         }
     }
     if has_sent && !host.registrations.lock().has_pending() {
