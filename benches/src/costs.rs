@@ -31,7 +31,7 @@ impl Cost {
                 callee = name;
             } else if let Some((calls, _)) = line.strip_prefix("calls=").and_then(|rest| rest.split_once(' '))
                 && is_of_mimalloc(callee)
-                // Rust allocates through a dozen functions, such as `mi_wmalloc_small` and `mi_realloc`.
+                // Rust allocates through several functions, such as `mi_malloc_aligned` and `mi_realloc_aligned`.
                 && callee.contains("alloc")
                 && !is_of_mimalloc(caller)
             {
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn profiles_add_up_without_frees_and_the_allocators_own_calls() {
-        let profile = "fn=main\n0 9\ncfn=mi_wmalloc_small\ncalls=3 0\n0 60\ncfn=mi_free\ncalls=3 0\n0 30\n\
+        let profile = "fn=main\n0 9\ncfn=mi_malloc_aligned\ncalls=3 0\n0 60\ncfn=mi_free\ncalls=3 0\n0 30\n\
             cfn=mi_realloc_aligned\ncalls=1 0\n0 40\n\nfn=mi_realloc_aligned\ncfn=mi_malloc_aligned\ncalls=1 0\n0 20\n\ntotals: 139\n";
         assert_eq!(
             Cost::from_profiles(&profile.repeat(2)),

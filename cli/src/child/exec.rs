@@ -34,7 +34,6 @@ impl RunUnder {
         if getppid().map(Pid::as_raw_pid) != Some(self.parent) {
             return failed(io::Error::other("its parent process has exited"));
         }
-        platform::allow_huge_pages();
         failed(Command::new(program).args(arguments).exec())
     }
 }

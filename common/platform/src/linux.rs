@@ -97,13 +97,6 @@ pub fn raise_open_files_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
 }
 
-/// Lets this process and the programs that it starts use transparent huge pages. The allocator turns them off at the start, and a
-/// user's program would inherit that.
-pub fn allow_huge_pages() {
-    // A sandbox that refuses this call has refused the allocator's too.
-    let _ = rustix::thread::disable_transparent_huge_pages(false);
-}
-
 /// A path of the running executable, even if an upgrade has replaced its file.
 pub fn this_program() -> io::Result<PathBuf> {
     Ok(PathBuf::from("/proc/self/exe"))

@@ -116,9 +116,6 @@ pub fn raise_open_files_limit() {
     }
 }
 
-/// Does nothing: the allocator changes no setting that other programs inherit.
-pub fn allow_huge_pages() {}
-
 /// The path from which this process was started.
 pub fn this_program() -> io::Result<PathBuf> {
     std::env::current_exe()

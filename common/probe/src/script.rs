@@ -71,7 +71,6 @@ fn spawn(words: &[String]) -> io::Result<(Group, Receiver)> {
     let mut command = Command::new(program);
     command.args(args).env_clear().envs(variables).process_group(0);
     command.stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer);
-    platform::allow_huge_pages();
     Ok((Group(Some(command.spawn()?)), Receiver::from_owned_fd(reader.into())?))
 }
 

@@ -184,12 +184,6 @@ fn killing_a_lock_holder_releases_the_lock_and_stops_its_command() {
 }
 
 #[test]
-fn a_command_does_not_inherit_the_allocators_refusal_of_huge_pages() {
-    let script = r"! grep -q 'THP_enabled:\s*0' /proc/self/status";
-    assert_eq!(launch::node().run_cli(&["lock", "job", "--", "/bin/sh", "-c", script]).0, Some(0));
-}
-
-#[test]
 #[ignore = "slow"]
 fn a_command_ends_when_its_lock_is_lost() {
     let node = launch::node();

@@ -3,6 +3,7 @@
 //! By itself it does that only when it frees further pages, so a node would keep the memory of a mass deletion.
 
 use core::cell::Cell;
+use core::hint::black_box;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use platform::{IS_RESIDENT_SIZE_CHEAP, resident_bytes};
@@ -87,7 +88,9 @@ fn trim_after(earliest: Option<Instant>, expected_bytes: u64) {
     NEXT_TRIM.set(pauses.map(|pause| Instant::now().checked_add(pause)));
 }
 
-/// Returns all free pages to the system at once.
+/// `mi_collect` has no safe binding, but mimalloc calls it before it lets an allocation fail.
 pub(crate) fn release() {
-    mimalloc::collect(true);
+    let mut block = Vec::<u8>::new();
+    _ = block.try_reserve_exact(usize::MAX / 2);
+    black_box(block);
 }

@@ -12,7 +12,7 @@ use rustc_hash::FxHashSet;
 use store::defragment::{Block, Heap};
 
 /// The largest block in each kind of page, and the size of that page. A larger block has a page of its own.
-const PAGE_KINDS: [(usize, usize); 2] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10)];
+const PAGE_KINDS: [(usize, usize); 3] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10), (512 << 10, 4 << 20)];
 /// The bytes that one step copies, which takes less than a millisecond.
 const STEP_BYTES: usize = 1 << 20;
 /// A visit of a key takes about as long as a copy of this size.
