@@ -4,10 +4,8 @@ use harness::Res;
 
 /// A count fails if it exceeds its baseline by this much.
 pub const GROWTH_PERCENT_MAX: f64 = 5.0;
-
-fn is_of_mimalloc(function: &str) -> bool {
-    function.trim_start_matches('_').starts_with("mi_")
-}
+/// The functions of mimalloc through which Rust allocates.
+const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
 
 /// The cost of some work in user space.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -30,10 +28,8 @@ impl Cost {
             } else if let Some(name) = line.strip_prefix("cfn=") {
                 callee = name;
             } else if let Some((calls, _)) = line.strip_prefix("calls=").and_then(|rest| rest.split_once(' '))
-                && is_of_mimalloc(callee)
-                // Rust allocates through several functions, such as `mi_malloc_aligned` and `mi_realloc_aligned`.
-                && callee.contains("alloc")
-                && !is_of_mimalloc(caller)
+                && ALLOCATORS.contains(&callee)
+                && !caller.starts_with("mi_")
             {
                 cost.allocations += number(calls)?;
             }
