@@ -5,9 +5,9 @@
 //! continues as the only member (`recover_partition`), and rebalancing then replicates it. A partition without any replica
 //! restarts empty.
 //!
-//! Acknowledged writes may be lost, so log indexes and versions must jump above all that the lost replicas may have used. The
-//! upper bits of a log index, its *recovery epoch*, count the recoveries for that purpose. The epoch and the random bits below
-//! it are the *recovery ID*. A key's *version* is the index of its log entry plus an offset, which a recovery sets again.
+//! Acknowledged writes may be lost, so log indexes and versions must jump above all that the lost replicas may have used. From its
+//! highest bits down, a log index consists of the *recovery epoch*, which counts the recoveries, some random bits, and the entry's
+//! number. A key's *version* is the index of its log entry plus an offset, which a recovery sets again (`versions`).
 //!
 //! A *durable* member has a data directory, so it can return with its replicas, unless it is *retired*, which means removed for
 //! good. An operator's removal of a node stays *pending*, and has no effect, while too few nodes are reachable to make it final.
@@ -22,10 +22,11 @@
 //!
 //! Source: `docs/design/reconfiguration.md`, "Forced recovery".
 
+mod versions;
+
 use crate::admin::removal;
 use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;
-use crate::partition::{Partition, SERVICE_REGISTRY};
 use crate::replication::Replicas;
 use messages::api::{Event, Phase, RecoveryReport, Reply, RequestId};
 use messages::message::Message;
@@ -33,9 +34,8 @@ use paxos::Index;
 use rand_core::Rng;
 use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
-use store::Key;
-use store::first_version::first_version;
-use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch, recovery_id};
+use store::recovery::{RECOVERY_EPOCH_SHIFT, RECOVERY_ID_SHIFT, recovery_epoch};
+use versions::continued_version;
 
 /// The bits of a start index, between its epoch and its entry number, that tell concurrent recoveries apart.
 const RANDOM_BITS: u32 = RECOVERY_EPOCH_SHIFT - RECOVERY_ID_SHIFT;
@@ -102,10 +102,12 @@ impl ForcedRecovery {
         let random_bits = ctx.rng.next_u64() >> (u64::BITS - RANDOM_BITS);
         let membership_index = |id| survey.newest_members(id).map_or(0, |m| m.index);
         // A partition without survivors may have been in any epoch that another has reached.
-        report.recovery_epoch =
+        let old_epoch =
             ctx.partitions.all().map(|id| recovery_epoch(membership_index(id))).max().unwrap_or(0);
-        let start_index =
-            ((report.recovery_epoch + 1) << RECOVERY_EPOCH_SHIFT) | (random_bits << RECOVERY_ID_SHIFT);
+        let new_epoch = old_epoch + 1;
+        let start_index = (new_epoch << RECOVERY_EPOCH_SHIFT) | (random_bits << RECOVERY_ID_SHIFT);
+        // The ring stays in its epoch unless a partition is recovered.
+        report.recovery_epoch = old_epoch;
         for id in ctx.partitions.all() {
             if survey.has_quorum(id) {
                 continue;
@@ -149,11 +151,11 @@ impl ForcedRecovery {
 /// the partition's latest reported membership, because they may be in a later one that no survivor knows of.
 fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
     let mut silent = BTreeMap::new();
-    for id in ctx.partitions.all().filter(|id| !survey.has_quorum(*id)) {
+    for partition in ctx.partitions.all().filter(|partition| !survey.has_quorum(*partition)) {
         // A member of the partition that is missing from this node's member table was not even asked.
         let is_unknown = |n: &&NodeRef| n.id != ctx.me.id && ctx.members.get(n.id).is_none();
         let unknown =
-            survey.newest_members(id).into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
+            survey.newest_members(partition).into_iter().flat_map(|m| &m.nodes).filter(is_unknown).copied();
         let awaited = survey.awaited.iter().filter_map(|id| Some(ctx.members.get(*id)?.info.node));
         let nodes = unknown.chain(awaited).filter(|n| n.id.is_durable() && !ctx.process.is_dead(n.id));
         silent.extend(nodes.map(|n| (n.id, n)));
@@ -162,51 +164,6 @@ fn silent_durable_members(ctx: &Context, survey: &Survey) -> Vec<NodeRef> {
         silent.remove(&node.id);
     }
     silent.into_values().collect()
-}
-
-/// The version with which a partition continues at `start_index`. It is above all that its lost replicas can have issued.
-///
-/// Those versions are unknown, so the result is normally taken from the wall clock: `first_version(floor, now_ms)` turns the time
-/// into a version that writes cannot have reached, and that is also above `floor`. But a restore or an earlier recovery may have
-/// put the versions ahead of the clock. The *witnesses* show that: the partition's own local replica or, without one, the local
-/// replicas of all other partitions. The result exceeds their versions too.
-fn continued_version(ctx: &Context, replicas: &Replicas, id: PartitionId, start_index: Index) -> Index {
-    let own = replicas.get(id);
-    let others = if own.is_none() { Some(replicas.iter()) } else { None };
-    let witnesses = own.into_iter().chain(others.into_iter().flatten());
-    let registry = ctx.partition(&Key::new(SERVICE_REGISTRY));
-    // Versions from the clock need feature level 7, which a ring enables once all its nodes support it. Until then, the versions
-    // jump together with the log index. `version_at` gives the version that an entry at that index would have.
-    let Some(now_ms) = ctx.version_clock_ms() else {
-        return witnesses.map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
-    };
-    let raised_version = |p: &Partition| {
-        if recovery_id(p.log.chosen()) == recovery_id(start_index) {
-            // This same recovery has just restarted the witness, and raised its versions. If each further partition jumped
-            // above the one before, the jumps would add up and exhaust the versions.
-            p.records.version_at(start_index)
-        } else {
-            first_version(p.records.version_at(p.log.chosen()), now_ms)
-        }
-    };
-    // `ctx.first_version` is where the ring's versions began, and is 0 if the ring was created before feature level 7. An earlier
-    // recovery of such a ring may have made the versions jump with the log index. Without a survivor that shows how far, the new
-    // log index is the only safe floor.
-    let predates_clock_versions = ctx.first_version == 0;
-    let was_recovered_before = recovery_epoch(start_index) > 1;
-    let may_be_ahead = own.is_none() && predates_clock_versions && was_recovered_before;
-    let floor = if may_be_ahead { start_index } else { ctx.first_version };
-    // The partition with the registry of service discovery is no witness for others, because its versions get the extra jump
-    // below.
-    let witnesses = witnesses.filter(|p| p.id == id || p.id != registry);
-    let version = witnesses.map(raised_version).fold(first_version(floor, now_ms), Index::max);
-    if id != registry {
-        return version;
-    }
-    // The agents that register services watch the upper 32 bits of the registry's revision: a change tells them that their
-    // records may be lost. The clock changes those bits only about once an hour, so the epoch, which is at least 1, is added
-    // to them. The lower 32 bits become 0.
-    ((version >> u32::BITS) + recovery_epoch(start_index)).saturating_mul(1 << u32::BITS)
 }
 
 /// Restarts a partition with this node as its only member, unless the command is stale. `lost_membership` is the log index of
@@ -222,7 +179,11 @@ pub(crate) fn recover_partition(
         return;
     }
     let own_membership = replicas.get(id).map_or(0, |p| p.log.members().index);
-    if own_membership > lost_membership || start_index <= lost_membership {
+    if own_membership > lost_membership {
+        return;
+    }
+    // Invariant 2: the log must not continue at an index that it has used.
+    if start_index <= lost_membership {
         return;
     }
     let version = continued_version(ctx, replicas, id, start_index);
