@@ -14,6 +14,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Layer, Registry};
 
 /// The log target of the line that reports that the node has joined a ring.
 pub const SERVING_TARGET: &str = "kvnode::serving";
@@ -42,8 +43,10 @@ pub fn init(format: LogFormat, settings: &LogSettings) -> Result<(LogTail, Worke
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(BUFFERED_LINES_MAX).finish(std::io::stderr());
     let is_shown = move |m: &Metadata<'_>| !is_terminal || !HIDDEN_IN_TERMINAL.contains(&m.target());
+    // The macros compare their level with this one first. With a higher one, each of h2's many traces would cost a further check.
+    let level_max = Layer::<Registry>::max_level_hint(&filter).unwrap_or(LevelFilter::TRACE);
     let builder = tracing_subscriber::fmt()
-        .with_max_level(LevelFilter::TRACE)
+        .with_max_level(level_max)
         .with_writer(writer.with_filter(is_shown))
         // Internal errors are printed to standard error, which ends the process if that write fails.
         .log_internal_errors(false)
