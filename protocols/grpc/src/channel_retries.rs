@@ -7,6 +7,7 @@
 
 use core::time::Duration;
 use errors::Diagnostic;
+use http::{HeaderMap, HeaderName};
 use messages::Failure;
 use proto::error::ApiError;
 use service::error::failure;
@@ -14,13 +15,19 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
 
 /// A channel adds this header to every attempt but the first.
-pub(crate) const PREVIOUS_ATTEMPTS: &str = "grpc-previous-rpc-attempts";
+const PREVIOUS_ATTEMPTS: &str = "grpc-previous-rpc-attempts";
 /// A negative value of this trailer ends the retries.
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// Whether the channel has sent this request before.
 pub(crate) fn is_repeated<T>(request: &Request<T>) -> bool {
     request.metadata().contains_key(PREVIOUS_ATTEMPTS)
+}
+
+/// The same for the headers of a call on the fast path, where parsing the name for each call would cost too much.
+pub(crate) fn has_previous_attempts(headers: &HeaderMap) -> bool {
+    static NAME: HeaderName = HeaderName::from_static(PREVIOUS_ATTEMPTS);
+    headers.contains_key(&NAME)
 }
 
 fn unknown(cause: String, fix: &str) -> Status {

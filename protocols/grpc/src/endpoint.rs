@@ -1,7 +1,7 @@
 //! Routes the client port's requests to the services.
 
 use crate::GrpcApi;
-use crate::channel_retries::PREVIOUS_ATTEMPTS;
+use crate::channel_retries::has_previous_attempts;
 use crate::fast_path;
 use crate::json::response::report_response;
 use crate::json::{self, JsonMethods};
@@ -227,7 +227,7 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn declines(&self, request: &Request<()>, message: &[u8]) -> bool {
-        fast_path::declines(request.uri().path(), request.headers().contains_key(PREVIOUS_ATTEMPTS), message)
+        fast_path::declines(request.uri().path(), has_previous_attempts(request.headers()), message)
     }
 
     fn serve_unary(&self, call: FastCall<'_, Bytes>) {
