@@ -1,9 +1,10 @@
 //! Counts the instructions and allocations that three memory-only nodes need for an operation, and compares them with `costs.csv`.
 //!
 //! The counts do not depend on the machine's load, because the nodes' clocks stand still (`counted_ring`), and the calls arrive in
-//! fixed groups (`workload`).
+//! fixed groups (`workload`), each in one write (`relay`).
 
 mod counted_ring;
+mod relay;
 mod workload;
 
 use benches::closed_loop::Servers;
@@ -57,7 +58,8 @@ fn measure(profiles: &Path) -> Res<Vec<(&'static str, Cost)>> {
     // On one thread, all calls of a group are queued before their connection is written.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|e| format!("cannot make a runtime: {e}"))?;
-    let addrs = ring.client_addrs();
+    let relays = ring.client_addrs().into_iter().map(|node| runtime.block_on(relay::start(node)));
+    let addrs = relays.collect::<Result<Vec<_>, _>>().map_err(|e| format!("cannot start a relay: {e}"))?;
     let servers = runtime.block_on(Servers::connect(addrs.clone(), addrs.len(), None))?;
     until("the bank is open", TIMEOUT, || runtime.block_on(workload::open_bank(servers.channels())))?;
     ring.freeze()?;
