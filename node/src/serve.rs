@@ -8,6 +8,7 @@ use config::Settings;
 use core::time::Duration;
 use errors::{Diagnostic, INTERNAL, SETTING_INVALID};
 use runtime::allocator;
+use runtime::offload::THREAD_IDLE_TIME_MAX;
 use rustix::process::{Resource, getrlimit};
 use telemetry::logging::{self, LogFormat};
 use tracing_appender::non_blocking::WorkerGuard;
@@ -95,7 +96,7 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
     let audit_log = setup.access.audit_log().cloned();
     loop {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        runtime.max_blocking_threads(BLOCKING_THREADS_MAX);
+        runtime.max_blocking_threads(BLOCKING_THREADS_MAX).thread_keep_alive(THREAD_IDLE_TIME_MAX);
         let runtime = runtime.enable_all().build().map_err(|e| {
             let fix = "raise the limits on processes and threads ('ulimit -u', TasksMax= in a systemd unit)";
             Diagnostic::new(INTERNAL, "cannot start the async runtime", e.to_string(), fix)

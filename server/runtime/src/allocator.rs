@@ -26,7 +26,8 @@ thread_local! {
     static NEXT_TRIM: Cell<[Option<Instant>; 2]> = const { Cell::new([None; 2]) };
     /// The time before which the process cannot grow to [`TRIM_ABOVE_BYTES`].
     static SAFE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
-    static NEXT_RELEASE: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// A new thread waits for a whole interval. Otherwise each short-lived one would return memory that the next needs again.
+    static NEXT_RELEASE: Cell<Instant> = Cell::new(Instant::now() + RELEASE_INTERVAL);
 }
 
 /// Sets the memory limit of the process.
@@ -65,8 +66,8 @@ pub(crate) fn trim_before(expected_bytes: usize) {
 
 fn trim_after(earliest: Option<Instant>, expected_bytes: u64) {
     let (threshold, now) = (TRIM_ABOVE_BYTES.load(Ordering::Relaxed), Instant::now());
-    if threshold > 0 && Some(now) >= NEXT_RELEASE.get() {
-        NEXT_RELEASE.set(Some(now + RELEASE_INTERVAL));
+    if threshold > 0 && now >= NEXT_RELEASE.get() {
+        NEXT_RELEASE.set(now + RELEASE_INTERVAL);
         release();
     }
     if !IS_RESIDENT_SIZE_CHEAP || threshold == 0 || Some(now) < earliest {

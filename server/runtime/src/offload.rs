@@ -13,6 +13,7 @@ use core::cell::Cell;
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::task::{Context, Poll, Waker};
+use core::time::Duration;
 use messages::Reply;
 use messages::collections::QueryResult;
 use std::sync::{Arc, LazyLock};
@@ -26,11 +27,16 @@ use tokio::task::JoinHandle;
 pub const LARGE_BYTES: usize = 256 << 10;
 /// Lists, objects and numbers up to this size are parsed on the event loop's thread: about 1 ms of work.
 pub const INLINE_PARSE_BYTES_MAX: usize = 16 << 10;
+/// A blocking thread ends once it has been idle for this long.
+///
+/// Other threads free what it has converted. mimalloc leaves those blocks to the thread that allocated them, so they stay resident,
+/// outside the budget, until that thread runs again or ends.
+pub const THREAD_IDLE_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// The threads for clients' conversions. A slot is free before its thread is, so a larger pool would start more.
 static CLIENT_THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut pool = Builder::new_current_thread();
-    pool.max_blocking_threads(Work::Conversion.slots_max());
+    pool.max_blocking_threads(Work::Conversion.slots_max()).thread_keep_alive(THREAD_IDLE_TIME_MAX);
     pool.build().expect("a runtime without drivers opens nothing")
 });
 
@@ -244,7 +250,6 @@ pub async fn run_call<T: Send + 'static>(
 mod tests {
     use super::*;
     use core::sync::atomic::{AtomicUsize, Ordering};
-    use core::time::Duration;
     use std::sync::mpsc;
     use tokio::task::JoinSet;
 

@@ -4,7 +4,7 @@ mod wake_filter;
 
 pub use wake_filter::poll_when_woken;
 
-use crate::allocator;
+use crate::{allocator, offload};
 use core::pin::Pin;
 use std::{io, thread};
 use tokio::runtime::{Builder, Handle, LocalOptions, LocalRuntime};
@@ -57,6 +57,7 @@ pub(crate) fn local_runtime() -> io::Result<LocalRuntime> {
     let mut runtime = Builder::new_current_thread();
     runtime
         .max_blocking_threads(PEER_CONVERSIONS_MAX)
+        .thread_keep_alive(offload::THREAD_IDLE_TIME_MAX)
         .on_thread_park(allocator::trim)
         .enable_all()
         .build_local(LocalOptions::default())

@@ -16,6 +16,7 @@ mod space;
 pub use diagnosis::diagnose;
 pub use space::WalSizes;
 
+use crate::allocator;
 use core::sync::atomic::{AtomicU64, Ordering};
 use core::time::Duration;
 use messages::storage::{WalSpace, WriteBatch};
@@ -250,6 +251,8 @@ impl Writer {
                 return Err(error.into());
             }
             self.start_maintenance();
+            // Only this thread can return the pages in which it has encoded batches.
+            allocator::trim();
             let has_grown = self.position - checked.1 >= self.sizes.segment_bytes / 4;
             if has_grown || checked.0.elapsed() >= SPACE_INTERVAL_BUSY {
                 self.repair_damage()?;
