@@ -349,15 +349,19 @@ impl Budget {
         PROGRAM_BYTES.min(self.limits().memory_bytes / PROGRAM_DIVISOR).min(free_bytes / 2)
     }
 
-    /// The part of `free_bytes` that a JSON response may use. It leaves the margin even if it is alone, but always gets half.
-    fn text_bytes_max(&self, free_bytes: usize) -> usize {
-        let excess_bytes = self.excess_bytes.load(Ordering::Relaxed).min(free_bytes / 2);
+    /// The part of `free_bytes` that a JSON response may use. It leaves the margin even if it is alone.
+    ///
+    /// However large the process is, the response gets half for its *main part*, which exceeds all before it and may be a single value.
+    /// Further parts, such as the other values of a batch, get only a quarter, because a client can ask for those in another call.
+    fn text_bytes_max(&self, free_bytes: usize, is_main_part: bool) -> usize {
+        let guaranteed_bytes = if is_main_part { free_bytes / 2 } else { free_bytes / 4 };
+        let excess_bytes = self.excess_bytes.load(Ordering::Relaxed).min(free_bytes - guaranteed_bytes);
         free_bytes - self.usual_margin_bytes(free_bytes).max(excess_bytes)
     }
 
     /// The largest JSON response once all other calls have ended, and history has been compacted.
     fn lone_text_bytes_max(&self) -> usize {
-        self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes))
+        self.text_bytes_max(self.free_bytes(self.core.lock().live_bytes), true)
     }
 
     /// The narrowest holder whose share a demand exceeds, with that share.
@@ -389,7 +393,7 @@ impl Budget {
             if is_text && matches!(holder, Holder::Connection(..)) {
                 // The transaction that has read the values, which are half of the bytes, may not have ended yet.
                 let left = left.saturating_add(self.core.lock().transaction_bytes.min(bytes / 2));
-                share.min(self.text_bytes_max(left))
+                share.min(self.text_bytes_max(left, bytes > message_bytes))
             } else {
                 share
             }

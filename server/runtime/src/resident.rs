@@ -40,6 +40,8 @@ const PAUSE_DIVISOR: u32 = 5;
 const PAUSE_GAP: Duration = Duration::from_millis(200);
 /// A raised ceiling follows a process that shrinks after this long, so that one whose size swings is not paused at each swing.
 const CEILING_KEPT_FOR: Duration = Duration::from_secs(10);
+/// A smaller excess replaces a larger one after this long.
+const EXCESS_KEPT_FOR: Duration = Duration::from_secs(1);
 
 /// One measurement, beside what is counted.
 #[derive(Clone, Copy, Debug)]
@@ -126,6 +128,24 @@ impl Pauses {
     }
 }
 
+/// The highest [`Reading::excess_bytes`] of late.
+///
+/// Grants come before their allocations, so a reading understates the excess just when a burst of large calls is being admitted.
+#[derive(Debug, Default)]
+struct RecentExcess {
+    bytes: usize,
+    read_at: Time,
+}
+
+impl RecentExcess {
+    fn update(&mut self, now: Time, bytes: usize) -> usize {
+        if bytes >= self.bytes || now.since(self.read_at) >= EXCESS_KEPT_FOR {
+            *self = RecentExcess { bytes, read_at: now };
+        }
+        self.bytes
+    }
+}
+
 /// Watches the resident size for an event loop.
 #[derive(Debug, Default)]
 pub(crate) struct ResidentWatch {
@@ -135,6 +155,7 @@ pub(crate) struct ResidentWatch {
     next_pass_at: Time,
     /// The uncounted memory that the last pass has left.
     residue_bytes: usize,
+    excess: RecentExcess,
     pauses: Pauses,
     supply: SupplyWatch,
 }
@@ -182,7 +203,7 @@ impl ResidentWatch {
         let safe_for = Duration::from_nanos(to_u64(room_bytes));
         self.next_reading_at = now + safe_for.clamp(READING_INTERVAL_MIN, READING_INTERVAL_MAX);
 
-        budget.set_excess_bytes(reading.excess_bytes());
+        budget.set_excess_bytes(self.excess.update(now, reading.excess_bytes()));
         let pause_max = budget.limits().operation_deadline / PAUSE_DIVISOR;
         let is_paused = self.pauses.update(now, reading, self.pass.is_some(), pause_max);
         core.set_growth_paused(is_paused);
@@ -240,6 +261,16 @@ mod tests {
         assert_eq!(reading(1010, 910).excess_bytes(), 100 * MIB - TOLERATED_BYTES);
         assert_eq!(reading(970, 950).excess_bytes(), 0);
         assert_eq!(reading(700, 400).excess_bytes(), 0);
+    }
+
+    #[test]
+    fn the_excess_rises_at_once_but_outlasts_the_grants_of_a_burst() {
+        let mut excess = RecentExcess::default();
+        let readings = [(0, 30), (10, 35), (20, 15), (1000, 20), (1010, 20)];
+        assert_eq!(
+            readings.map(|(ms, bytes)| excess.update(Time::from_millis(ms), bytes)),
+            [30, 35, 35, 35, 20]
+        );
     }
 
     #[test]

@@ -278,6 +278,19 @@ fn a_lone_text_leaves_the_margin_but_gets_at_least_half_of_the_free_memory() {
 }
 
 #[test]
+fn a_process_that_is_too_large_still_serves_one_value_as_text_but_fewer_of_a_batch() {
+    for (excess_mib, batch_mib) in [(0, 24), (30, 18), (500, 12)] {
+        let budget = full_budget(0);
+        budget.set_excess_bytes(excess_mib * MIB);
+        let account = call(&budget, "jobs");
+        account.expect_text_response();
+        account.hold_response(12 * MIB).expect("a single value fits");
+        account.settle();
+        assert_eq!(from_fn(|| account.hold_response(MIB / 2).ok()).count(), batch_mib);
+    }
+}
+
+#[test]
 fn a_text_does_not_compete_with_the_transaction_that_has_read_its_values() {
     let budget = budget_of(256 * MIB);
     let usage = MemoryUsage { live_bytes: 208 * MIB, transaction_bytes: 12 * MIB, ..MemoryUsage::default() };
