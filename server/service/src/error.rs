@@ -65,8 +65,8 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
         Failure::AwaitingRestore => Diagnostic::new(
             errors::NODE_NOT_READY,
             "the ring awaits a restore; nothing was applied",
-            "it was created with --await-restore, or with a --backup-to that may hold backups",
-            format!("retry; an administrator has to {AWAITED_RESTORE_FIX}"),
+            "it was created with --await-restore, or with a --backup-to that has backups or cannot be read",
+            format!("retry; an administrator has to correct a --backup-to that 'kvnode status' reports as unreadable, or else {AWAITED_RESTORE_FIX}"),
         ),
         Failure::AwaitingPromotion => Diagnostic::new(
             errors::NODE_NOT_READY,

@@ -148,6 +148,7 @@ fn a_new_ring_opens_by_itself_once_it_sees_that_the_destination_is_empty() {
         let status = folder.root(&node, "status").out;
         status.contains("awaits a restore") && status.contains("check that the directory exists")
     });
+    folder.root(&node, "put k v --timeout 1s").fails(5, "correct a --backup-to");
     fs::create_dir(folder.path("saved")).unwrap();
     wait("the ring opens", || folder.root(&node, "put k v").code == Some(0));
 }
