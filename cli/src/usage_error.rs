@@ -37,6 +37,12 @@ pub(super) fn print(e: &clap::Error, args: &[OsString], format: Format) -> Exit 
         .copied()
         .collect();
     let cause = if details.is_empty() { "the command line is not valid".into() } else { details.join(" ") };
+    // Clap's message is only the start of a sentence, which the list of arguments completes.
+    let (message, cause) = if e.kind() == ErrorKind::MissingRequiredArgument {
+        ("a required argument is missing".to_owned(), format!("the command needs {cause}"))
+    } else {
+        (message, cause)
+    };
     let fix = match (&tip, usage) {
         (Some(tip), _) => format!("{tip}; see 'kvnode --help'"),
         (None, Some(usage)) if e.kind() == ErrorKind::InvalidSubcommand => {

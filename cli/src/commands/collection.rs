@@ -40,6 +40,7 @@ enum CollectionCommand {
         quota in keys, it refuses the writes that add keys. It can have both.\n\n\
         Examples:\n  kvnode collection quota jobs 512MiB\n  kvnode collection quota acme --keys 50000\n  \
         kvnode collection quota jobs none")]
+    #[command(override_usage = "kvnode collection quota [OPTIONS] <NAME> <SIZE|--keys <N>>")]
     Quota {
         /// The collection; it is created if it does not exist
         #[arg(value_parser = NonEmptyStringValueParser::new())]

@@ -80,7 +80,7 @@ impl Promote {
         let mut output = Output { has_changed, ..Output::new(plain, json, table) };
         if has_changed {
             output.notes.push(
-                "this ring has no backup until its first full one has ended, which needs --backup-to; 'kvnode status' shows when".to_owned(),
+                "this ring has no backup yet; if it has --backup-to, it begins a full one at once, and 'kvnode status' shows when that has ended".to_owned(),
             );
         }
         Ok(output)
