@@ -58,6 +58,8 @@ pub(crate) struct Stopping {
     drained_at: Option<Time>,
     /// Why a memory-only node has given up its handover.
     gave_up: Option<StopReason>,
+    /// The batch of the write-ahead log with which a durable node saves its state, once it may exit.
+    last_batch: Option<u64>,
     /// It is `None` unless a stop is in progress.
     next_check: Option<Time>,
 }
@@ -120,19 +122,40 @@ impl Stopping {
         } else {
             self.check_memory_only(ctx, replicas, &outlook, must_stay, leaving)
         };
+        self.next_check = Some(ctx.now + CHECK_INTERVAL);
         let Some(reason) = reason else {
-            self.next_check = Some(ctx.now + CHECK_INTERVAL);
+            self.last_batch = None;
             return;
         };
-        if !ctx.is_disk_stalled() {
-            // This syncs the disk before the reply goes out, so that the next start has less to catch up on.
-            ctx.barrier();
+        if !self.save_state(ctx) {
+            return;
         }
         self.next_check = None;
         let report = outlook.report(ctx, replicas, reason);
         for id in core::mem::take(&mut self.requests) {
             ctx.reply(id, Reply::Stopped(report));
         }
+    }
+
+    /// Has a durable node write its state, so that the next start has less to catch up on. Returns whether it need wait no longer.
+    ///
+    /// The checks go on meanwhile. A reply that merely waited for the sync would hang if the disk stalled now, and could end the
+    /// process much later, when a partition needs this node again.
+    fn save_state(&mut self, ctx: &mut Context) -> bool {
+        // A node that has left has closed its journal.
+        if ctx.phase == Phase::Left || ctx.is_disk_stalled() {
+            return true;
+        }
+        let Some(journal) = &mut ctx.journal else { return true };
+        let Some(batch) = self.last_batch else {
+            journal.has_node_changed = true;
+            self.last_batch = Some(journal.head.batch);
+            return false;
+        };
+        let is_synced = journal.held_for(batch).is_none();
+        // A full disk skips the node's state, and then may have nothing to write.
+        let is_idle = !journal.has_node_changed && journal.in_flight.is_none();
+        is_synced || is_idle
     }
 
     /// Makes a memory-only node give up its handover when that is due. `Leaving::give_up` lets the clients' pending writes

@@ -60,6 +60,19 @@ pub(super) fn loaded_ring(config: Config, is_durable: bool) -> (Hosts, Vec<Strin
 }
 
 #[test]
+fn a_durable_node_exits_promptly_whenever_its_disk_stalls_during_the_stop() {
+    for delay_ms in [0, 100, 200, 400] {
+        let mut h = ring(Config::default(), 3, true);
+        let stops = signal(&mut h, &[3]);
+        h.advance_ms(delay_ms);
+        h.cluster.stall_disk(3, true);
+        let took = h.until("the node exits", |h| !h.is_running(3));
+        assert!(took < TEN_SECONDS, "it took {took:?} with a stall after {delay_ms} ms");
+        assert_eq!(reports(&mut h, stops)[0].reason, StopReason::NotNeeded);
+    }
+}
+
+#[test]
 #[ignore = "slow, but in the gate"]
 fn nodes_stay_for_as_long_as_a_slow_link_needs_for_their_quorums() {
     for is_durable in [false, true] {
