@@ -27,6 +27,9 @@ use campaign::Campaign;
 use clap::Parser;
 use fleet::Release;
 use harness::{Res, binary};
+// Only the test `short` uses it, and a plain `cargo test` does not build that.
+#[cfg(test)]
+use libtest_mimic as _;
 use options::{ChaosFault, Options};
 use std::path::PathBuf;
 use std::process::ExitCode;
