@@ -35,6 +35,7 @@ const DETECTION_TIME: Duration = Duration::from_secs(4);
 pub(super) struct Victim {
     pub(super) node: NodeRef,
     kind: ProcessKind,
+    started: Time,
     signal_at: Time,
     grace: Duration,
     restart_after: Option<Duration>,
@@ -54,8 +55,17 @@ impl Victim {
         restart_after: Option<Duration>,
     ) -> Victim {
         let (node, kind, held, known) = (process.me, process.kind, BTreeMap::new(), BTreeSet::new());
-        let mut victim =
-            Victim { node, kind, signal_at: now, grace, restart_after, needed_at: now, held, known };
+        let mut victim = Victim {
+            node,
+            kind,
+            started: process.started,
+            signal_at: now,
+            grace,
+            restart_after,
+            needed_at: now,
+            held,
+            known,
+        };
         victim.observe(process);
         victim
     }
@@ -212,8 +222,8 @@ impl<M: Machine> Run<M> {
         {
             return Vec::new();
         }
-        // A cut does not affect the links of nodes that start later.
-        let last_start = self.cluster.processes().map(|p| p.started).max();
+        // A cut does not affect the links of nodes that start later. The victim may be one, and is no longer among the processes.
+        let last_start = self.cluster.processes().map(|p| p.started).chain([victim.started]).max();
         let is_silent = |during: &Range<Time>| {
             during.contains(&now)
                 && now.since(during.start) >= DETECTION_TIME
