@@ -22,9 +22,9 @@ func (c *Collection) MovePrefix(ctx context.Context, from, to string) (moved uin
 
 // SetKeyQuota makes the ring refuse every write that would raise the number of keys above a limit. 0 removes the limit.
 func (c *Collection) SetKeyQuota(ctx context.Context, keys uint64) error {
-	request := &pb.SetQuotaRequest{Collection: c.collection, Quota: &pb.SetQuotaRequest_QuotaKeys{QuotaKeys: keys}}
+	request := &pb.SetQuotaRequest{Collection: c.collection, KeyQuota: &pb.SetQuotaRequest_QuotaKeys{QuotaKeys: keys}}
 	if keys == 0 {
-		request.Quota = &pb.SetQuotaRequest_NoKeyQuota{NoKeyQuota: true}
+		request.KeyQuota = &pb.SetQuotaRequest_NoKeyQuota{NoKeyQuota: true}
 	}
 	_, err := pb.NewCollectionsClient(c.transport).SetQuota(ctx, request)
 	return err

@@ -7,7 +7,7 @@ use crate::{Client, Collection, Detail, Error};
 use errors::Diagnostic;
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
-use proto::v1::set_quota_request::Quota;
+use proto::v1::set_quota_request::{KeyQuota, Quota};
 
 /// The error for a quota in keys. A node before release 0.9 does not see it in the request.
 fn of_key_quota(error: Error) -> Error {
@@ -50,23 +50,21 @@ impl Client {
 
     /// Sets or removes the limit on the size of a collection's keys and leases. Setting one creates the collection.
     pub async fn set_quota(&self, collection: &str, quota_bytes: Option<u64>) -> Result<(), Error> {
-        self.send_quota(collection, quota_bytes.map_or(Quota::None(true), Quota::QuotaBytes)).await
+        let quota = Some(quota_bytes.map_or(Quota::None(true), Quota::QuotaBytes));
+        self.send_quota(&v1::SetQuotaRequest { collection: collection.to_owned(), quota, key_quota: None })
+            .await
     }
 
     /// The same for the limit on the number of its keys. An edit that would exceed it changes nothing, and fails with
     /// `KV-COL-008`. It needs feature level 7.
     pub async fn set_key_quota(&self, collection: &str, quota_keys: Option<u64>) -> Result<(), Error> {
-        let quota = quota_keys.map_or(Quota::NoKeyQuota(true), Quota::QuotaKeys);
-        self.send_quota(collection, quota).await.map_err(of_key_quota)
+        let key_quota = Some(quota_keys.map_or(KeyQuota::NoKeyQuota(true), KeyQuota::QuotaKeys));
+        let request = v1::SetQuotaRequest { collection: collection.to_owned(), quota: None, key_quota };
+        self.send_quota(&request).await.map_err(of_key_quota)
     }
 
-    async fn send_quota(&self, collection: &str, quota: Quota) -> Result<(), Error> {
-        let quota = Some(quota);
-        let call = |c| async move {
-            CollectionsClient::new(c)
-                .set_quota(v1::SetQuotaRequest { collection: collection.to_owned(), quota })
-                .await
-        };
+    async fn send_quota(&self, request: &v1::SetQuotaRequest) -> Result<(), Error> {
+        let call = |c| async move { CollectionsClient::new(c).set_quota(request.clone()).await };
         self.run_as(Target::Endpoint, Effect::Idempotent, call).await.map(drop)
     }
 

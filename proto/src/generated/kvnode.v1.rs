@@ -7889,15 +7889,18 @@ pub struct SetQuotaRequest {
     /// The collection's name. It is created if it does not exist.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
-    /// One of these is required. Each leaves the other kind of quota as it is. A
-    /// node before release 0.9 refuses the last two, as it does an empty request.
-    #[prost(oneof = "set_quota_request::Quota", tags = "2, 3, 4, 5")]
+    /// Either this or `key_quota` is required. Each leaves the other kind of quota
+    /// as it is.
+    #[prost(oneof = "set_quota_request::Quota", tags = "2, 3")]
     pub quota: ::core::option::Option<set_quota_request::Quota>,
+    /// A node before release 0.9 refuses this, as it does an empty request.
+    #[prost(oneof = "set_quota_request::KeyQuota", tags = "4, 5")]
+    pub key_quota: ::core::option::Option<set_quota_request::KeyQuota>,
 }
 /// Nested message and enum types in `SetQuotaRequest`.
 pub mod set_quota_request {
-    /// One of these is required. Each leaves the other kind of quota as it is. A
-    /// node before release 0.9 refuses the last two, as it does an empty request.
+    /// Either this or `key_quota` is required. Each leaves the other kind of quota
+    /// as it is.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Quota {
         /// The new quota in bytes, above 0. The write that crosses it is applied.
@@ -7907,6 +7910,10 @@ pub mod set_quota_request {
         /// Must be true. Removes the quota in bytes.
         #[prost(bool, tag = "3")]
         None(bool),
+    }
+    /// A node before release 0.9 refuses this, as it does an empty request.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum KeyQuota {
         /// The new quota in keys, above 0. An edit that would raise the number of keys
         /// above it changes nothing, and fails with RESOURCE_EXHAUSTED (KV-COL-008).
         /// The key of a lock counts too. It needs feature level 7.

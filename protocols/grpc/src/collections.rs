@@ -19,7 +19,7 @@ use proto::framing::framed;
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use proto::v1::set_item_ttl_request::Ttl;
-use proto::v1::set_quota_request::Quota;
+use proto::v1::set_quota_request::{KeyQuota, Quota};
 use ring::RingId;
 use runtime::budget::Class;
 use runtime::value_trees;
@@ -305,12 +305,18 @@ impl Service for GrpcApi {
     async fn set_quota(&self, r: Request<v1::SetQuotaRequest>) -> RpcResult<v1::SetQuotaResponse> {
         let r = r.into_inner();
         let name = collection_key(&r.collection)?;
-        match r.quota {
-            Some(Quota::QuotaBytes(bytes)) => self.0.set_quota(name, Some(bytes)).await?,
-            Some(Quota::None(true)) => self.0.set_quota(name, None).await?,
-            Some(Quota::QuotaKeys(keys)) => self.set_key_quota(name, Some(keys)).await?,
-            Some(Quota::NoKeyQuota(true)) => self.set_key_quota(name, None).await?,
-            Some(Quota::None(false) | Quota::NoKeyQuota(false)) | None => {
+        match (r.quota, r.key_quota) {
+            (Some(Quota::QuotaBytes(bytes)), None) => self.0.set_quota(name, Some(bytes)).await?,
+            (Some(Quota::None(true)), None) => self.0.set_quota(name, None).await?,
+            (None, Some(KeyQuota::QuotaKeys(keys))) => self.set_key_quota(name, Some(keys)).await?,
+            (None, Some(KeyQuota::NoKeyQuota(true))) => self.set_key_quota(name, None).await?,
+            (Some(_), Some(_)) => {
+                let cause = "the request names both the quota in bytes and that in keys";
+                let fix = "change each quota in a call of its own";
+                let report = Diagnostic::new(errors::REQUEST_MALFORMED, "two quotas were given", cause, fix);
+                return Err(ApiError::from(report).into());
+            }
+            (Some(Quota::None(false)) | None, None) | (None, Some(KeyQuota::NoKeyQuota(false))) => {
                 let cause = "none of 'quota_bytes', 'none', 'quota_keys' and 'no_key_quota' is set";
                 let fix = "set 'quota_bytes' or 'quota_keys', or set 'none' or 'no_key_quota' to true to remove that quota";
                 let report = Diagnostic::new(errors::REQUEST_MALFORMED, "no quota was given", cause, fix);

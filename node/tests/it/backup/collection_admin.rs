@@ -36,6 +36,7 @@ async fn a_quota_limits_one_collection_and_goes_with_it() {
         node.http("POST", "/kvnode/v1/collections/set_quota", &[], &body.to_string()).body
     };
     assert!(post(json!({ "collection": "jobs", "quota_bytes": null })).contains("no quota was given"));
+    assert!(post(json!({ "collection": "jobs", "none": true, "quota_keys": 1 })).contains("two quotas"));
     assert_eq!(post(json!({ "collection": "jobs", "none": true })).trim(), "{}");
     let revision = jobs.put("b", &Value::int(1)).await.unwrap();
     done(&node, &["collection", "quota", "jobs", "1MiB"]);
