@@ -36,6 +36,8 @@ pub(crate) struct Excuses {
     pub(crate) has_memory_limit: bool,
     /// The script restores, salvages or replaces the ring.
     pub(crate) may_replace_data: bool,
+    /// The operator has salvaged the ring.
+    pub(crate) was_salvaged: bool,
 }
 
 impl Excuses {
@@ -47,6 +49,7 @@ impl Excuses {
                 self.has_tight_rules || self.may_replace_data
             }
             PositionLoss::History(Loss::Memory) => self.has_memory_limit,
+            PositionLoss::Salvaged if self.was_salvaged => true,
             PositionLoss::History(Loss::Restore) | PositionLoss::Salvaged | PositionLoss::Ahead => {
                 self.may_replace_data
             }

@@ -71,6 +71,8 @@ struct Removal {
     node: NodeId,
     requests: Vec<RequestId>,
     next_try: Time,
+    /// Whether it was one of two members. Its removal then stays pending until the node that has it salvages the ring.
+    needs_salvage: bool,
 }
 
 /// Runs the nodes of a durable run.
@@ -88,6 +90,7 @@ pub struct Operator {
     left: Vec<NodeId>,
     /// Whether the ring has yet to recover from a destructive fault.
     is_repairing: bool,
+    has_salvaged: bool,
     upgrade: Option<Upgrade>,
     is_healing: bool,
     tally: BTreeMap<&'static str, u64>,
@@ -108,6 +111,7 @@ impl Operator {
             removals: Vec::new(),
             left: Vec::new(),
             is_repairing: false,
+            has_salvaged: false,
             upgrade: from.map(|from| Upgrade::new(from, pause)),
             is_healing: false,
             tally: BTreeMap::new(),
@@ -126,6 +130,11 @@ impl Operator {
     /// The faults that took effect.
     pub fn tally(&self) -> &BTreeMap<&'static str, u64> {
         &self.tally
+    }
+
+    /// Whether it has salvaged the ring, which ends the positions of all watches.
+    pub fn has_salvaged(&self) -> bool {
+        self.has_salvaged
     }
 
     /// Whether an upgrade is still to be completed.
@@ -191,11 +200,20 @@ impl Operator {
             self.is_healing && cluster.processes().filter_map(|p| p.machine.core()).any(|n| n.is_absent(*id))
         };
         let absent = self.left.extract_if(.., is_absent);
-        self.removals.extend(absent.map(|node| Removal { node, requests: Vec::new(), next_try: now }));
+        self.removals.extend(absent.map(|node| Removal {
+            node,
+            requests: Vec::new(),
+            next_try: now,
+            needs_salvage: false,
+        }));
         for removal in self.removals.iter_mut().filter(|r| r.next_try <= now) {
             removal.next_try = now + REMOVE_RETRY_DELAY;
             if let Some(at) = self.draw.pick(&cluster.serving()) {
                 removal.requests.push(cluster.request(at.id, Request::Remove { node: removal.node })?);
+                if removal.needs_salvage {
+                    cluster.request(at.id, Request::ForceRecovery { is_dry_run: false })?;
+                    self.has_salvaged = true;
+                }
             }
         }
         if self.is_repairing && self.is_healthy(cluster) {
@@ -259,7 +277,12 @@ impl Operator {
     fn begin_removal<M: Machine>(&mut self, cluster: &mut Cluster<M>, id: VolumeId) {
         let next_try = cluster.now() + self.downtime();
         let node = cluster.volume(id).node;
-        self.removals.extend(node.map(|node| Removal { node, requests: Vec::new(), next_try }));
+        self.removals.extend(node.map(|node| Removal {
+            node,
+            requests: Vec::new(),
+            next_try,
+            needs_salvage: false,
+        }));
         self.is_repairing = true;
     }
 

@@ -493,6 +493,9 @@ impl<M: Machine> Run<M> {
     ) -> Result<Option<T>, Violation> {
         let Some(operator) = &mut self.operator else { return Ok(None) };
         let result = action(operator, &mut self.cluster)?;
+        if operator.has_salvaged() {
+            self.consumers.note_salvage();
+        }
         if operator.has_active_fault() {
             self.nemesis.record_outage(self.cluster.now(), self.cluster.now() + POLL_INTERVAL);
         }

@@ -193,11 +193,12 @@ impl Operator {
         if self.is_repairing || self.is_upgrading() || !self.is_healthy(cluster) {
             return;
         }
-        // Both members of a ring of two have every acknowledged write, so one can be removed.
+        // Both members of a ring of two have every acknowledged write, so one can be removed, and the other salvaged.
         let is_pair =
             self.slots.len() == 2 && self.running(cluster).len() == 2 && self.settings.losses_max() > 0;
         let is_total = matches!(fault, DurableFault::Remove | DurableFault::Wipe);
-        if cluster.replication_health(&BTreeSet::from([node])).spare_min < 0 && !(is_pair && is_total) {
+        let costs_quorum = cluster.replication_health(&BTreeSet::from([node])).spare_min < 0;
+        if costs_quorum && !(is_pair && is_total) {
             return;
         }
         let copy = self.slots.get_mut(&id).and_then(|s| s.copy.take()).filter(|c| c.0 == node);
@@ -220,6 +221,9 @@ impl Operator {
             cluster.volume(id).restore(copy);
         } else {
             self.corrupt(cluster, id);
+        }
+        if let Some(removal) = self.removals.iter_mut().find(|removal| removal.node == node) {
+            removal.needs_salvage = costs_quorum;
         }
     }
 

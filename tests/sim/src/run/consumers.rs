@@ -66,6 +66,7 @@ impl Consumers {
         let excuses = Excuses {
             has_tight_rules: draw.chance(400),
             has_memory_limit: settings.config.memory_bytes_max < usize::MAX,
+            was_salvaged: false,
             may_replace_data: matches!(
                 settings.scenario,
                 Scenario::Salvage | Scenario::Commits | Scenario::Autoscaler
@@ -76,6 +77,11 @@ impl Consumers {
             all: vec![generous_rule(Scope::Keys, 1), generous_rule(Scope::Collections, 1)],
         };
         Consumers { draw, all, open: BTreeMap::new(), rules, excuses, failure: None }
+    }
+
+    /// From now on, a consumer may lose its position to a salvage.
+    pub(super) fn note_salvage(&mut self) {
+        self.excuses.was_salvaged = true;
     }
 
     pub(super) fn counts(&self) -> ConsumerCounts {
