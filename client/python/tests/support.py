@@ -4,7 +4,6 @@ import atexit
 import contextlib
 import functools
 import http.client
-import itertools
 import json
 import os
 import queue
@@ -52,23 +51,30 @@ def take(watch: kvnode.Watch, count: int) -> list[tuple[str, Any]]:
     return events
 
 
-@functools.cache
-def _subnet() -> tuple[str, socket.socket]:
-    """Reserves a loopback subnet in the same way as tests/e2e/src/address.rs."""
+def _reserve_subnet() -> str:
+    """Reserves a loopback subnet until this process ends, in the same way as tests/e2e/src/address.rs."""
     reservation = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    atexit.register(reservation.close)
     for offset in range(0xFF00):
         subnet = "127.{}.{}".format(*divmod((os.getpid() * 8 + offset) % 0xFF00 + 0x100, 256))
         with contextlib.suppress(OSError):
             reservation.bind(f"\0kvnode-tests-{subnet}")
-            return subnet, reservation
+            return subnet
     raise AssertionError("no loopback subnet is free")
 
 
-_octets = itertools.count(100)
+def _new_addresses() -> Iterator[str]:
+    # The whole suite needs more addresses than one subnet has.
+    while True:
+        subnet = _reserve_subnet()
+        yield from (f"{subnet}.{octet}" for octet in range(100, 255))
+
+
+_addresses = _new_addresses()
 
 
 def address() -> str:
-    return f"{_subnet()[0]}.{next(_octets)}"
+    return next(_addresses)
 
 
 def command(*args: object) -> list[str]:
