@@ -33,6 +33,20 @@ pub(super) fn copy_time(bytes: usize) -> Duration {
     time(bytes.saturating_sub(FREE_BYTES), COPY_PICOS_PER_BYTE)
 }
 
+/// How often a change processes the whole value of its key.
+fn count_passes(change: &Change) -> usize {
+    // A gateway logs a client's patch or list edit in this wrapper.
+    if let Change::KeepingTtl(inner) = change {
+        return count_passes(&inner.to_change());
+    }
+    if let Change::Patch { patch: Patch::Operations(list), .. } = change
+        && let Data::List(operations) = list.decode()
+    {
+        return operations.len();
+    }
+    usize::from(matches!(change, Change::Patch { .. } | Change::AddDelOnList { .. }))
+}
+
 /// The entries that process a whole value: its key, and the number of passes over it.
 #[derive(Debug, Default)]
 pub(super) struct LoggedWork {
@@ -59,13 +73,7 @@ impl LoggedWork {
         else {
             return;
         };
-        let passes = if let Change::Patch { patch: Patch::Operations(list), .. } = change
-            && let Data::List(operations) = list.decode()
-        {
-            operations.len()
-        } else {
-            usize::from(matches!(change, Change::Patch { .. } | Change::AddDelOnList { .. }))
-        };
+        let passes = count_passes(change);
         if passes > 0 && *self.first.entry((partition, seq.session, seq.seq)).or_insert(index) == index {
             self.entries.insert((partition, index), (key.clone(), passes));
         }
@@ -120,5 +128,23 @@ impl ReplayWork {
             return violated("replay", format!("the start of {node} repeats {time:?} of work"));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use store::{Condition, Value};
+
+    #[test]
+    fn a_change_costs_the_same_in_the_form_that_is_logged() {
+        let list = |length| Value::encode(&Data::List(vec![Data::Null; length]));
+        let changes = [
+            Change::Patch { patch: Patch::Operations(list(3)), condition: Condition::Always },
+            Change::AddDelOnList { add: list(2), remove: list(0) },
+            Change::Put { value: list(2), condition: Condition::Always },
+        ];
+        assert_eq!(changes.each_ref().map(count_passes), [3, 1, 0]);
+        assert_eq!(changes.map(|change| count_passes(&change.into_safe_update())), [3, 1, 0]);
     }
 }

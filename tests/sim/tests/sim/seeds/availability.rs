@@ -105,7 +105,7 @@ fn each_broken_bound_is_detected_by_the_check_for_it() {
         ("messages-bounded", &["frame"], 1),
         ("promise-whole", &["one state per index", "I5"], 2),
         ("undecided-bounded", &["undecided"], 1),
-        ("batch-bounded", &["batch"], 13),
+        ("batch-bounded", &["batch"], 43),
         ("work-sliced", &["stall"], 4),
         ("replay-bounded", &["replay"], 5),
     ];
