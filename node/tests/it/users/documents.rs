@@ -78,14 +78,13 @@ fn updates_history_and_undo_need_permission_for_each_key() {
         assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
     }
     let since = format!("{}..", undo[1]);
-    for denied in
-        [&["history"][..], &["undo", &since, "--yes"], &["undo", &format!("2..{}", undo[1]), "--yes"]]
-    {
+    let (first, _) = history.lines().rev().find_map(|line| line.split_once('\t')).unwrap();
+    let all = format!("{first}..{}", undo[1]);
+    for denied in [&["history"][..], &["undo", &since, "--yes"], &["undo", &all, "--yes"]] {
         let (code, printed) = run(&app, denied);
         assert!(code == Some(7) && !printed.contains("hidden"), "{denied:?}: {printed}");
     }
     // A prefix that some key has must get the same answer as one that none has.
-    let all = format!("2..{}", undo[1]);
     for prefix in ["hi", "ho"] {
         let (code, printed) = run(&app, &["undo", &all, "--prefix", prefix, "--dry-run"]);
         assert_eq!(code, Some(7), "{prefix}: {printed}");
