@@ -3,15 +3,17 @@
 use super::driver::{Driver, Language, Reply};
 use super::effects::{COLLECTION, Form, Space};
 use super::load::{self, Client, Write};
-use super::site::Site;
-use harness::poll::ensure;
+use super::site::{Site, TIMEOUT};
+use harness::poll::{ensure, until};
 use harness::{Res, http};
 use serde_json::{Value, json};
 use std::panic::resume_unwind;
-use std::thread::scope;
+use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
 const FUNCTION_TIME: Duration = Duration::from_secs(180);
+/// By then the slow calls have begun, and an id that is recorded then is forgotten before they end.
+const RECORD_AFTER: Duration = Duration::from_secs(20);
 
 fn post(site: &Site, method: &str, request: &Value) -> Res<Value> {
     let path = format!("/kvnode/v1/transactions/{method}");
@@ -34,11 +36,24 @@ fn probe(site: &Site, key: &str, space: Space) -> Res<Value> {
     Ok(commit)
 }
 
+/// Has the partition of a slow call record an id. The other clients spread their commits over all partitions, and may miss it.
+fn record_id(site: &Site, key: &str, space: Space) -> Res<()> {
+    sleep(RECORD_AFTER);
+    until("the partition records an id", TIMEOUT, || {
+        let answer = post(site, "commit", &probe(site, key, space)?)?;
+        ensure(answer["committed"] == true, || answer.to_string())
+    })
+}
+
 fn call_slowly(site: &Site, client: &mut Client, space: Space) -> Res<()> {
     let write = Write::Counted(space, Form::Function);
     let (key, began) = (client.next_key(write), Instant::now());
     let probe = probe(site, &key, space)?;
-    let reply = client.write(write, None)?;
+    let reply = scope(|scope| {
+        let recording = scope.spawn(|| record_id(site, &key, space));
+        let reply = client.write(write, None);
+        recording.join().unwrap_or_else(|e| resume_unwind(e)).and(reply)
+    })?;
     println!("{key} gave {reply:?} after {} s", began.elapsed().as_secs());
     // A second run would take as long again, which the driver does not wait for.
     ensure(matches!(reply, Reply::Done(_)) && began.elapsed() >= FUNCTION_TIME, || {
