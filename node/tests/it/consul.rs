@@ -163,6 +163,7 @@ fn a_node_that_restarts_without_a_quorum_answers_stale_reads_from_its_disk() {
         let response = first.http_get("/v1/catalog/services?stale").ok_or("no response")?;
         if response.status == 200 { Ok(response) } else { Err(response.body) }
     });
-    assert_eq!((&*stale.body, stale.header("x-consul-knownleader")), (r#"{"db":[],"web":[]}"#, "false"));
+    assert_eq!(stale.body, r#"{"consul":[],"db":[],"web":[]}"#);
+    assert_eq!(stale.header("x-consul-knownleader"), "false");
     assert_eq!(stale.header("x-consul-lastcontact"), "9223372036854");
 }
