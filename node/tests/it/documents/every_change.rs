@@ -7,6 +7,7 @@ use client::{
     ChangeAction, ChangeCause, ChangeEvent, ChangeWatch, Client, Error, Filter, Span, Value, WatchChanges,
 };
 use harness::process::Node;
+use harness::ring::builder::history::History;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
@@ -130,8 +131,8 @@ async fn a_listing_resumes_after_any_batch_while_the_keys_change_and_the_shares_
     }
     let incomplete = end(kv.watch_changes("w/").resume(&positions[..1]).start().await).await;
     // The second half is missing: of the tests' 16 partitions, or of the 1024 in a ring of the previous release.
-    let names = |first| incomplete.contains(&format!("no position covers partition {first} "));
-    assert!(names(8) || names(512), "{incomplete}");
+    let missing = if History::selected().unwrap() == Some(History::Upgraded) { 512 } else { 8 };
+    assert!(incomplete.contains(&format!("no position covers partition {missing} ")), "{incomplete}");
     let none = end(kv.watch_changes("w/").resume(&positions[..0]).start().await).await;
     assert!(none.contains("no position was given"), "{none}");
     let mut watch = kv.watch_changes("w/").resume(&positions).start().await.unwrap();

@@ -5,6 +5,7 @@ use crate::common::folder::on_terminal;
 use crate::common::launch::{self, Requests, TIMEOUT, eventually, kvnode};
 use client::{Client, Collection, Edit, Error, Range, Span, UndoOptions, Value};
 use harness::process::Node;
+use harness::ring::builder::history::History;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -60,8 +61,9 @@ async fn revisions_are_listed_with_their_counts_and_first_keys_in_pages() {
 
     let text = expect(&node, "history", 0, &format!("{first}\tput 4\tdel 0\ta/1 a/2 a/3 …\n"));
     // In a restored ring, a note says at which revision the history begins.
-    let rows = text.lines().filter(|line| !line.starts_with("the history was compacted")).count();
-    assert!(text.starts_with(&format!("{last}\tput 1\tdel 2\tb a/1 a/2\n")) && rows == 32, "{text}");
+    let notes = usize::from(History::selected().unwrap() == Some(History::Restored));
+    assert!(text.starts_with(&format!("{last}\tput 1\tdel 2\tb a/1 a/2\n")), "{text}");
+    assert_eq!(text.lines().count(), 32 + notes, "{text}");
     expect(&node, "history --limit 2", 0, &format!("add --before {}", others[29]));
     let page = c.revisions("", Some(others[29]), 29).await.unwrap();
     assert!(page.is_more && page.revisions.iter().map(|r| &r.revision).eq(others[..29].iter().rev()));
