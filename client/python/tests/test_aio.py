@@ -89,8 +89,10 @@ class Cancellation(AsyncCase):
                 task = asyncio.create_task(run())
                 await asyncio.wait([task])
                 await eventually(lambda: not background())
+                # A cancelled write may still be applied at any moment, with its lease. So the keys are read last.
+                granted = self.ring.leases(self.name)
                 used = {entry.lease async for entry in self.keys.find("expiring/")}
-                left = [each for each in self.ring.leases(self.name) if int(each["lease"]) not in used]
+                left = [each for each in granted if int(each["lease"]) not in used]
                 self.assertEqual(len(left), leases, (manner, step))
                 if not task.cancelled():
                     task.result()
