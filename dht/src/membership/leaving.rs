@@ -51,6 +51,8 @@ pub(crate) struct Leaving {
     progressed_at: Time,
     /// Whether the process is stopping, so that the node cannot stay.
     is_stopping_process: bool,
+    /// Whether a partition needs this stopping node as a relay, so that it stays even when it is drained.
+    is_needed_as_relay: bool,
     /// When it gave up handing over its replicas.
     given_up_at: Option<Time>,
     /// Whether it has left before its handover was complete. The replies then have `is_clean: false`.
@@ -93,6 +95,10 @@ impl Leaving {
         self.start(ctx);
     }
 
+    pub(crate) fn set_needed_as_relay(&mut self, is_needed: bool) {
+        self.is_needed_as_relay = is_needed;
+    }
+
     /// Ends the handover. The node refuses clients from now on, and leaves when their writes have finished.
     pub(crate) fn give_up(&mut self, ctx: &Context) {
         self.given_up_at.get_or_insert(ctx.now);
@@ -127,6 +133,9 @@ impl Leaving {
             return self.check_handover(ctx, replicas);
         }
         let drained_at = *self.drained_at.get_or_insert(ctx.now);
+        if self.is_needed_as_relay && self.given_up_at.is_none() {
+            return;
+        }
         let waited = ctx.now.since(drained_at);
         // Invariant 2. The wait for the clients' writes is bounded, and shorter for a node that has given up.
         let waits_for_writes = waited < ctx.config.operation_deadline

@@ -3,7 +3,8 @@
 //!
 //! A partition *needs* this node if the members that go on voting are too few for a quorum. Other nodes *relieve* it by taking
 //! over its part in that quorum. The `Outlook` computes both, from gossip and from a `Survey` that asks the other members
-//! which replicas they really have. A node *gives up* when it exits before its handover is complete (`turns`).
+//! which replicas they really have. A partition also needs the only relay between the members of its quorum (`gaps`). A node
+//! *gives up* when it exits before its handover is complete (`turns`).
 //!
 //! A *memory-only* node has no disk, so it hands over all its replicas and leaves the cluster (the *ring*), which `Leaving`
 //! carries out. A *durable* node stays a member, and hands over only its leadership. But if a partition needs it, it gossips
@@ -24,6 +25,7 @@
 //!
 //! Source: `docs/design/stopping.md`.
 
+mod gaps;
 mod outlook;
 mod survey;
 mod turns;
@@ -116,7 +118,9 @@ impl Stopping {
         }
         self.survey.refresh(ctx, replicas);
         let outlook = Outlook::new(ctx, self.signal_at);
-        let must_stay = replicas.iter().any(|p| outlook.needs_this_node(ctx, &self.survey, p));
+        let needs_relay = outlook.needs_relay(ctx, replicas);
+        leaving.set_needed_as_relay(needs_relay);
+        let must_stay = needs_relay || replicas.iter().any(|p| outlook.needs_this_node(ctx, &self.survey, p));
         let reason = if ctx.me.id.is_durable() {
             self.check_durable(ctx, replicas, &outlook, must_stay, is_idle)
         } else {

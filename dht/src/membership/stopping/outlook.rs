@@ -26,6 +26,7 @@
 //! 2. A durable node counts on a member's vote only after that member has acknowledged its stop. Of two members that stop
 //!    together, at least one therefore knows of the other.
 
+use super::gaps::Gaps;
 use super::survey::Survey;
 use crate::context::Context;
 use crate::partition::Partition;
@@ -34,7 +35,7 @@ use crate::replication::Replicas;
 use messages::api::{StopReason, StopReport};
 use paxos::EntryPayload;
 use ring::members::{GONE_AFTER, Member, MemberState, Vote};
-use ring::{NodeId, NodeKind, NodeRef, Time};
+use ring::{NodeId, NodeKind, NodeRef, PartitionId, Time};
 use std::collections::BTreeSet;
 
 /// The other members, as a stopping node sees them at one moment.
@@ -48,6 +49,8 @@ pub(super) struct Outlook {
     staying_voters: BTreeSet<NodeId>,
     /// How large `relief` has to be to take over all of this node's partitions.
     relief_min: usize,
+    /// The staying voters that reach each other only through nodes that stop.
+    gaps: Gaps,
 }
 
 impl Outlook {
@@ -73,6 +76,7 @@ impl Outlook {
             }
         }
         outlook.relief_min = relief_min(ctx, &outlook.possible_voters);
+        outlook.gaps = Gaps::among(ctx, &outlook.staying_voters);
         outlook
     }
 
@@ -100,6 +104,24 @@ impl Outlook {
         could_be_relieved && self.may_decide(ctx, p)
     }
 
+    /// Whether some partition needs this node as a relay between its members. It need not have a replica here.
+    pub(super) fn needs_relay(&self, ctx: &Context, replicas: &Replicas) -> bool {
+        if self.gaps.is_empty() {
+            return false;
+        }
+        (0..ctx.config.partitions).map(PartitionId).any(|id| match replicas.get(id) {
+            Some(p) => self.is_divided(p),
+            // Only a replica shows the members. Those of the placement are the best estimate.
+            None => self.gaps.divide(&ctx.target_members(id), &self.staying_voters),
+        })
+    }
+
+    /// Whether the staying voters are a majority of a partition, but would be cut off from each other by this node's exit.
+    fn is_divided(&self, p: &Partition) -> bool {
+        let divides = |members: &[NodeRef]| self.gaps.divide(members, &self.staying_voters);
+        divides(&p.log.members().nodes) || proposed_members(p).is_some_and(divides)
+    }
+
     /// Whether a partition can count on a member's vote after this node's exit: the member stays, and has confirmed its
     /// replica.
     fn is_reliable(&self, ctx: &Context, survey: &Survey, p: &Partition, id: NodeId) -> bool {
@@ -119,7 +141,8 @@ impl Outlook {
     /// use, and they can survive with fewer members instead.
     pub(super) fn lacks_only_room(&self, ctx: &Context, survey: &Survey, replicas: &Replicas) -> bool {
         let mut needing = replicas.iter().filter(|p| self.needs_this_node(ctx, survey, p));
-        needing.all(|p| self.can_shrink(ctx, survey, p) && self.has_no_room_to_grow(ctx, p))
+        !self.needs_relay(ctx, replicas)
+            && needing.all(|p| self.can_shrink(ctx, survey, p) && self.has_no_room_to_grow(ctx, p))
     }
 
     /// Whether a partition could survive by dropping members: it has a reliable one, and all others still vote but are about to
@@ -159,9 +182,9 @@ impl Outlook {
             && self.relief.iter().any(|id| !p.log.members().contains(*id))
     }
 
-    /// Whether the staying voters are no majority of a partition, now or after a pending reconfiguration.
+    /// Whether the staying voters are no quorum of a partition by themselves, now or after a pending reconfiguration.
     pub(super) fn lacks_staying_quorum(&self, p: &Partition) -> bool {
-        !has_majority_among(p, |id| self.staying_voters.contains(&id))
+        !has_majority_among(p, |id| self.staying_voters.contains(&id)) || self.is_divided(p)
     }
 
     /// Whether a partition may still get a quorum, and so change its members. It cannot if too many of them will never vote.
@@ -174,11 +197,13 @@ impl Outlook {
         let held = replicas.iter().filter(|p| p.log.is_member(&ctx.process));
         let is_last_copy =
             |p: &&Partition| !p.log.members().nodes.iter().any(|n| votes_after_exit(ctx, n.id));
+        let divided = held.clone().filter(|p| self.gaps.divide(&p.log.members().nodes, &self.staying_voters));
         StopReport {
             reason,
             members_staying: self.relief.len(),
             replicas: held.clone().count(),
-            without_quorum: count_without_quorum(ctx, replicas, |id| votes_after_exit(ctx, id)),
+            without_quorum: count_without_quorum(ctx, replicas, |id| votes_after_exit(ctx, id))
+                + divided.count(),
             last_copies: held.filter(is_last_copy).count(),
         }
     }

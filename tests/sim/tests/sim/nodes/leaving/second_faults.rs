@@ -214,3 +214,61 @@ fn members_with_stalled_disks_do_not_count_as_stopping() {
     assert!(left.iter().all(|l| l.reason == StopReason::NotNeeded), "{left:?}");
     h.time_to_read(1, &keys);
 }
+
+#[test]
+fn the_only_relay_of_a_quorum_stays_until_the_link_heals() {
+    for is_durable in [true, false] {
+        let (mut h, keys) = small_ring(3, is_durable);
+        let cut = h.separate(&[1], &[2]);
+        h.advance_ms(5000);
+        let stops = signal(&mut h, &[3]);
+        h.advance_ms(30_000);
+        assert!(h.is_running(3));
+        assert!([1, 2].iter().all(|host| h.time_to_read(*host, &keys) < PROMPTLY));
+        h.reconnect(cut);
+        assert!(h.until("the node exits", |h| !h.is_running(3)) < 2 * PROMPTLY);
+        assert_eq!(reports(&mut h, stops)[0].without_quorum, 0);
+    }
+}
+
+#[test]
+fn the_only_relay_of_a_quorum_exits_at_its_timeout() {
+    for is_durable in [true, false] {
+        let stop_timeout = Duration::from_secs(20);
+        let mut h = ring(Config { partitions: 4, stop_timeout, ..Config::default() }, 3, is_durable);
+        let keys = write_values(&mut h, 10);
+        h.separate(&[1], &[2]);
+        h.advance_ms(5000);
+        let (took, left) = stop(&mut h, &[3]);
+        assert!(
+            took < stop_timeout + PROMPTLY && left[0].reason == StopReason::TimedOut,
+            "{took:?}, {left:?}"
+        );
+        assert_eq!(left[0].without_quorum, if is_durable { 4 } else { 0 });
+        h.heal();
+        h.time_to_read(1, &keys);
+    }
+}
+
+#[test]
+fn the_only_relay_to_a_member_is_replaced_where_that_member_would_be_needed() {
+    for is_durable in [true, false] {
+        let (mut h, keys) = small_ring(5, is_durable);
+        h.separate(&[1], &[2, 3, 4]);
+        h.advance_ms(5000);
+        let (took, left) = stop(&mut h, &[5]);
+        assert!(took < 5 * PROMPTLY && left[0].without_quorum == 0, "{took:?}, {left:?}");
+        h.time_to_read(2, &keys);
+    }
+}
+
+#[test]
+fn a_relay_that_another_member_can_replace_exits_promptly_and_moves_no_replica() {
+    let (mut h, keys) = small_ring(4, true);
+    h.separate(&[1], &[2]);
+    h.advance_ms(5000);
+    let held = h.node(3).partitions().count();
+    let (took, left) = stop(&mut h, &[3]);
+    assert!(took < PROMPTLY && left[0].replicas == held, "{took:?}, {left:?}");
+    h.time_to_read(1, &keys);
+}
