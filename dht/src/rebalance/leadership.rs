@@ -13,7 +13,6 @@
 //! a check every 100 ms starts about ten such transfers.
 
 use crate::context::Context;
-use crate::context::disk::SYNC_MAX;
 use crate::context::timing::Timing;
 use crate::partition::Partition;
 use crate::replication::Replicas;
@@ -28,6 +27,9 @@ const SPREADING_TRANSFERS_PER_ROUND_TRIP: u32 = 2;
 /// A shorter round trip counts as this long. Otherwise a LAN would see hundreds of elections at once, which delay all
 /// partitions.
 const PACED_ROUND_TRIP_MIN: Duration = Duration::from_millis(4);
+/// A leader whose disk hangs is *stuck* after this many times `disk_stall_after`. If the other disks had become slow together with
+/// its own, gossip would have reported that by then. A write that has waited so long can still succeed within its deadline.
+const STUCK_FACTOR: u32 = 3;
 
 /// The leadership transfers that this node has started.
 #[derive(Debug, Default)]
@@ -110,7 +112,7 @@ impl LeaderBalancer {
         let leader = best.filter(is_eligible).unwrap_or(ctx.me);
         if leader.id == ctx.me.id {
             // No transfer is due now, but one may become due.
-            return !awaits_preferred_leader(ctx, candidates);
+            return !awaits_silent_successor(ctx, candidates);
         }
         // A member that is still getting its replicas up to date would delay the writes, so `successor` chooses again, and
         // prefers one that has caught up. But if this node is to lose its replica, it does not wait.
@@ -185,14 +187,19 @@ impl LeaderBalancer {
     }
 }
 
-/// Whether the candidate that would lead if all were healthy does not respond. The partition then has to be checked again,
-/// because no event triggers a check when a suspected member answers again. An *absent* member, a node with a disk that was
-/// declared dead, is ignored: its return changes the targets, which does trigger a check.
-fn awaits_preferred_leader(ctx: &Context, candidates: impl Iterator<Item = NodeRef>) -> bool {
+/// Whether a candidate that may have to lead does not respond. The partition then has to be checked again, because no event
+/// triggers a check when a silent member answers again. An *absent* member, a node with a disk that was declared dead, is
+/// ignored: its return changes the targets, which does trigger a check.
+fn awaits_silent_successor(ctx: &Context, candidates: impl Iterator<Item = NodeRef>) -> bool {
     let present = candidates.filter(|n| !ctx.members.get(n.id).is_some_and(Member::is_absent));
-    // `outranked` is `None` for the members that no other outranks, so this picks the first of those.
-    let preferred = present.map(|n| ctx.member(n.id)).min_by_key(|m| m.outranked);
-    preferred.is_some_and(|m| !m.is_responsive())
+    let mut conditions = present.map(|n| ctx.member(n.id));
+    if ctx.member(ctx.me.id).rank() != LeaderRank::Fit {
+        // Any other member may lead better than this node, whatever its place in the order.
+        return conditions.any(|m| !m.is_responsive());
+    }
+    // Only the one that would lead if all were healthy matters. `outranked` is `None` for the members that no other outranks, so
+    // this picks the first of those.
+    conditions.min_by_key(|m| m.outranked).is_some_and(|m| !m.is_responsive())
 }
 
 /// The best of these members that would lead better than this node. One that is catching up qualifies only if this node ranks
@@ -227,8 +234,9 @@ fn stand_in(
 /// interrupts even the reads, which need no disk. Writes gain nothing, since the next leader would wait for that disk too.
 fn is_worth_an_election(ctx: &Context, p: &Partition) -> bool {
     let must_go = ctx.peers.is_stopping || ctx.disk.is_full() || ctx.members.me().state != MemberState::Alive;
-    let is_stuck = ctx.is_disk_hanging() && ctx.is_sync_slower_than(SYNC_MAX);
-    // A leader that must go always hands over. Otherwise a quorum has to vote without delay (`Vote::Reliably`). If this node's
-    // own disk hangs, a quorum whose syncs are not overdue (`Vote::Now`) is enough.
+    let is_stuck =
+        ctx.is_disk_hanging() && ctx.is_sync_slower_than(ctx.config.disk_stall_after * STUCK_FACTOR);
+    // A leader that must go always hands over. Otherwise a quorum has to vote without delay (`Vote::Reliably`). If this node is
+    // stuck, a quorum whose syncs are not overdue (`Vote::Now`) is enough. One of its disks may just have recovered from a stall.
     must_go || ctx.has_quorum(&p.log, Vote::Reliably) || (is_stuck && ctx.has_quorum(&p.log, Vote::Now))
 }

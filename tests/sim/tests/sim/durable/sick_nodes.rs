@@ -61,6 +61,46 @@ fn a_stalled_leader_that_hands_over_to_a_stalled_member_is_succeeded() {
     }
 }
 
+/// Nothing announces that a silent member answers again, so the leader has to keep looking for a successor.
+#[test]
+fn a_stalled_leader_hands_over_although_the_others_were_silent_when_it_looked_for_a_successor() {
+    for silent_from_ms in (700..=2200).step_by(100) {
+        let mut h = ring(Hosts::with(1, Config { partitions: 4, ..config() }), 3);
+        h.advance_ms(3000);
+        assert!(h.node(3).partitions().any(|p| p.log.is_leader()));
+        h.cluster.stall_disk(3, true);
+        (0..8).for_each(|key| _ = h.put(1, &format!("key {key}")));
+        // So the leader is still trying to hand over when the silence begins.
+        let lost_transfers = h.mute(&[3], &[1, 2], "TransferLeadership");
+        h.advance_ms(silent_from_ms);
+        let silence = h.cut(&[1, 2], &[3]);
+        h.advance_ms(450);
+        h.reconnect(silence);
+        h.reconnect(lost_transfers);
+        h.advance_ms(2000);
+        assert!(h.node(3).partitions().all(|p| !p.log.is_leader()), "silent from {silent_from_ms} ms");
+    }
+}
+
+/// The member that has recovered still avoids leading, but the quorum needs its vote.
+#[test]
+fn a_stalled_leader_hands_over_although_another_member_has_just_recovered_from_a_stall() {
+    let mut h = ring(Hosts::with(1, Config { partitions: 8, ..config() }), 3);
+    h.cluster.stall_disk(2, true);
+    assert_writes(&mut h, 1);
+    h.advance_ms(3000);
+    h.cluster.stall_disk(2, false);
+    h.advance_ms(1000);
+    assert!(h.node(3).partitions().any(|p| p.log.is_leader()));
+    h.cluster.stall_disk(3, true);
+    assert_writes(&mut h, 1);
+    h.advance_ms(2000);
+    let began = h.cluster.now();
+    assert_writes(&mut h, 1);
+    let took = h.cluster.now().since(began);
+    assert!(took < Duration::from_secs(2), "the writes took {took:?}");
+}
+
 /// The placement of some partitions keeps only the absent one of their members.
 #[test]
 fn learners_redirect_to_the_leader_while_a_member_is_absent() {
