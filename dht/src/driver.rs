@@ -119,6 +119,9 @@ pub trait Core {
     /// Continues a pass that moves data out of half-empty pages of the heap. Returns whether it is complete.
     fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool;
 
+    /// Frees the room that queues and tables have kept from a burst of requests.
+    fn shrink_queues(&mut self) {}
+
     /// Sets how long the next request has waited before it reached the core. That time counts against its deadline.
     fn set_waited(&mut self, waited: Duration);
 }
@@ -253,6 +256,13 @@ impl Core for DhtNode {
 
     fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool {
         DhtNode::defragment(self, cursor, heap)
+    }
+
+    fn shrink_queues(&mut self) {
+        self.gateway.shrink();
+        self.ctx.effects.shrink_to_fit();
+        self.ctx.loopback.shrink_to_fit();
+        self.ctx.local_results.shrink_to_fit();
     }
 
     fn set_waited(&mut self, waited: Duration) {

@@ -153,6 +153,15 @@ impl Gateway {
         self.pending.iter().flatten().any(is_change)
     }
 
+    /// Frees the room that a burst of operations has left. An id names its slot, so the table shrinks only when it is empty.
+    pub(crate) fn shrink(&mut self) {
+        if self.count == 0 {
+            (self.pending, self.free) = (Vec::new(), Vec::new());
+        }
+        self.timeouts.shrink_to_fit();
+        self.completed.shrink_to_fit();
+    }
+
     fn slot_of(op_id: u64) -> usize {
         usize::try_from(op_id & ((1 << SLOT_BITS) - 1)).expect("a slot has fewer bits than an address")
     }

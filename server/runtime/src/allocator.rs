@@ -4,7 +4,7 @@
 
 use core::cell::Cell;
 use core::hint::black_box;
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use core::time::Duration;
 use platform::{IS_RESIDENT_SIZE_CHEAP, resident_bytes};
 use std::time::Instant;
@@ -20,6 +20,8 @@ const BYTES_PER_PAUSE_NS: [u64; 2] = [1024, 64];
 
 /// It is 0 unless the process is one node.
 static TRIM_ABOVE_BYTES: AtomicU64 = AtomicU64::new(0);
+/// Whether the process was that large at the event loop's last reading.
+static IS_NEAR_LIMIT: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     /// The earliest times for the next trim: around a large block, and otherwise.
@@ -38,6 +40,16 @@ pub fn set_limit(bytes: usize) {
 /// The resident size from which free memory is returned at once.
 pub(crate) fn trim_above_bytes(limit_bytes: usize) -> usize {
     limit_bytes - MARGIN_BYTES_MAX.min(limit_bytes / 8)
+}
+
+/// Whether memory is so scarce that buffers and queues should keep no room for the next burst.
+#[inline]
+pub(crate) fn is_near_limit() -> bool {
+    IS_NEAR_LIMIT.load(Ordering::Relaxed)
+}
+
+pub(crate) fn set_near_limit(is_near: bool) {
+    IS_NEAR_LIMIT.store(is_near, Ordering::Relaxed);
 }
 
 /// The resident size, if the process is one node and can read it often.

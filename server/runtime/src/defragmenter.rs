@@ -11,8 +11,11 @@ use dht::{Core, DefragmentCursor};
 use rustc_hash::FxHashSet;
 use store::defragment::{Block, Heap};
 
+/// A larger block lies in a page of 4 MiB, all of which it can keep resident.
+pub(crate) const MEDIUM_BLOCK_BYTES_MAX: usize = 80 << 10;
 /// The largest block in each kind of page, and the size of that page. A larger block has a page of its own.
-const PAGE_KINDS: [(usize, usize); 3] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10), (512 << 10, 4 << 20)];
+const PAGE_KINDS: [(usize, usize); 3] =
+    [(10 << 10, 64 << 10), (MEDIUM_BLOCK_BYTES_MAX, 512 << 10), (512 << 10, 4 << 20)];
 /// The bytes that one step copies, which takes less than a millisecond.
 const STEP_BYTES: usize = 1 << 20;
 /// A visit of a key takes about as long as a copy of this size.

@@ -414,6 +414,11 @@ impl EventLoop {
         let external = budget.exchange_usage(state.core.memory_usage());
         state.core.set_external_memory(external);
         let is_defragmenting = state.resident.poll(now, &mut *state.core, budget);
+        if state.resident.take_turn_to_shrink(now) {
+            state.core.shrink_queues();
+            state.waiters.shrink_to_fit();
+            state.to_self.shrink_to_fit();
+        }
         while let Some(report) = state.core.poll_report() {
             inner.recent.record(&report);
         }

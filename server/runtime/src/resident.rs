@@ -42,6 +42,8 @@ const PAUSE_GAP: Duration = Duration::from_millis(200);
 const CEILING_KEPT_FOR: Duration = Duration::from_secs(10);
 /// A smaller excess replaces a larger one after this long.
 const EXCESS_KEPT_FOR: Duration = Duration::from_secs(1);
+/// How often a node near its limit shrinks its queues. Under steady load they grow again, which copies them.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One measurement, beside what is counted.
 #[derive(Clone, Copy, Debug)]
@@ -75,11 +77,14 @@ impl Reading {
         self.limit_bytes.saturating_add(TOLERATED_BYTES)
     }
 
+    fn is_near_limit(self) -> bool {
+        self.resident_bytes >= allocator::trim_above_bytes(self.limit_bytes)
+    }
+
     /// By how much the process would exceed its tolerated size if calls took all free memory.
     fn excess_bytes(self) -> usize {
         // Further from the limit, the uncounted memory includes freed blocks, which the next calls reuse.
-        let is_trimmed = self.resident_bytes >= allocator::trim_above_bytes(self.limit_bytes);
-        if is_trimmed { self.uncounted_bytes().saturating_sub(TOLERATED_BYTES) } else { 0 }
+        if self.is_near_limit() { self.uncounted_bytes().saturating_sub(TOLERATED_BYTES) } else { 0 }
     }
 
     fn step_bytes(self) -> usize {
@@ -153,6 +158,7 @@ pub(crate) struct ResidentWatch {
     /// The pass in progress, and when it began.
     pass: Option<(Defragmenter, Time)>,
     next_pass_at: Time,
+    next_shrink_at: Time,
     /// The uncounted memory that the last pass has left.
     residue_bytes: usize,
     excess: RecentExcess,
@@ -173,12 +179,23 @@ impl ResidentWatch {
         self.pass.is_some()
     }
 
+    /// Whether it is time to free the room that queues have kept from a burst. A node far from its limit keeps it for the next.
+    #[inline]
+    pub(crate) fn take_turn_to_shrink(&mut self, now: Time) -> bool {
+        let is_due = allocator::is_near_limit() && now >= self.next_shrink_at;
+        if is_due {
+            self.next_shrink_at = now + SHRINK_INTERVAL;
+        }
+        is_due
+    }
+
     #[cold]
     fn read(&mut self, now: Time, core: &mut dyn Core, budget: &Budget) {
         self.next_reading_at = now + READING_INTERVAL_MAX;
         // A busy thread never parks.
         allocator::trim();
         let Some(reading) = Reading::take(core, budget) else { return };
+        allocator::set_near_limit(reading.is_near_limit());
         // Only live data is sure to be resident. Log entries share their values with it, and grants come before their allocations.
         self.residue_bytes =
             self.residue_bytes.min(reading.resident_bytes.saturating_sub(reading.live_bytes));
