@@ -71,10 +71,24 @@ async fn watchers_that_do_not_read_their_history_leave_memory_for_other_tenants(
     // After this code, clientv3 resumes the watch.
     assert_eq!(watches.last_mut().unwrap().next().await.unwrap_err().code(), Code::Unavailable);
     watches.truncate(1);
-    let mut events = 0;
-    while events < KEYS {
-        events += watches[0].next().await.unwrap().events.len();
+    // The first watch has stalled too, so it may have been cut off like the others.
+    let (mut keys, mut start_revision) = (Vec::new(), 1);
+    while keys.len() < KEYS {
+        match watches[0].next().await {
+            Ok(response) => {
+                for kv in response.events.into_iter().map(|event| event.kv.unwrap()) {
+                    start_revision = kv.mod_revision + 1;
+                    keys.push(String::from_utf8(kv.key.to_vec()).unwrap());
+                }
+            }
+            Err(status) => {
+                assert_eq!(status.code(), Code::Unavailable, "{status:?}");
+                let resumed = WatchCreateRequest { start_revision, ..watch_everything() };
+                watches[0] = Watch::open_on(slow(&node), resumed, &[]).await.unwrap().0;
+            }
+        }
     }
+    assert_eq!(keys, Vec::from_iter((0..KEYS).map(|number| format!("k{number}"))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
