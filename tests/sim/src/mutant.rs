@@ -302,6 +302,7 @@ impl MutantNode {
         self.collections.mutate_outbound(self.rule, to, &mut message);
         self.forge_confirmation(to, &message);
         self.mutate_delta_page(&mut message);
+        self.mutate_change_reports(&mut message);
         self.mutate_history_reports(&mut message);
         if !self.mutate_for_transactions(to, &mut message) {
             return None;

@@ -114,6 +114,7 @@ pub enum Rule {
     LossesReported,
     ListingContinued,
     RelistedSkipped,
+    ChangesNamed,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -150,6 +151,8 @@ pub struct Mutation {
     pub mode: Mode,
     /// Whether only a consumer of every change can detect it.
     pub needs_consumers: bool,
+    /// Whether only a watcher of the latest values can detect it.
+    pub needs_watchers: bool,
 }
 
 const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Profile) -> Mutation {
@@ -164,6 +167,7 @@ const fn mutation(rule: Rule, name: &'static str, how: &'static str, profile: Pr
         storage: Storage::Memory,
         mode: Mode::Safety,
         needs_consumers: false,
+        needs_watchers: false,
     }
 }
 
@@ -218,7 +222,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 108] = [
+pub const RULES: [Mutation; 109] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -688,6 +692,15 @@ pub const RULES: [Mutation; 108] = [
         "a watch delivers the changes that a new listing includes",
         Scenario::Deltas,
     ),
+    Mutation {
+        needs_watchers: true,
+        ..mutation(
+            Rule::ChangesNamed,
+            "changes-named",
+            "a watch is not told of a changed key",
+            Profile::Steady,
+        )
+    },
 ];
 
 /// Finds a mutation by its command-line name.

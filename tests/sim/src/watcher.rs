@@ -9,9 +9,11 @@ use dht::Config;
 use messages::find::{FindPage, FindQuery, FindScope};
 use messages::key_watch::{KeyWatch, WatchPosition, WatchSource};
 use messages::{Reply, Request};
+use paxos::Index;
 use ring::{PartitionId, Partitions, Space};
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::{KeyRange, PageBudget};
+use store::recovery::recovery_id;
 use store::{Change, Key, Value};
 
 /// How much the watchers of a run have done.
@@ -89,7 +91,7 @@ impl Watcher {
     }
 
     /// Takes the reply to that request, at a sequence number.
-    pub(crate) fn on_reply(&mut self, reply: Reply, at: u64, history: &History) -> Result<(), String> {
+    pub(crate) fn on_reply(&mut self, reply: Reply, at: u64) -> Result<(), String> {
         if let Reply::KeyChanges(changes) = reply {
             if self.position.is_none() {
                 self.unlisted = self.partitions.all().map(|partition| (partition, Key::new(b""))).collect();
@@ -111,7 +113,7 @@ impl Watcher {
         } else if !matches!(reply, Reply::Failed(_)) {
             return Err(format!("{:?} was answered {reply:?}", self.request()));
         }
-        self.check_position(history)
+        Ok(())
     }
 
     fn on_page(&mut self, page: FindPage) -> Result<(), String> {
@@ -142,14 +144,23 @@ impl Watcher {
         Ok(())
     }
 
-    fn check_position(&self, history: &History) -> Result<(), String> {
+    /// Check 2. A position has log indexes, so `index_of` has to name the entry that wrote a version.
+    pub(crate) fn check_position(
+        &self,
+        history: &History,
+        index_of: impl Fn(PartitionId, u64) -> Option<Index>,
+    ) -> Result<(), String> {
         let is_current = self.is_strict && self.unlisted.is_empty() && self.unread.is_empty();
         let Some(position) = self.position.as_ref().filter(|_| is_current) else { return Ok(()) };
         for (key, op) in history.iter() {
             if let (ClientAction::Change(Change::Put { .. }), ClientOutcome::Changed { version, .. }) =
                 (&op.action, &op.outcome)
                 && op.invoked > self.listed_at.max(self.read_at.get(key).copied().unwrap_or(0))
-                && position.indexes[self.partitions.locate(key.as_bytes()).0.index()] >= *version
+                && let partition = self.partitions.locate(key.as_bytes()).0
+                && let Some(written) = index_of(partition, *version)
+                && let reached = position.indexes[partition.index()]
+                && recovery_id(reached) == recovery_id(written)
+                && reached >= written
             {
                 return Err(format!("a watcher at {:?} was not told of {key:?} {op}", position.indexes));
             }

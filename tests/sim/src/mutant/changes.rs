@@ -1,4 +1,4 @@
-//! The mutations of watches of every change. Each alters what a leader reads from its history.
+//! The mutations of watches that span partitions. Each alters what a leader reads from its history or its change log.
 
 use super::{MutantNode, Rule};
 use messages::Message;
@@ -14,6 +14,12 @@ impl MutantNode {
                 Rule::RelistedSkipped => progress.relisted.clear(),
                 _ => {}
             }
+        }
+    }
+
+    pub(super) fn mutate_change_reports(&self, message: &mut Message) {
+        if let (Rule::ChangesNamed, Message::ChangePollReply(reply)) = (self.rule, message) {
+            reply.reports.iter_mut().for_each(|report| _ = report.changes.pop());
         }
     }
 

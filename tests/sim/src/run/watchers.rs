@@ -1,7 +1,7 @@
 //! Runs the watchers of plain keys beside a workload, and checks that their copies converge. See [`crate::watcher`].
 
 use super::{HEAL_TIME, POLL_INTERVAL, Run};
-use crate::cluster::SimTimer;
+use crate::cluster::{Cluster, SimTimer};
 use crate::invariants::{Violation, violated};
 use crate::machine::Machine;
 use crate::rng::{RngStream, SimRng};
@@ -10,9 +10,11 @@ use crate::settings::Settings;
 use crate::watcher::{WatchCounts, Watcher};
 use core::time::Duration;
 use messages::{Reply, Request, RequestId};
-use ring::NodeId;
+use paxos::Index;
+use ring::{NodeId, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
+use store::recovery::recovery_id;
 
 /// How many there are in a run that has any. Several often share a node, and so its polls.
 const COUNT: usize = 4;
@@ -32,9 +34,10 @@ pub(super) struct Watchers {
 impl Watchers {
     pub(super) fn new(settings: &Settings) -> Watchers {
         let watcher = |_| (Watcher::new(&settings.config, settings.scenario != Scenario::Salvage), None);
+        let has_watchers = settings.has_watchers || settings.mutation.is_some_and(|m| m.needs_watchers);
         Watchers {
             draw: SimRng::new(settings.seed, RngStream::Watchers),
-            all: (0..if settings.has_watchers { COUNT } else { 0 }).map(watcher).collect(),
+            all: (0..if has_watchers { COUNT } else { 0 }).map(watcher).collect(),
             open: BTreeMap::new(),
             failure: None,
         }
@@ -90,10 +93,12 @@ impl<M: Machine> Run<M> {
         if is_cut_off || matches!(reply, None | Some(Reply::Failed(_))) {
             (*node, pause) = (None, POLL_INTERVAL);
         }
-        if let Some(Err(text)) =
-            reply.map(|reply| watcher.on_reply(reply, self.cluster.timestamp().0, &self.history))
-        {
-            *failure = Some(text);
+        if let Some(reply) = reply {
+            let taken = watcher.on_reply(reply, self.cluster.timestamp().0);
+            let index_of = |id, version| index_of(&self.cluster, id, version);
+            if let Err(text) = taken.and_then(|()| watcher.check_position(&self.history, index_of)) {
+                *failure = Some(text);
+            }
         }
         self.cluster.schedule(pause, SimTimer::Watcher(number));
     }
@@ -136,4 +141,16 @@ impl<M: Machine> Run<M> {
         }
         Ok(None)
     }
+}
+
+/// The log index of the entry that wrote a version, according to the replica that has decided the most.
+///
+/// A version is its index plus an offset, which a forced recovery or a repair raises by far more than a log's length. A version
+/// from before that therefore has no index in the present log.
+fn index_of<M: Machine>(cluster: &Cluster<M>, id: PartitionId, version: u64) -> Option<Index> {
+    let replicas = cluster.processes().flat_map(|p| p.machine.partitions()).filter(|p| p.id == id);
+    let replica = replicas.max_by_key(|p| p.log.chosen())?;
+    let chosen = replica.log.chosen();
+    let later_entries = replica.records.version_at(chosen).checked_sub(version)?;
+    chosen.checked_sub(later_entries).filter(|index| recovery_id(*index) == recovery_id(chosen))
 }

@@ -57,6 +57,7 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         "watermark-below-locks" | "locked-keys-sent" | "names-listed" => &["deltas"],
         "changes-complete" | "changes-once" | "changes-ordered" | "expiries-delivered" => &["changes"],
         "gaps-reported" | "losses-reported" | "listing-continued" | "relisted-skipped" => &["changes"],
+        "changes-named" => &["watches"],
         "ages-true" | "freshness-by-quorum" => &["stale reads"],
         "batch-synced" | "own-vote-synced" => &["synced quorum"],
         "prepare-synced"

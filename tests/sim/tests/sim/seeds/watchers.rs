@@ -42,3 +42,12 @@ fn watchers_list_again_after_forced_recovery() {
 fn without_faults_no_watcher_has_to_list_again() {
     assert_eq!(lost_positions(Profile::Steady, Scenario::Load, Storage::Memory), 0);
 }
+
+/// A later write of the same key would hide the omission from the comparison of the final copies.
+#[test]
+fn a_position_that_passes_an_untold_write_is_caught_at_once() {
+    let drawn = Settings::draw(1, Profile::Steady, Scenario::Hot, 5, 200);
+    let settings = Settings { mutation: sim::mutation::find("changes-named"), ..drawn };
+    let violation = format!("{:?}", run_nodes(&settings, false).violation);
+    assert!(violation.contains("was not told of"), "{violation}");
+}
