@@ -119,6 +119,11 @@ pub trait Core {
     /// Continues a pass that moves data out of half-empty pages of the heap. Returns whether it is complete.
     fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool;
 
+    /// Whether the operation with this id, which its attempts carry, still awaits its result.
+    fn is_operation_pending(&self, _operation: u64) -> bool {
+        false
+    }
+
     /// Frees the room that queues and tables have kept from a burst of requests.
     fn shrink_queues(&mut self) {}
 
@@ -256,6 +261,10 @@ impl Core for DhtNode {
 
     fn defragment(&mut self, cursor: &mut DefragmentCursor, heap: &mut dyn Heap) -> bool {
         DhtNode::defragment(self, cursor, heap)
+    }
+
+    fn is_operation_pending(&self, operation: u64) -> bool {
+        self.gateway.is_pending(operation)
     }
 
     fn shrink_queues(&mut self) {

@@ -14,9 +14,11 @@
 //! Source: `proto/kvnode/peer/v1/peer.proto`; `docs/design/network.md`.
 
 mod address;
+mod echo;
 mod handshake;
 mod identity;
 
+pub use echo::ForwardedWrite;
 pub use handshake::{HandshakeRejection, Hello, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
 pub use identity::Identity;
 
@@ -26,6 +28,7 @@ use messages::bounded::{DecodeBudget, PostcardError, cause_of};
 use messages::{Message, Trace};
 use postcard::ser_flavors::Flavor;
 use ring::RingId;
+use std::sync::Arc;
 
 /// The generated code.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, clippy::as_conversions)]
@@ -156,6 +159,19 @@ pub fn decode_frame(frame: Bytes) -> Result<DecodedFrame, PeerWireError> {
 ///
 /// Also [`PeerWireError::TooLarge`], as soon as the limit is exceeded.
 pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<DecodedFrame, PeerWireError> {
+    decode_frame_with_echoes(frame, decoded_bytes_max, &[])
+}
+
+/// Like [`decode_frame_within`]. An entry that is one of the `forwarded` writes shares its values with that write.
+///
+/// # Errors
+///
+/// Those of [`decode_frame_within`].
+pub fn decode_frame_with_echoes(
+    frame: Bytes,
+    decoded_bytes_max: usize,
+    forwarded: &[Arc<ForwardedWrite>],
+) -> Result<DecodedFrame, PeerWireError> {
     let budget = DecodeBudget::new(decoded_bytes_max);
     let mut frame = &frame[..];
     let mut decoded = DecodedFrame::default();
@@ -184,7 +200,11 @@ pub fn decode_frame_within(frame: Bytes, decoded_bytes_max: usize) -> Result<Dec
             let id = [body.get_u64_le(), body.get_u64_le()];
             trace = NonZeroU64::new(body.get_u64_le()).map(|span| Trace { id, span });
         }
-        match budget.decode::<Message>(&mut body) {
+        let message = match echo::decode(body, &budget, forwarded) {
+            Some(echo) => Ok(echo),
+            None => budget.decode::<Message>(&mut body),
+        };
+        match message {
             Ok(message) => {
                 if let Some(trace) = trace {
                     decoded.traces.push((decoded.messages.len(), trace));
@@ -214,7 +234,6 @@ mod tests {
     use messages::message::{AttemptResult, PartitionOp};
     use proptest::prelude::*;
     use ring::{NodeId, NodeRef, PartitionId};
-    use std::sync::Arc;
     use store::{Action, Change, Command, CommandResult, Condition, Key, SessionSeq, Value};
 
     fn action() -> impl Strategy<Value = Action> {

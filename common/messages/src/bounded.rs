@@ -31,12 +31,18 @@ pub struct DecodeBudget {
     /// None once it was exceeded.
     bytes: Cell<Option<usize>>,
     depth: Cell<usize>,
+    /// A longer byte string is cut to its first byte. There is a limit only during [`DecodeBudget::decode_outline`].
+    string_bytes_max: Cell<usize>,
 }
 
 impl DecodeBudget {
     /// A budget of this many bytes.
     pub fn new(bytes: usize) -> DecodeBudget {
-        DecodeBudget { bytes: Cell::new(Some(bytes)), depth: Cell::new(0) }
+        DecodeBudget {
+            bytes: Cell::new(Some(bytes)),
+            depth: Cell::new(0),
+            string_bytes_max: Cell::new(usize::MAX),
+        }
     }
 
     /// Whether decoding has failed for lack of memory.
@@ -52,6 +58,25 @@ impl DecodeBudget {
         let decoded = T::deserialize(self.wrap(&mut from));
         *bytes = from.finalize()?;
         decoded
+    }
+
+    /// Deserializes the *outline* of a value, in which each byte string above `string_bytes_max` has only its first byte.
+    /// `complete` makes the whole value from that. If either step fails, nothing is charged.
+    pub fn decode_outline<'de, T: Deserialize<'de>>(
+        &self,
+        mut bytes: &'de [u8],
+        string_bytes_max: usize,
+        complete: impl FnOnce(T) -> Option<T>,
+    ) -> Option<T> {
+        let left_before = self.bytes.get();
+        self.string_bytes_max.set(string_bytes_max);
+        let outline = self.decode(&mut bytes);
+        self.string_bytes_max.set(usize::MAX);
+        let whole = outline.ok().and_then(complete);
+        if whole.is_none() {
+            self.bytes.set(left_before);
+        }
+        whole
     }
 
     #[inline]
@@ -115,7 +140,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Bounded<'_, D, false> {
         deserialize_any deserialize_ignored_any deserialize_bool deserialize_char deserialize_unit deserialize_identifier
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_f32 deserialize_f64
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
-        deserialize_str deserialize_string deserialize_bytes deserialize_byte_buf
+        deserialize_str deserialize_string deserialize_byte_buf
     }
 
     forward_compounds! {
@@ -126,6 +151,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Bounded<'_, D, false> {
         deserialize_tuple_struct(name: &'static str, len: usize)
         deserialize_struct(name: &'static str, fields: Names)
         deserialize_enum(name: &'static str, variants: Names)
+    }
+
+    #[inline]
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_bytes(self.budget.wrap(visitor))
     }
 
     #[inline]
@@ -151,6 +181,13 @@ impl<'de, V: Visitor<'de>, const ALLOCATES: bool> Visitor<'de> for Bounded<'_, V
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.inner.expecting(f)
+    }
+
+    #[inline]
+    fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
+        // The first byte of a value is its type, so that the rest is still a value, such as an empty string.
+        let is_cut = bytes.len() > self.budget.string_bytes_max.get();
+        self.inner.visit_borrowed_bytes(if is_cut { &bytes[..1] } else { bytes })
     }
 
     #[inline]

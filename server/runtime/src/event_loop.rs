@@ -411,6 +411,7 @@ impl EventLoop {
         let state = &mut *inner.state.borrow_mut();
         let budget = inner.peers.budget();
         inner.peers.set_ring_level(state.core.ring_level());
+        inner.peers.forwarded.retain(|operation| state.core.is_operation_pending(operation));
         let external = budget.exchange_usage(state.core.memory_usage());
         state.core.set_external_memory(external);
         let is_defragmenting = state.resident.poll(now, &mut *state.core, budget);

@@ -24,6 +24,7 @@ mod connect;
 mod departed;
 mod duplicates;
 mod error;
+mod forwarded;
 mod fragment;
 mod frame;
 mod frame_budget;

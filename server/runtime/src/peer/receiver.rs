@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use core::time::Duration;
 use messages::api::AddressReport;
 use messages::link::{Lane, LinkEvent};
-use proto::peer::{DecodedFrame, PeerWireError, decode_frame_within};
+use proto::peer::{DecodedFrame, PeerWireError, decode_frame_with_echoes};
 use ring::NodeRef;
 use std::io;
 use tls::MaybeTlsStream;
@@ -162,9 +162,11 @@ impl Receiver<'_> {
         let size_bytes = header.map_or(bytes.len(), |header| header.frame_bytes);
         let decoded_bytes_max = self.peers.options.decoded_bytes_max;
         let has_checksum = self.has_checksums;
+        let forwarded = if is_large(size_bytes) { self.peers.forwarded.all() } else { Vec::new() };
         let decode = move || {
             let frame = if let Some(header) = header { header.unpack(bytes)? } else { bytes };
-            decode_frame_within(if has_checksum { checksum::strip(frame)? } else { frame }, decoded_bytes_max)
+            let frame = if has_checksum { checksum::strip(frame)? } else { frame };
+            decode_frame_with_echoes(frame, decoded_bytes_max, &forwarded)
         };
         let frame = convert_if_large(&self.peers.inbound.account, size_bytes, decode).await?;
         if frame.unknown > 0 && self.peers.may_log(self.sender.addr.ip(), "undecodable") {

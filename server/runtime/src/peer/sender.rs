@@ -77,7 +77,10 @@ impl EncodeJob {
 
     fn encode(self, peers: &Peers, _permit: Option<FramePermit>) -> EncodedFrame {
         let (class, mut frames) = (self.class, FrameBuffer::new(self.batch.size_bytes, self.has_checksums));
-        self.batch.messages.iter().for_each(|(message, a)| frames.put(message, a.trace, peers, self.peer));
+        for (message, attachment) in &self.batch.messages {
+            peers.forwarded.record(message);
+            frames.put(message, attachment.trace, peers, self.peer);
+        }
         let frame = frames.into_first_frame();
         let (header, bytes) =
             FragmentHeader::pack(class, self.batch.lane, frame.slice(HEAD_BYTES..), self.compresses);

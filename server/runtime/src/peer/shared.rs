@@ -1,5 +1,6 @@
 //! The state that all of a node's peer connections share.
 
+use super::forwarded::ForwardedWrites;
 use super::frame_budget::FrameBudget;
 use super::lockout::Lockout;
 use super::{PeerError, PeerOptions};
@@ -63,6 +64,7 @@ pub struct Peers {
     /// Memory budgets for large inbound and outbound frames.
     pub(super) inbound: FrameBudget,
     pub(super) outbound: FrameBudget,
+    pub(crate) forwarded: ForwardedWrites,
     /// What is on its way between the event loop and the transport's thread, if there is one.
     pub(super) to_core: InTransit,
     pub(crate) from_core: InTransit,
@@ -91,6 +93,7 @@ impl Peers {
             duplicate: watch::Sender::new(None),
             inbound: FrameBudget::new(options.inbound_bytes_max, &budget),
             outbound: FrameBudget::new(options.outbound_bytes_max, &budget),
+            forwarded: ForwardedWrites::default(),
             options,
             ring: AtomicU64::new(0),
             ring_level: AtomicU32::new(NO_LEVEL),
