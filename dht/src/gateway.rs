@@ -35,6 +35,7 @@
 mod acks;
 mod answers;
 mod decisions;
+mod follower_reads;
 mod handover;
 pub(crate) mod limits;
 mod opening;
@@ -45,7 +46,6 @@ mod truncated;
 mod windows;
 
 use crate::context::{Context, OwnEntry};
-use crate::partition::Partition;
 use crate::replication::Replicas;
 use acks::Acks;
 use answers::RecentAnswers;
@@ -116,8 +116,8 @@ pub(crate) struct Gateway {
     wakeups: BTreeSet<(Time, u64)>,
 
     // The outputs, which the node drains.
-    /// Reads for the local replica, each with the decided index that the leader has returned. The node passes them to
-    /// `follower_read`.
+    /// Reads for the local replica, each with the decided index or the key's version that the leader has returned. The node
+    /// passes them to `follower_read`.
     pub(crate) follower_reads: VecDeque<(u64, Index)>,
     /// Results that have yet to be delivered to their waiters.
     pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
@@ -346,6 +346,11 @@ impl Gateway {
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
             GatewayOp::History(op) => PartitionOp::History(op.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
+            // If the value has become small meanwhile, the leader sends it.
+            GatewayOp::FollowerGet(key) => PartitionOp::TxReadUpTo(
+                key.clone(),
+                ring::to_u64(ctx.config.large_bytes_min().saturating_sub(1)),
+            ),
             GatewayOp::FinishTx { tx, commits, .. } => PartitionOp::FinishTx(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
@@ -462,6 +467,12 @@ impl Gateway {
             // The entry was decided, but its session was not open, so it has changed nothing.
             AttemptResult::Applied(CommandResult::Closed) => self.on_session_closed(ctx, op_id, attempt),
             AttemptResult::ReadIndex(index) => self.follower_reads.push_back((op_id, index)),
+            AttemptResult::ValueOmitted { version, .. }
+                if !matches!(pending.operation, GatewayOp::TxRead { .. }) =>
+            {
+                self.sessions.set_leader(partition, Some(from));
+                self.follower_reads.push_back((op_id, version));
+            }
             AttemptResult::Applied(answer) => {
                 self.sessions.set_leader(partition, Some(from));
                 // This completes the operation, unless the result was truncated and the write can safely run again.
@@ -579,26 +590,6 @@ impl Gateway {
         } else {
             // The write was not applied in the closed session, so it can be retried in a new one.
             self.send_attempt(ctx, op_id);
-        }
-    }
-
-    /// Continues a *follower read*, for which the leader has returned only its decided `index`. Serves the query from the local
-    /// replica, or sends it to the leader if the replica is behind that index.
-    pub(crate) fn follower_read(&mut self, ctx: &mut Context, replicas: &Replicas, op_id: u64, index: Index) {
-        let Some(pending) = self.get(op_id) else { return };
-        let GatewayOp::FollowerRead(collection, query) = &pending.operation else { return };
-        let is_current = |replica: &&Partition| {
-            replica.log.is_member(&ctx.process) && replica.log.chosen() >= index && !replica.is_stopped
-        };
-        let replica = replicas.get(pending.partition).filter(is_current);
-        match replica.and_then(|replica| replica.page(collection, query)) {
-            Some(result) => {
-                self.complete(ctx, op_id, OperationResult::Answered(AttemptResult::Queried(Box::new(result))))
-            }
-            None => {
-                pending.operation = GatewayOp::Query(collection.clone(), query.clone());
-                self.send_attempt(ctx, op_id);
-            }
         }
     }
 
@@ -857,6 +848,7 @@ fn waits_for_locks(operation: &GatewayOp) -> bool {
     !matches!(
         operation,
         GatewayOp::Read(_)
+            | GatewayOp::FollowerGet(_)
             | GatewayOp::TxRead { waits_for_locks: false, .. }
             | GatewayOp::FinishTx { is_deferrable: true, .. }
     )

@@ -452,11 +452,7 @@ impl DhtNode {
             }
 
             // Reads and writes of data, and the settings that they use.
-            Request::Get { key } => {
-                let invalid = limits::check(&ctx.config, &key, None);
-                let partition = ctx.partition(&key);
-                self.begin_operation(id, invalid, partition, GatewayOp::Read(key));
-            }
+            Request::Get { key } => self.begin_get(id, key),
             Request::Change { key, change } => self.begin_change(id, key, change),
             Request::Edit { collection, edit } => self.begin_edit(id, collection, edit),
             Request::Query { collection, query } => self.begin_query(id, collection, query),
@@ -772,6 +768,17 @@ impl DhtNode {
             partition,
             GatewayOp::Execute(Action::Change { key, change, value_bytes_max }),
         );
+    }
+
+    /// Starts a linearizable read of a plain key.
+    #[inline]
+    fn begin_get(&mut self, id: RequestId, key: Key) {
+        let (config, partition) = (&self.ctx.config, self.ctx.partition(&key));
+        let invalid = limits::check(config, &key, None);
+        let is_follower_read =
+            self.replicas.get(partition).is_some_and(|p| p.prefers_follower_get(config, &key));
+        let operation = if is_follower_read { GatewayOp::FollowerGet(key) } else { GatewayOp::Read(key) };
+        self.begin_operation(id, invalid, partition, operation);
     }
 
     /// Starts a linearizable read of a collection.

@@ -407,7 +407,7 @@ impl DhtNode {
             // A local follower has applied one of this gateway's writes, so the leader's reply is not needed.
             self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
         } else if let Some((op_id, index)) = self.gateway.follower_reads.pop_front() {
-            // The leader has returned only its decided index, and the local replica serves the read if it has got that far.
+            // The leader has only said what is current, and the local replica serves the read if it has got that far.
             self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, index);
         } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
             self.on_operation_done(waiter, result);
@@ -785,7 +785,9 @@ fn edit_reply(result: OperationResult) -> Reply {
 /// Converts the result of an operation into the client's reply.
 fn client_reply(result: OperationResult) -> Reply {
     match result {
-        OperationResult::Answered(AttemptResult::Read { version, value }) => {
+        OperationResult::Answered(
+            AttemptResult::Read { version, value } | AttemptResult::TxRead { version, value, .. },
+        ) => {
             // A missing key has no version for clients.
             Reply::Value { version: if value.is_some() { version } else { 0 }, value }
         }

@@ -9,6 +9,7 @@
 //! Invariant: the reply to a query fits into a peer message.
 
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
+use crate::Config;
 use crate::context::Context;
 use messages::collections::{
     CollectionSummary, LEASE_SUMMARIES_MAX, LeaseSummary, LeaseView, Query, QueryData, QueryResult,
@@ -216,6 +217,17 @@ impl Partition {
     pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
         let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
         is_range && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
+    }
+
+    /// The same for a plain key. It is worth it only if this replica has a large value for the key.
+    #[inline]
+    pub(crate) fn prefers_follower_get(&self, config: &Config, key: &Key) -> bool {
+        // The first two conditions spare most reads the lookup.
+        if self.log.is_leader() || !config.is_large(self.records.bytes()) {
+            return false;
+        }
+        let value = self.records.lookup(key).record.and_then(|record| record.value);
+        value.is_some_and(|value| config.is_large(value.as_bytes().len()))
     }
 
     /// Reads a range of a collection from this replica's state. Returns `None` for any other query, and during a restore.

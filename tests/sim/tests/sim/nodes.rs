@@ -15,6 +15,7 @@ mod cuts;
 mod dissolve;
 mod expiry;
 mod finds;
+mod follower_reads;
 mod growing;
 mod hot;
 mod identity;

@@ -293,13 +293,20 @@ fn a_large_write_crosses_each_link_once_and_delays_no_other_partition() {
     assert_carried_once(&h, 3 * 4 * MIB);
 }
 
+/// Four nodes with 4 MiB under `key`. Also returns the one without a replica, to which the others' links have this rate.
+fn slow_reader_without_replica(rate: usize) -> (Hosts, u16) {
+    let mut h = hosts(1).formed(4);
+    h.advance_ms(5000);
+    store(&mut h, 1, "key", &value(4 * MIB));
+    let (members, others): (Vec<u16>, Vec<u16>) = (1..=4).partition(|host| h.replica(*host).is_some());
+    h.limit_rate(&members, &others, rate);
+    (h, others[0])
+}
+
 #[test]
 fn the_reply_to_a_large_read_crosses_once() {
-    let mut h = ring_with_keys();
-    let key = &keys_led_by(&h, 1)[0];
-    store(&mut h, 1, key, &value(4 * MIB));
-    h.limit_rate(&[1, 3], &[2], 10 * MBIT);
-    let id = h.submit(2, get(key));
+    let (mut h, reader) = slow_reader_without_replica(10 * MBIT);
+    let id = h.submit(reader, get("key"));
     assert!(matches!(h.reply(id), Some(Reply::Value { value: Some(_), .. })));
     h.advance_ms(5000);
     assert_carried_once(&h, 4 * MIB);
@@ -307,11 +314,8 @@ fn the_reply_to_a_large_read_crosses_once() {
 
 #[test]
 fn a_read_that_waits_behind_other_replies_does_not_blame_the_quorum() {
-    let mut h = ring_with_keys();
-    let key = &keys_led_by(&h, 1)[0];
-    store(&mut h, 1, key, &value(4 * MIB));
-    h.limit_rate(&[1, 3], &[2], 8 * MBIT);
-    let ids = [(); 10].map(|()| h.submit(2, get(key)));
+    let (mut h, reader) = slow_reader_without_replica(8 * MBIT);
+    let ids = [(); 10].map(|()| h.submit(reader, get("key")));
     let replies = ids.map(|id| h.reply(id).unwrap());
     let failures: Vec<_> = replies.iter().filter(|reply| !matches!(reply, Reply::Value { .. })).collect();
     assert!(
