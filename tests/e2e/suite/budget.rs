@@ -23,6 +23,8 @@ const FILLER_MIB: usize = 156;
 const MEDIUM_BYTES: usize = 100_000;
 /// A response of this size is no refusal.
 const SERVED_BYTES_MIN: usize = 2000;
+/// Responses of less than this are those to the test's own small calls.
+const RELEASED_BYTES_MAX: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
@@ -39,6 +41,21 @@ impl User {
     async fn put(&self, target: String, body: Vec<u8>) -> Outcome<()> {
         let head = self.send(&Call::Http(format!("PUT /v1/{target}"), body.into())).await?.read().await?;
         Ok(ensure(head.starts_with(b"HTTP/1.1 200"), || format!("{target}: {head:?}"))?)
+    }
+
+    /// What the node holds for the responses to all clients.
+    async fn response_bytes(&self) -> Outcome<usize> {
+        let mut response = self.send(&rows::get("/metrics")).await?;
+        let mut page = String::new();
+        loop {
+            let rest = page.split_once(r#"kvnode_memory_class_bytes{class="responses"} "#);
+            if let Some((number, _)) = rest.and_then(|(_, rest)| rest.split_once('\n')) {
+                return Ok(number.trim().parse()?);
+            }
+            let more = response.read().await?;
+            ensure(!more.is_empty(), || format!("the metrics lack the responses: {page:.400}"))?;
+            page += &String::from_utf8_lossy(&more);
+        }
     }
 }
 
@@ -151,6 +168,21 @@ async fn fill(kv: &Client, user: &User) -> Outcome<()> {
     Ok(())
 }
 
+/// The connections of the last abuse are closed, so the node has to release their responses. Until then, these count to the user's share.
+async fn await_end_of_last_abuse(ring: &Ring, user: &User) -> Outcome<()> {
+    // A node answers on a closed HTTP/1 connection for another ten seconds.
+    let sockets = format!("/proc/{}/fd", ring.pids()[0]);
+    let deadline = Instant::now() + Duration::from_secs(15);
+    while std::fs::read_dir(&sockets)?.count() > 100 && Instant::now() < deadline {
+        sleep(Duration::from_millis(100)).await;
+    }
+    while let bytes @ RELEASED_BYTES_MAX.. = user.response_bytes().await? {
+        ensure(Instant::now() < deadline, || format!("closed connections still hold {bytes} bytes"))?;
+        sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
 async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<()> {
     let kv = Client::builder([ring.endpoint(0)]).token(&quiet.token).connect().await?;
     for row in rows {
@@ -163,13 +195,7 @@ async fn abuse(ring: &Ring, [noisy, quiet]: [User; 2], rows: &[Row]) -> Outcome<
         .iter()
         .flat_map(|row| ["largest requests", "unread responses", "waiters"].map(|kind| (row, kind)))
     {
-        // A node answers on a closed HTTP/1 connection for another ten seconds.
-        let sockets = format!("/proc/{}/fd", ring.pids()[0]);
-        for _ in 0..150 {
-            if std::fs::read_dir(&sockets)?.count() > 100 {
-                sleep(Duration::from_millis(100)).await;
-            }
-        }
+        await_end_of_last_abuse(ring, &quiet).await?;
         // This resets the peak.
         ring.pids().iter().try_for_each(|pid| std::fs::write(format!("/proc/{pid}/clear_refs"), "5"))?;
         let load = async {
