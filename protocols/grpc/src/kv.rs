@@ -16,6 +16,7 @@ use proto::v1::kv_server::Kv;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::patch_request::Format;
 use proto::v1::set_ttl_request::Ttl;
+use proto::v1::value::Kind;
 use proto::v1::{self, BatchRequest, BatchResponse};
 use runtime::offload::value_bytes;
 use service::error::{
@@ -60,10 +61,16 @@ pub(super) fn malformed(e: WireError) -> ApiError {
 
 impl GrpcApi {
     fn decode_value(&self, value: Option<v1::Value>) -> Result<Value, ApiError> {
-        self.check_value_size(value_from_wire(value).map_err(malformed)?)
-    }
-
-    fn check_value_size(&self, value: Value) -> Result<Value, ApiError> {
+        let flat_bytes = match value.as_ref().and_then(|value| value.kind.as_ref()) {
+            Some(Kind::StringValue(text)) => text.len(),
+            Some(Kind::BytesValue(bytes) | Kind::EncodedValue(bytes)) => bytes.len(),
+            Some(_) | None => 0,
+        };
+        if runtime::offload::is_large(flat_bytes) {
+            // The message's buffer has just been freed. If it stayed resident, the value would take its size three times.
+            self.account().trim_before_copying();
+        }
+        let value = value_from_wire(value).map_err(malformed)?;
         let size = value.as_bytes().len();
         if size > self.info().settings.core.value_bytes_max {
             return Err(value_too_long(size, self.info().settings.core.value_bytes_max).into());
@@ -110,9 +117,9 @@ impl GrpcApi {
     }
 
     pub(super) fn prepare_put(&self, r: v1::PutRequest) -> Result<Prepared<v1::PutResponse>, ApiError> {
-        let value = value_from_wire(r.value).map_err(malformed)?;
+        let value = self.decode_value(r.value)?;
         let condition = condition_from_wire(r.condition).map_err(malformed)?;
-        self.change(&r.key, Change::Put { value: self.check_value_size(value)?, condition }, finish_put)
+        self.change(&r.key, Change::Put { value, condition }, finish_put)
     }
 
     /// Writes a key with a TTL.
@@ -128,9 +135,9 @@ impl GrpcApi {
         ttl_ms: u64,
     ) -> Result<Prepared<v1::PutResponse>, ApiError> {
         let put = put.unwrap_or_default();
-        let value = value_from_wire(put.value).map_err(malformed)?;
+        let value = self.decode_value(put.value)?;
         let condition = condition_from_wire(put.condition).map_err(malformed)?;
-        let change = Change::PutFor { value: self.check_value_size(value)?, condition, ttl_ms };
+        let change = Change::PutFor { value, condition, ttl_ms };
         self.change(&put.key, change, finish_put)
     }
 
