@@ -51,11 +51,11 @@ use acks::Acks;
 use answers::RecentAnswers;
 use core::time::Duration;
 use decisions::UnackedDecisions;
+use follower_reads::LeaderState;
 use messages::collections::Query;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::tx::ReservingRead;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
-use paxos::Index;
 use pending::PendingOperation;
 use ring::backoff::Backoff;
 use ring::{NodeId, NodeRef, PartitionId, Time};
@@ -116,9 +116,8 @@ pub(crate) struct Gateway {
     wakeups: BTreeSet<(Time, u64)>,
 
     // The outputs, which the node drains.
-    /// Reads for the local replica, each with the decided index or the key's version that the leader has returned. The node
-    /// passes them to `follower_read`.
-    pub(crate) follower_reads: VecDeque<(u64, Index)>,
+    /// Reads for the local replica, each with the leader's answer. The node passes them to `follower_read`.
+    pub(crate) follower_reads: VecDeque<(u64, LeaderState)>,
     /// Results that have yet to be delivered to their waiters.
     pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
 }
@@ -346,8 +345,8 @@ impl Gateway {
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
             GatewayOp::History(op) => PartitionOp::History(op.clone()),
             GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
-            // If the value has become small meanwhile, the leader sends it.
-            GatewayOp::FollowerGet(key) => PartitionOp::TxReadUpTo(
+            // A transaction's read makes the leader omit a large value. If the value has become small, the leader sends it.
+            GatewayOp::FollowerKeyRead(key) => PartitionOp::TxReadUpTo(
                 key.clone(),
                 ring::to_u64(ctx.config.large_bytes_min().saturating_sub(1)),
             ),
@@ -466,12 +465,14 @@ impl Gateway {
             }
             // The entry was decided, but its session was not open, so it has changed nothing.
             AttemptResult::Applied(CommandResult::Closed) => self.on_session_closed(ctx, op_id, attempt),
-            AttemptResult::ReadIndex(index) => self.follower_reads.push_back((op_id, index)),
-            AttemptResult::ValueOmitted { version, .. }
+            AttemptResult::ReadIndex(index) => {
+                self.follower_reads.push_back((op_id, LeaderState::Decided(index)))
+            }
+            AttemptResult::ValueOmitted { version, point, .. }
                 if !matches!(pending.operation, GatewayOp::TxRead { .. }) =>
             {
                 self.sessions.set_leader(partition, Some(from));
-                self.follower_reads.push_back((op_id, version));
+                self.follower_reads.push_back((op_id, LeaderState::Key { version, point }));
             }
             AttemptResult::Applied(answer) => {
                 self.sessions.set_leader(partition, Some(from));
@@ -848,7 +849,7 @@ fn waits_for_locks(operation: &GatewayOp) -> bool {
     !matches!(
         operation,
         GatewayOp::Read(_)
-            | GatewayOp::FollowerGet(_)
+            | GatewayOp::FollowerKeyRead(_)
             | GatewayOp::TxRead { waits_for_locks: false, .. }
             | GatewayOp::FinishTx { is_deferrable: true, .. }
     )

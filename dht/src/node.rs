@@ -773,11 +773,11 @@ impl DhtNode {
     /// Starts a linearizable read of a plain key.
     #[inline]
     fn begin_get(&mut self, id: RequestId, key: Key) {
-        let (config, partition) = (&self.ctx.config, self.ctx.partition(&key));
-        let invalid = limits::check(config, &key, None);
+        let invalid = limits::check(&self.ctx.config, &key, None);
+        let partition = self.ctx.partition(&key);
         let is_follower_read =
-            self.replicas.get(partition).is_some_and(|p| p.prefers_follower_get(config, &key));
-        let operation = if is_follower_read { GatewayOp::FollowerGet(key) } else { GatewayOp::Read(key) };
+            self.replicas.get(partition).is_some_and(|p| p.prefers_follower_key_read(&self.ctx, &key));
+        let operation = if is_follower_read { GatewayOp::FollowerKeyRead(key) } else { GatewayOp::Read(key) };
         self.begin_operation(id, invalid, partition, operation);
     }
 

@@ -185,7 +185,7 @@ impl<'de, V: Visitor<'de>, const ALLOCATES: bool> Visitor<'de> for Bounded<'_, V
 
     #[inline]
     fn visit_borrowed_bytes<E: Error>(self, bytes: &'de [u8]) -> Result<V::Value, E> {
-        // The first byte of a value is its type, so that the rest is still a value, such as an empty string.
+        // The first byte of a value is its type, and by itself is still a valid value, such as an empty string.
         let is_cut = bytes.len() > self.budget.string_bytes_max.get();
         self.inner.visit_borrowed_bytes(if is_cut { &bytes[..1] } else { bytes })
     }

@@ -92,7 +92,7 @@ pub(crate) enum GatewayOp {
     /// Get a read index from the leader, then serve the query from the local replica.
     FollowerRead(Key, Query),
     /// Get the version of a plain key with a large value from the leader, then take the value from the local replica.
-    FollowerGet(Key),
+    FollowerKeyRead(Key),
     /// Release a transaction's locks, and apply its write intents if it `commits`.
     FinishTx {
         tx: TxId,
@@ -124,7 +124,7 @@ impl GatewayOp {
             | GatewayOp::Find(_)
             | GatewayOp::History(_)
             | GatewayOp::FollowerRead(..)
-            | GatewayOp::FollowerGet(_)
+            | GatewayOp::FollowerKeyRead(_)
             | GatewayOp::FinishTx { .. }
             | GatewayOp::Backup(..)
             | GatewayOp::OpenSession(_) => None,

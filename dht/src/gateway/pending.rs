@@ -117,7 +117,7 @@ impl PendingOperation {
                 | GatewayOp::Find(_)
                 | GatewayOp::History(_)
                 | GatewayOp::FollowerRead(..)
-                | GatewayOp::FollowerGet(_)
+                | GatewayOp::FollowerKeyRead(_)
                 | GatewayOp::Backup(..)
         );
         // A large reply is still arriving from one of the partition's nodes, and this operation's reply may be behind it.

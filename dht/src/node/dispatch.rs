@@ -406,9 +406,9 @@ impl DhtNode {
         } else if let Some((partition, entry, answer)) = self.ctx.local_results.pop_front() {
             // A local follower has applied one of this gateway's writes, so the leader's reply is not needed.
             self.gateway.on_local_result(&mut self.ctx, partition, entry, answer);
-        } else if let Some((op_id, index)) = self.gateway.follower_reads.pop_front() {
+        } else if let Some((op_id, leader)) = self.gateway.follower_reads.pop_front() {
             // The leader has only said what is current, and the local replica serves the read if it has got that far.
-            self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, index);
+            self.gateway.follower_read(&mut self.ctx, &self.replicas, op_id, leader);
         } else if let Some((waiter, result)) = self.gateway.completed.pop_front() {
             self.on_operation_done(waiter, result);
         } else if let Some(notice) = self.replicas.notices.pop() {

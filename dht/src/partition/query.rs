@@ -9,11 +9,11 @@
 //! Invariant: the reply to a query fits into a peer message.
 
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
-use crate::Config;
 use crate::context::Context;
 use messages::collections::{
     CollectionSummary, LEASE_SUMMARIES_MAX, LeaseSummary, LeaseView, Query, QueryData, QueryResult,
 };
+use messages::compat::Capability;
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
@@ -216,18 +216,26 @@ impl Partition {
     /// no further message.
     pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
         let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
-        is_range && !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
+        is_range && self.keeps_up_with_leader()
+    }
+
+    fn keeps_up_with_leader(&self) -> bool {
+        !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
     }
 
     /// The same for a plain key. It is worth it only if this replica has a large value for the key.
     #[inline]
-    pub(crate) fn prefers_follower_get(&self, config: &Config, key: &Key) -> bool {
+    pub(crate) fn prefers_follower_key_read(&self, ctx: &Context, key: &Key) -> bool {
         // The first two conditions spare most reads the lookup.
-        if self.log.is_leader() || !config.is_large(self.records.bytes()) {
+        if !self.keeps_up_with_leader() || !ctx.config.is_large(self.records.bytes()) {
+            return false;
+        }
+        // Without this capability, a log that `kvnode data recover` has shortened uses its lost versions again.
+        if !ctx.ring_has(Capability::ClockVersions) {
             return false;
         }
         let value = self.records.lookup(key).record.and_then(|record| record.value);
-        value.is_some_and(|value| config.is_large(value.as_bytes().len()))
+        value.is_some_and(|value| ctx.config.is_large(value.as_bytes().len()))
     }
 
     /// Reads a range of a collection from this replica's state. Returns `None` for any other query, and during a restore.

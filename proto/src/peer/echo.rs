@@ -19,7 +19,7 @@ use store::{Action, Command, SessionSeq};
 /// The copy of a smaller write is not worth avoiding.
 const WRITE_BYTES_MIN: usize = 1 << 20;
 /// An outline keeps byte strings up to this size, so that it has all of the small entries beside the write.
-const OUTLINED_BYTES_MAX: usize = 64 << 10;
+const KEPT_STRING_BYTES_MAX: usize = 64 << 10;
 
 /// A large write that this node has sent to a leader. It shares its values with the gateway's copy.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub(super) fn decode(
     if forwarded.is_empty() || body.len() < WRITE_BYTES_MIN {
         return None;
     }
-    budget.decode_outline(body, OUTLINED_BYTES_MAX, |mut message| {
+    budget.decode_outline(body, KEPT_STRING_BYTES_MAX, |mut message| {
         put_writes(&mut message, forwarded);
         let is_exact = postcard::serialize_with_flavor(&message, Comparison { rest: Some(body) });
         matches!(is_exact, Ok(true)).then_some(message)

@@ -56,3 +56,16 @@ fn a_follower_that_has_missed_a_change_does_not_serve_its_old_value() {
         assert_eq!(kept, Some(large(1)), "the follower has not missed the change");
     }
 }
+
+/// What it has missed may be a restore, after which the same version can have another value.
+#[test]
+fn a_follower_that_is_behind_fetches_the_value_although_it_has_the_version() {
+    let (mut h, leader, follower, version) = ring_with_large_value();
+    for kind in ["Accept", "Decided"] {
+        h.mute(&[1, 2, 3], &[follower], kind);
+    }
+    h.write(leader, "another key");
+    h.limit_rate(&[leader], &[follower], 1_000_000);
+    assert_eq!(h.call(follower, get("key")), Reply::Value { value: Some(large(1)), version });
+    assert!(h.cluster.carried_bytes() > large(1).as_bytes().len());
+}
