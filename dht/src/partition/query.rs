@@ -211,19 +211,19 @@ impl Partition {
     }
 
     /// Whether to serve a query by a *follower read*: the leader only names a log index, and this replica supplies the keys
-    /// once it has applied that entry. That saves transferring a range of keys from the leader. It is chosen only with a quorum
-    /// of two at most. The leader's vote and the follower's own then show that an entry is decided, so the follower waits for
-    /// no further message.
+    /// once it has applied that entry. That saves transferring a range of keys from the leader.
     pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
         let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
         is_range && self.keeps_up_with_leader()
     }
 
+    /// Whether this is a follower that learns of decisions as soon as its leader does. With a quorum of two at most, the leader's
+    /// vote and its own show that an entry is decided, so it waits for no further message.
     fn keeps_up_with_leader(&self) -> bool {
         !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
     }
 
-    /// The same for a plain key. It is worth it only if this replica has a large value for the key.
+    /// Whether to serve a plain key by a follower read. That is worth it only if this replica has a large value for the key.
     #[inline]
     pub(crate) fn prefers_follower_key_read(&self, ctx: &Context, key: &Key) -> bool {
         // The first two conditions spare most reads the lookup.
