@@ -50,7 +50,7 @@ spec:
               secret: { secretName: kvnode-backup, optional: true, items: [{ key: ca.pem, path: ca.pem }] }
           containers:
             - name: backup
-              image: kvnode:0.9.0
+              image: kvnode:0.10.0
               command: [/kvnode, backup, /backups, --keep, "14"]
               env:
                 - { name: KVNODE_ENDPOINT, value: kvnode }

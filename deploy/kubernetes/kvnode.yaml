@@ -77,7 +77,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: kvnode
-          image: kvnode:0.9.0
+          image: kvnode:0.10.0
           env:
             - name: LISTEN_ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }

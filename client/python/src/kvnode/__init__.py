@@ -35,7 +35,7 @@ from .errors import (
     UsageWarning,
 )
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 __all__ = [
     "AccessDeniedError",
