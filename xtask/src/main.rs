@@ -1,6 +1,7 @@
 //! Project chores, run with `cargo xtask`. Each task prints the commands that it runs.
 
 mod dist;
+mod edit;
 mod notices;
 mod process;
 
@@ -16,6 +17,9 @@ const USAGE: &str = "Usage: cargo xtask TASK [ARGUMENTS]
   packages         build the archive and the Debian package from that binary, into target/packages, beside its symbols
   notices [--check]
                    update THIRD-PARTY-NOTICES, or fail if it is out of date; the first run compiles cargo-about
+  edit [BINARY/]FILTER [ARGS]
+                   after an edit, run the tests with FILTER in their names; it builds only their binaries, incrementally.
+                   ARGS go to those binaries, such as --ignored
   test [SUITE [FILTER]...]
                    run all tests, or those of one suite:
                      quick    what cargo test --workspace runs
@@ -48,6 +52,7 @@ fn main() -> ExitCode {
         ["dist" | "image" | "packages", ..] => ship(&words),
         ["notices"] => notices::update(false),
         ["notices", "--check"] => notices::update(true),
+        ["edit", filter, arguments @ ..] if !filter.starts_with('-') => edit::test(filter, arguments),
         ["test"] => ["quick", "slow", "core", "system"].map(|suite| test(suite, &[])).into_iter().collect(),
         ["test", suite, filters @ ..] => test(suite, filters),
         ["sim", args @ ..] => run(&mut release_run("kvnode-sim", args)),
