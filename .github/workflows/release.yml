@@ -70,22 +70,23 @@ jobs:
     needs: settings
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    strategy:
-      matrix:
-        script: [.ci/run, .ci/full semver notices advisories go-modules]
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade tests and the check of the client's API need the last release.
+          # The upgrade tests need the last release.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
       # The tests create namespaces and containers, which needs root.
-      - name: Run ${{ matrix.script }}
-        run: sudo env "PATH=$PATH" "HOME=$HOME" ${{ matrix.script }}
+      - name: Run .ci/run
+        run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
+
+  full:
+    needs: settings
+    uses: ./.github/workflows/full.yml
 
   build:
-    needs: [settings, check]
+    needs: [settings, check, full]
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]

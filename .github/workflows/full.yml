@@ -1,9 +1,11 @@
-name: Nightly
+name: Full
 
 on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+  # The release workflow waits for every part, on the commit of its tag.
+  workflow_call:
 
 permissions:
   contents: read
