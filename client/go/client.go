@@ -20,8 +20,8 @@
 // node less than a request for each, and which no proxy can repeat. Each call keeps its own context, result and error,
 // and waits neither for a timer nor for the result of another call. [Config.DisableCombining] turns this off.
 //
-// Calls are sent singly if a proxy passes no stream, or if the node runs a release before 0.9. A write then carries a
-// ticket, by which the ring applies it at most once. That takes a second log entry.
+// Calls are sent singly if a proxy passes no stream. A write then carries a ticket, by which the ring applies it at most
+// once. That takes a second log entry.
 package kvnode
 
 //go:generate ./generate

@@ -95,7 +95,7 @@ func WithLeaseID(id int64) Option {
 }
 
 // KeepTTL makes a put leave the key's time of expiry, or its lease, as it is.
-// A swap, addition or patch does that by itself, except on a plain key below feature level 7.
+// A swap, addition or patch does that by itself.
 func KeepTTL() Option {
 	return func(op *Op) {
 		op.allow("KeepTTL", op.ttl == 0 && op.lease == nil, opPut, opSwap, opAdd, opPatch)

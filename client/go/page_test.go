@@ -5,9 +5,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 func TestKeysArePagedGroupedAndCounted(t *testing.T) {
@@ -43,12 +40,6 @@ func TestAQuotaLimitsKeysAndAMoveKeepsTTLs(t *testing.T) {
 	ok(tenant.SetKeyQuota(ctx, 0))
 	must(tenant.Put(ctx, "old/c", 3))
 	fails(t, errorOf(tenant.MovePrefix(ctx, "old/", "new/")), codeKeyExists, ErrConflict)
-}
-
-func TestANodeOfThePreviousReleaseIsNamedAsTheCause(t *testing.T) {
-	p := newProxy(t, sharedRing(t))
-	p.answer("Collections/MovePrefix", status.Error(codes.Unimplemented, ""))
-	fails(t, errorOf(p.client(t).Collection(t.Name()).MovePrefix(ctx, "a", "b")), codeUpgradeUnfinished, ErrNotApplied)
 }
 
 func TestTransactionsThatCountAPrefixKeepTheirLimit(t *testing.T) {

@@ -56,12 +56,6 @@ var effects = map[string]effect{
 	"Transactions/Commit": deduplicated, "Transactions/Point": read,
 }
 
-// The methods that release 0.8 lacks.
-var newMethods = map[string]bool{
-	"Collections/MovePrefix": true, "Documents/Page": true, "Documents/WatchChanges": true, "Documents/PlainHistory": true,
-	"Documents/ListHistoryRules": true, "Documents/SetHistoryRule": true, "Documents/RemoveHistoryRule": true,
-}
-
 // transport sends a call to one node after another, for as long as that is safe.
 //
 // Invariants:
@@ -209,23 +203,12 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 	}
 	switch {
 	case failure == nil:
-	case isTooOld(r.method, failure):
-		failure = notApplied(nil, codeUpgradeUnfinished, "the node does not know this request", n.address+" runs a release before 0.9",
-			"upgrade all nodes before their clients")
 	case failure.Code == codeNoQuorum:
 		r.refusalTook = time.Since(began)
 	case failure.Code == codeUnauthenticated && t.pool.identity.current(0).token != a.token:
 		return t.try(ctx, n, r)
 	}
 	return e, failure
-}
-
-// isTooOld recognises how a node of release 0.8 refuses an operation in a collection, and the calls that it lacks.
-func isTooOld(method string, failure *Error) bool {
-	if failure.Code == codeNotKvnode {
-		return newMethods[strings.TrimPrefix(method, "/kvnode.v1.")]
-	}
-	return failure.Code == codeValueMalformed && strings.Contains(failure.Message+failure.Cause, "without a known")
 }
 
 // routingKey returns the key or the collection that decides a request's partition, or "" if any node does as well.

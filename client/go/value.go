@@ -22,7 +22,7 @@ import (
 // Nodes return a value that is nested more deeply as an [Encoded].
 const depthMax = 30
 
-// With this header, nodes from release 0.9 on return values as they store them.
+// With this header, nodes return values as they store them.
 const valuesHeader = "x-kvnode-values"
 
 // Entry is a key with its value.

@@ -3,7 +3,6 @@
 import inspect
 import re
 import warnings
-from collections.abc import Iterable
 
 from .errors import UsageWarning
 
@@ -46,10 +45,9 @@ def _unquote(word: str) -> str:
     return unescaped.decode(errors="replace")
 
 
-def warn(texts: Iterable[str]) -> None:
-    """Issues warnings for the line of the program that has called the package."""
-    for text in texts:
-        frame, level = inspect.currentframe(), 1
-        while frame is not None and frame.f_globals.get("__name__", "").startswith(f"{__package__}."):
-            frame, level = frame.f_back, level + 1
-        warnings.warn(text, UsageWarning, stacklevel=level)
+def warn(text: str) -> None:
+    """Issues a warning for the line of the program that has called the package."""
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_globals.get("__name__", "").startswith(f"{__package__}."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, UsageWarning, stacklevel=level)

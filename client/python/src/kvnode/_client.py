@@ -77,9 +77,6 @@ class Client(KeySpace):
         request = {"prefix": prefix, "limit": _prefix.SORTED_KEYS_MAX}
         return await _prefix.delete_all(self._transport, Pages(self._transport, "kv/list_keys", request, listed_keys))
 
-    def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
-        return Pages(self._transport, "kv/list_keys", {"prefix": prefix, "reverse": reverse}, listed_keys)
-
     def snapshot(self, *, ttl: float = 60) -> Opening[Snapshot]:
         """Like `kvnode.Client.snapshot`."""
         return Opening("snapshot", Snapshot._open(self._transport, ttl))

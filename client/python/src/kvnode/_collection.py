@@ -10,7 +10,7 @@ from ._feed import CollectionFeed, Event, Feed, event_of
 from ._holding import Guards
 from ._keys import KeySpace, age_of
 from ._lease import Lease, LeaseOrId, LeaseRef, lease_id
-from ._listing import PAGE_KEYS, Entry, entry_of, found_keys, ttl_of, up_to_exact_key
+from ._listing import Entry, entry_of, ttl_of
 from ._lock import Lock
 from ._log import METHOD as EXECUTE
 from ._opening import Opening
@@ -101,7 +101,7 @@ class Collection(KeySpace):
         return dict(*result.values())
 
     async def _edit(self, operation: Message) -> Message:
-        """Unlike `_apply`, this takes a span, and works at a node of release 0.8."""
+        """Unlike `_apply`, this takes a span."""
         edit = {"collection": self.name, "then": [operation]}
         return await write(self._transport, "collections/edit", edit)
 
@@ -156,14 +156,6 @@ class Collection(KeySpace):
     async def _set_quota(self, quota: Message) -> None:
         await self._transport.call("collections/set_quota", {"collection": self.name, **quota}, Effect.IDEMPOTENT)
 
-    def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
-        if reverse:
-            backward = {"collection": self.name, "span": {"prefix": prefix}, "shows": "SHOWS_KEYS", "reverse": True}
-            return Pages(self._transport, "collections/range", {**backward, "limit": PAGE_KEYS}, _RangeKeys().parse)
-        # Range pages by the last key, which it cannot return exactly if an etcd client wrote one that is not UTF-8.
-        request = {"collection": self.name, "prefix": prefix, "keys_only": True, "limit": PAGE_KEYS}
-        return Pages(self._transport, "documents/find", request, found_keys)
-
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         request = {"collection": self.name, "span": {"prefix": prefix}, **selected}
         listing = {"collection": self.name, "prefix": prefix, **selected} if with_values else None
@@ -210,32 +202,14 @@ class Collection(KeySpace):
         partial: bool = False,
     ) -> Undo:
         """Like `kvnode.Collection.undo`."""
-        request = {"collection": self.name, "dry_run": dry_run, "skip_changed": skip_changed}
+        request = {"collection": self.name, "dry_run": dry_run, "skip_changed": skip_changed, "partial": partial}
         request.update(_selected_revisions(revision, prefix))
-        if partial:
-            # Nodes before 0.9 refuse the field.
-            request["partial"] = True
         if dry_run:
             done = await self._transport.call("documents/undo", request, Effect.READ)
         else:
             done = await write(self._transport, "documents/undo", request)
         changes = tuple(UndoChange(each["key"], each["action"].lower(), each["reason"]) for each in done["changes"])
         return Undo(int(done["revision"]), int(done["restored"]), int(done["deleted"]), int(done["skipped"]), changes)
-
-
-class _RangeKeys:
-    """Reads all pages of a range at the revision of the first."""
-
-    def __init__(self) -> None:
-        self._revision = 0
-
-    def parse(self, page: Message) -> Parsed[str]:
-        self._revision = self._revision or int(page["revision"])
-        keys = [item["key"] for item in page["items"]]
-        if not page["is_more"]:
-            return keys, None
-        keys = up_to_exact_key(keys, "list them without reverse")
-        return keys, {"after": keys[-1], "revision": self._revision}
 
 
 def _versions(page: Message) -> Parsed[Event]:

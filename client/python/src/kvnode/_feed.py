@@ -64,7 +64,6 @@ class Feed(abc.ABC):
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
         self.closed = Flag(transport.runtime)
-        self.warnings: list[str] = []
         self._stream: Stream | None = None
         # When the stream's node last had a quorum for all partitions.
         self._reached_at = 0.0
@@ -84,7 +83,7 @@ class Feed(abc.ABC):
             stream, began = None, time.monotonic()
             try:
                 self._stream = stream = await self._open()
-                self.warnings, self._reached_at = stream.first.get("warnings", []), time.monotonic()
+                self._reached_at = time.monotonic()
                 if not self.closed.is_set():
                     await self._read(stream, deliver)
                 return

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from . import _retry
 from ._feed import Feed
 from ._holding import Guards
-from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, find_entries, keys_after, read_page
+from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, list_keys, read_page
 from ._mirror import Mirror
 from ._opening import Opening
 from ._operation import Operation, Patch, milliseconds
@@ -143,13 +143,7 @@ class KeySpace(abc.ABC):
 
     def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> AsyncIterator[str]:
         """Like `kvnode.KeySpace.ls`."""
-        if after:
-            return keys_after(self._transport, {**self._select(prefix), "reverse": reverse}, after)
-        return self._all_keys(prefix, reverse)
-
-    @abc.abstractmethod
-    def _all_keys(self, prefix: str, reverse: bool) -> AsyncIterator[str]:
-        """Uses only calls that a node of release 0.8 has."""
+        return list_keys(self._transport, {**self._select(prefix), "reverse": reverse, "after": after})
 
     def _select(self, prefix: str, where: str | None = None, params: Mapping[str, object] | None = None) -> Message:
         return {"collection": self._collection, "prefix": prefix, **selection(where, params)}
@@ -164,7 +158,7 @@ class KeySpace(abc.ABC):
         after: str = "",
     ) -> Matches:
         """Like `kvnode.KeySpace.find`."""
-        return find_entries(self._transport, "documents/find", self._select(prefix, where, params), limit, after)
+        return Matches(self._transport, {**self._select(prefix, where, params), "after": after}, limit)
 
     async def page(
         self,

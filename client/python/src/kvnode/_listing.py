@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
 
-from ._advice import warn
 from ._pages import Pages, Parsed
 from ._transport import Effect, Transport
 from ._wire import Message
@@ -60,21 +59,17 @@ class Page:
 class Matches(Pages[Entry]):
     """The asynchronous form of `kvnode.Matches`."""
 
-    def __init__(self, transport: Transport, request: Message, limit: int | None, method: str) -> None:
+    def __init__(self, transport: Transport, request: Message, limit: int | None) -> None:
         if limit is not None and limit < 0:
             raise ValueError("limit must not be negative")
         self.revision = 0
         self.indexes: set[str] = set()
         self.keys_read = 0
-        self._is_first_page = True
         self._left = math.inf if limit is None else limit
         first = {**request, "limit": min(self._left, PAGE_KEYS)} if self._left else None
-        super().__init__(transport, method, first, self._entries)
+        super().__init__(transport, PAGE_METHOD, first, self._entries)
 
     def _entries(self, page: Message) -> Parsed[Entry]:
-        if self._is_first_page:
-            self._is_first_page = False
-            warn(page.get("warnings", ()))
         entries = [entry_of(document["key"], document) for document in page["documents"]]
         self._left -= len(entries)
         self.revision = int(page["revision"])
@@ -103,18 +98,11 @@ async def count_keys(transport: Transport, request: Message) -> int:
         request = {**request, "page": part["next_page"]}
 
 
-def find_entries(transport: Transport, method: str, request: Message, limit: int | None, after: str) -> Matches:
-    """A node of release 0.8 has only `method`, which cannot start after a key."""
-    if after:
-        return Matches(transport, {**request, "after": after}, limit, PAGE_METHOD)
-    return Matches(transport, request, limit, method)
+def list_keys(transport: Transport, request: Message) -> AsyncIterator[str]:
+    return Pages(transport, PAGE_METHOD, {**request, "shows": "SHOWS_KEYS", "limit": PAGE_KEYS}, _found_keys)
 
 
-def keys_after(transport: Transport, request: Message, after: str) -> AsyncIterator[str]:
-    return Pages(transport, PAGE_METHOD, {**request, "after": after, "shows": "SHOWS_KEYS"}, found_keys)
-
-
-def found_keys(page: Message) -> Parsed[str]:
+def _found_keys(page: Message) -> Parsed[str]:
     keys = [document["key"] for document in page["documents"]]
     return keys, {"page": page["next_page"]} if page["next_page"] else None
 

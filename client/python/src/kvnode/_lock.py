@@ -100,7 +100,7 @@ class Lock:
                     raise LockTimeoutError("KV-CON-004", f"the lock {self.name!r} was not acquired in time", cause, fix)
                 if data is not None and not has_warned:
                     has_warned = True
-                    warn([f"the lock {self.name!r} is waiting: {cause}; {fix}"])
+                    warn(f"the lock {self.name!r} is waiting: {cause}; {fix}")
                 await self._await_deletion(queue[max(ahead)]["key"], revision, deadline)
             except (UnavailableError, HistoryGoneError):
                 if time.monotonic() >= deadline:

@@ -104,10 +104,7 @@ class PlainLog(Log):
 
     async def _call(self, operations: Sequence[Operation], **flags: bool) -> Message:
         turn, listed = self._turn, [operation._encode() for operation in operations]
-        request = {"log": self.encoded, "operations": listed, "conflicts": turn.conflicts, **flags}
-        if turn.place:
-            # A node of release 0.8 gives no place, and refuses the field.
-            request["place"] = turn.place
+        request = {"log": self.encoded, "operations": listed, "conflicts": turn.conflicts, "place": turn.place, **flags}
         if turn.conflicts and not self.encoded:
             return await turn.wait(self._transport, METHOD, request)
         return await self._transport.call(METHOD, request, Effect.READ, self.first_key, turn.lane())

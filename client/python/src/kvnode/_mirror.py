@@ -6,7 +6,6 @@ import weakref
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from typing import Any
 
-from ._advice import warn
 from ._feed import PAUSE_MAX_S, Batch, Feed
 from ._runtime import Condition, Flag
 from ._single_use import Owner, SingleUse
@@ -145,7 +144,6 @@ class Mirror(MirrorView):
         try:
             copy.start()
             await mirror.wait_for(lambda _: copy.is_listed)
-            warn(copy.feed.warnings)
         except BaseException:
             copy.stop()
             raise

@@ -4,7 +4,7 @@ import math
 from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
 
-from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, entry_of, find_entries, listed_keys, read_page
+from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, entry_of, listed_keys, read_page
 from ._pages import Pages
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
@@ -78,8 +78,7 @@ class Snapshot:
         after: str = "",
     ) -> Matches:
         """Like `KeySpace.find`. Iterate before the snapshot is closed."""
-        request = self._request(prefix=prefix, **selection(where, params))
-        return find_entries(self._transport, "snapshots/find", request, limit, after)
+        return Matches(self._transport, self._request(prefix=prefix, after=after, **selection(where, params)), limit)
 
     async def page(
         self,

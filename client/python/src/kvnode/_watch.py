@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar
 
-from ._advice import warn
 from ._changes import Changes
 from ._feed import Batch, Event, Feed
 from ._single_use import Owner, SingleUse
@@ -97,7 +96,6 @@ class _Iterator(AsyncIterator[T]):
         try:
             watch._reader.start()
             watch._start(await watch._reader.take(None) or Batch())
-            warn(feed.warnings)
         except BaseException:
             watch._reader.close()
             raise

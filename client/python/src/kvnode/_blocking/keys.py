@@ -119,7 +119,7 @@ class KeySpace:
     def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
         """Compares and swaps: writes `new` if the key has the value `old`, and returns its version.
 
-        The key keeps its time of expiry. Below feature level 7, a plain key needs `keep_ttl` for that.
+        The key keeps its time of expiry.
         The types must be the same too, so 1 differs from 1.0. Only a collection takes a str for its UTF-8 bytes.
 
         Raises:
@@ -133,7 +133,7 @@ class KeySpace:
 
         A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
         A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
-        The key keeps its time of expiry. Below feature level 7, a plain key needs `keep_ttl` for that.
+        The key keeps its time of expiry.
         """
         return run(self._inner.patch(key, patch, if_version=if_version, keep_ttl=keep_ttl))
 
@@ -141,7 +141,7 @@ class KeySpace:
         """Adds to a number, and returns the sum. A missing key counts as zero.
 
         With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one.
-        The key keeps its time of expiry. Below feature level 7, a plain key needs `ttl` or `keep_ttl` for that.
+        The key keeps its time of expiry.
 
         For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
         """
