@@ -44,12 +44,6 @@ A running ring keeps its source, because another one moves data.
       {{- $source = "label" }}
     {{- end }}
   {{- end }}
-  {{- /* The chart of 0.8, which wrote no such annotation, took the label without counting the zones. */}}
-  {{- if and (eq $source "label") (not (dig "annotations" "kvnode/zone-source" "" $running.metadata)) .Values.admissionPolicy }}
-    {{- if lt (len (include "kvnode.zones" . | fromJson).all) 3 }}
-      {{- $source = "machine" }}
-    {{- end }}
-  {{- end }}
 {{- else if semverCompare ">=1.35.0-0" .Capabilities.KubeVersion.Version }}
   {{- if .Values.zones.required }}
     {{- $source = "label" }}

@@ -177,11 +177,9 @@ def the_zones_change_only_on_purpose() -> None:
     run(*APPLY, "--dry-run=server", input=rendered("zones.source=machine"))
 
 
-def only_a_ring_of_0_8_gives_up_the_label_for_a_lack_of_zones() -> None:
+def a_running_ring_keeps_the_label_with_too_few_zones() -> None:
     api("/api/v1/nodes/c1", "PATCH", {"metadata": {"labels": {ZONE: "b"}}})
     assert planned_zone_source(*UPGRADE) == "label"
-    run(*KUBECTL, "annotate", f"statefulset/{NAME}", "kvnode/zone-source-")
-    assert planned_zone_source(*UPGRADE) == "machine"
     api("/api/v1/nodes/c1", "PATCH", {"metadata": {"labels": {ZONE: "c"}}})
     assert planned_zone_source(*UPGRADE) == "label"
 
@@ -307,7 +305,7 @@ with contextlib.ExitStack() as cleanup:
         the_ring_saves_its_changes_continuously,
         no_upgrade_changes_the_secret,
         the_zones_change_only_on_purpose,
-        only_a_ring_of_0_8_gives_up_the_label_for_a_lack_of_zones,
+        a_running_ring_keeps_the_label_with_too_few_zones,
         an_upgrade_replaces_one_pod_at_a_time,
         the_ring_grows_and_shrinks_only_on_purpose,
         a_refused_rollback_spoils_no_upgrade,
