@@ -47,16 +47,3 @@ pub(super) fn not_found(key: &str) -> Diagnostic {
     Diagnostic::new(errors::KEY_NOT_FOUND, message, "it was never written or has been deleted", fix)
         .with("key", name)
 }
-
-/// Like [`diagnose`], for a call that the previous release does not have.
-pub(super) fn diagnose_new_call(e: Error) -> Diagnostic {
-    match e.detail().filter(|d| d.status == tonic::Code::Unimplemented) {
-        Some(d) => Diagnostic::new(
-            errors::NOT_IMPLEMENTED,
-            "the node does not support this command",
-            format!("{} runs an older release", d.endpoint),
-            "upgrade that node, or pass an upgraded one with --endpoint HOST:PORT",
-        ),
-        None => diagnose(e),
-    }
-}

@@ -65,7 +65,6 @@ struct State {
     paused_until: Option<Instant>,
     /// The last stream did not open in time, so no call waits for the next.
     is_doubtful: bool,
-    is_older_node: bool,
     has_called: bool,
 }
 
@@ -76,11 +75,6 @@ impl CallStreams {
 
     pub(crate) fn transport(&self) -> &Transport {
         &self.transport
-    }
-
-    /// Whether the node itself has answered that it has no such streams.
-    pub(crate) fn is_older_node(&self) -> bool {
-        self.state.lock().is_older_node
     }
 
     /// Makes a call, and returns its encoded response. `None` if no stream has taken it, so that it must go on its own.
@@ -150,8 +144,7 @@ impl CallStreams {
     }
 
     fn on_opened(&self) {
-        let state = &mut *self.state.lock();
-        (state.is_doubtful, state.is_older_node) = (false, false);
+        self.state.lock().is_doubtful = false;
     }
 
     fn on_slow_opening(&self) {
@@ -169,7 +162,7 @@ impl CallStreams {
         let is_lasting = matches!(code, Code::Unimplemented | Code::PermissionDenied);
         let state = &mut *self.state.lock();
         state.paused_until = Some(Instant::now() + if is_lasting { LONG_PAUSE } else { SHORT_PAUSE });
-        (state.is_doubtful, state.is_older_node) = (true, is_from_node && code == Code::Unimplemented);
+        state.is_doubtful = true;
         Answer::NoStream
     }
 }

@@ -43,14 +43,10 @@ impl Client {
         self.ask_any(call).await
     }
 
-    /// The ID of the ring, or an empty string if the node is in none. It needs no permission, unless the node runs a release
-    /// before 0.9.
+    /// The ID of the ring, or an empty string if the node is in none. It needs no permission.
     pub async fn ring_id(&self) -> Result<String, Error> {
         let call = |c| async move { ClusterClient::new(c).leaders(v1::LeadersRequest {}).await };
-        match self.ask_any(call).await {
-            Ok(answer) if !answer.ring.is_empty() => Ok(answer.ring),
-            Ok(_) | Err(_) => Ok(self.status().await?.ring),
-        }
+        Ok(self.ask_any(call).await?.ring)
     }
 
     /// Lists the members of the ring.

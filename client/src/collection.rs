@@ -219,8 +219,7 @@ impl Collection {
 
     async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
         let request = &v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
-        let (answer, node) =
-            self.call("/kvnode.v1.Collections/Edit", request, effect).await.map_err(Error::of_item_call)?;
+        let (answer, node) = self.call("/kvnode.v1.Collections/Edit", request, effect).await?;
         Edited::of(answer, &node.address)
     }
 

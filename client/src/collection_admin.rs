@@ -3,23 +3,10 @@
 use crate::attempts::Effect;
 use crate::route::Target;
 use crate::unary::Write;
-use crate::{Client, Collection, Detail, Error};
-use errors::Diagnostic;
+use crate::{Client, Collection, Error};
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use proto::v1::set_quota_request::{KeyQuota, Quota};
-
-/// The error for a quota in keys. A node before release 0.9 does not see it in the request.
-fn of_key_quota(error: Error) -> Error {
-    let Some(detail) = error.detail().filter(|detail| detail.message == "no quota was given") else {
-        return error;
-    };
-    let (message, cause) =
-        ("the node has no quotas in keys; nothing was applied", "it runs a release before 0.9");
-    let report =
-        Diagnostic::new(errors::UPGRADE_UNFINISHED, message, cause, "upgrade all nodes before their clients");
-    Error::Rejected(Detail::of(report, &detail.endpoint))
-}
 
 impl Client {
     /// Like [`Client::collections`], with the quota, rate and leader of each.
@@ -60,7 +47,7 @@ impl Client {
     pub async fn set_key_quota(&self, collection: &str, quota_keys: Option<u64>) -> Result<(), Error> {
         let key_quota = Some(quota_keys.map_or(KeyQuota::NoKeyQuota(true), KeyQuota::QuotaKeys));
         let request = v1::SetQuotaRequest { collection: collection.to_owned(), quota: None, key_quota };
-        self.send_quota(&request).await.map_err(of_key_quota)
+        self.send_quota(&request).await
     }
 
     async fn send_quota(&self, request: &v1::SetQuotaRequest) -> Result<(), Error> {

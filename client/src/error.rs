@@ -169,21 +169,6 @@ impl Error {
         self
     }
 
-    /// The error for a call that may have operations which a node before release 0.9 does not know.
-    pub(crate) fn of_item_call(self) -> Error {
-        // This client leaves no kind unset, so no later release answers like that.
-        let is_unknown =
-            |d: &&Detail| d.is_any_of(&[errors::VALUE_MALFORMED]) && d.cause.contains("without a known");
-        let Some(detail) = self.detail().filter(is_unknown) else { return self };
-        let report = errors::Diagnostic::new(
-            errors::UPGRADE_UNFINISHED,
-            "the node cannot evaluate operations in a collection; nothing was applied",
-            "it runs a release before 0.9",
-            "upgrade all nodes before their clients",
-        );
-        Error::Rejected(Detail::of(report, &detail.endpoint))
-    }
-
     /// Whether this is a TLS failure.
     pub(crate) fn is_tls_failure(&self) -> bool {
         self.detail().and_then(|d| errors::lookup(&d.code)).is_some_and(errors::Code::is_tls)

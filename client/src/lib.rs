@@ -83,7 +83,7 @@ pub use stale::Stale;
 pub use store::patch::Patch;
 pub use store::{Condition, Data, Value};
 pub use tls::Files;
-pub use transaction::{Fenced, Guard, Holding, Transaction};
+pub use transaction::{Guard, Holding, Transaction};
 
 use attempts::Effect;
 use authorization::{Authorization, TokenProvider};

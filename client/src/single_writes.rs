@@ -65,9 +65,7 @@ impl Client {
                     metadata.insert_bin(TICKET_HEADER, MetadataValue::from_bytes(&ticket));
                 }
                 let result = channel.call_singly(path, request, metadata).await;
-                // A node that knows no tickets marks no response.
                 if let Err(failure) = &result
-                    && !channel.streams().is_older_node()
                     && self.0.config.expects_proxies
                 {
                     sendings.lock().record(failure, point.is_some());

@@ -19,8 +19,6 @@ mod run;
 pub use guard::Guard;
 pub use handle::Transaction;
 pub use holding::Holding;
-/// The name of [`Holding`] in release 0.8.
-pub use holding::Holding as Fenced;
 pub(crate) use points::{Decider, Points};
 
 use crate::batch::{Answers, Operation};

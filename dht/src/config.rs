@@ -7,7 +7,7 @@
 //! glossary.
 
 use core::time::Duration;
-use messages::compat::{Capability, Level, Protocol};
+use messages::compat::{Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
 use ring::{NodeId, Profile, Zone};
@@ -266,12 +266,9 @@ impl Config {
         }
     }
 
-    /// What the node `id` publishes for the placement of replicas: its zone, process and memory limit. `level` is the ring's
-    /// feature level.
-    pub(crate) fn profile(&self, id: NodeId, level: Level) -> Profile {
-        // Using the machine as the default zone moves replicas, so it waits until the operator has finished the upgrade.
-        let default = if level.has(Capability::MachineZones) { self.machine_zone.as_ref() } else { None };
-        let zone = self.zone.as_ref().or(default).cloned();
+    /// What the node `id` publishes for the placement of replicas: its zone, process and memory limit.
+    pub(crate) fn profile(&self, id: NodeId) -> Profile {
+        let zone = self.zone.as_ref().or(self.machine_zone.as_ref()).cloned();
         let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);
         Profile { zone, process: self.process.unwrap_or(id), memory_bytes_max }
     }

@@ -236,7 +236,7 @@ impl FilterCache {
         if let Some((_, filter)) = self.0.iter().find(|(cached, _)| cached == source) {
             return Some((Arc::clone(filter), 0));
         }
-        let filter = Arc::new(Filter::compile_forwarded(source).ok()?);
+        let filter = Arc::new(Filter::compile(source).ok()?);
         self.0.truncate(CACHED_FILTERS_MAX - 1);
         self.0.push_front((Arc::clone(source), Arc::clone(&filter)));
         let work_bytes = COMPILE_WORK_BYTES * source.size_bytes() + filter.pattern_work_bytes();

@@ -21,7 +21,6 @@ use crate::reclaim::events::RuleQueues;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
-use messages::compat::Capability;
 use ring::Time;
 use store::history::{Loss, Rules};
 
@@ -76,9 +75,7 @@ impl HistoryKeeper {
             return;
         }
         self.last_pass = ctx.now;
-        // Steps may be logged only if all nodes of the ring support them. A node that has just started may not know that yet.
-        let steps_max = if ctx.ring_has(Capability::History) { STEPS_MAX } else { 0 };
-        self.has_work = replicas.log_history_steps(ctx, steps_max) > 0;
+        self.has_work = replicas.log_history_steps(ctx, STEPS_MAX) > 0;
 
         let limits = ctx.history_rules.all.iter().filter_map(|rule| usize::try_from(rule.bytes_max).ok());
         // By how much the events may grow before the next check: the least room that any rule has left, but not less than a

@@ -78,7 +78,7 @@ use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{AddressReport, Effect, Failure, Phase, Reply, Request, RequestId, TxRequest};
 use messages::collections::Query;
 use messages::commit::PointRequest;
-use messages::compat::{Capability, Level, Protocol};
+use messages::compat::{Level, Protocol};
 use messages::cut::ClientSnapshotRequest;
 use messages::find::FindQuery;
 use messages::history::{HistoryOp, HistoryRead};
@@ -225,7 +225,7 @@ impl DhtNode {
             dead_probe_interval: config.rejoin_probe_interval,
             ..DetectorConfig::default()
         };
-        let profile = Some(Arc::new(config.profile(me.id, config.feature_level_max())));
+        let profile = Some(Arc::new(config.profile(me.id)));
         let leadership = Some(Arc::default());
         let info = MemberInfo { client_addr, profile, leadership, ..MemberInfo::new(me) };
         let members = Members::new(detector, info, rng.next_u64());
@@ -520,7 +520,7 @@ impl DhtNode {
             Request::Leave => self.leaving.begin(ctx, id),
             Request::Stop => self.stopping.begin(ctx, &mut self.leaving, id),
             Request::Remove { node } => self.removals.begin(ctx, &mut self.replicas, id, node),
-            Request::FinishUpgrade { is_dry_run } => self.upgrade.begin(ctx, id, is_dry_run),
+            Request::FinishUpgrade { level, is_dry_run } => self.upgrade.begin(ctx, id, level, is_dry_run),
             Request::ChangeLayout { change, is_dry_run } => self.change_layout(id, change, is_dry_run),
             Request::Backup(request) => self.begin_backup_step(id, *request),
         }
@@ -756,7 +756,7 @@ impl DhtNode {
     /// Starts a write to a plain key, in the newest form that the feature level allows.
     fn begin_change(&mut self, id: RequestId, key: Key, change: Change) {
         let ctx = &mut self.ctx;
-        let change = limits::adapt_change(ctx, change);
+        let change = change.into_safe_update();
         let invalid = limits::check(&ctx.config, &key, Some(&change))
             .or_else(|| limits::check_feature_level(ctx.peers.feature_level, &change));
         let partition = ctx.partition(&key);
@@ -783,7 +783,7 @@ impl DhtNode {
 
     /// Starts a linearizable read of a collection.
     fn begin_query(&mut self, id: RequestId, collection: Key, query: Query) {
-        let invalid = limits::check_query(&self.ctx, &collection, &query);
+        let invalid = limits::check(&self.ctx.config, &collection, None);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
         // In a *follower read*, the leader only names a log index, and the local replica supplies the keys. A replica refuses
@@ -874,7 +874,7 @@ impl DhtNode {
 
     fn begin_history_read(&mut self, id: RequestId, read: HistoryRead) {
         let ctx = &self.ctx;
-        let (partition, mut invalid) = match &read {
+        let (partition, invalid) = match &read {
             HistoryRead::Key(query) => {
                 (ctx.partition(&query.key), limits::check(&ctx.config, &query.key, None))
             }
@@ -882,9 +882,6 @@ impl DhtNode {
             // There is no such partition. The caller has got its number from a ring that this node has since left.
             HistoryRead::Summary(partition) => (*partition, Some(Failure::NotReady { phase: ctx.phase })),
         };
-        if invalid.is_none() && !ctx.ring_has(Capability::History) {
-            invalid = Some(Failure::UpgradeNotFinished);
-        }
         self.begin_operation(id, invalid, partition, GatewayOp::History(Box::new(HistoryOp::Read(read))));
     }
 

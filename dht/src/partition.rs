@@ -482,10 +482,6 @@ impl Partition {
                 self.handle_read(ctx, caller, ReadTarget::Key(read))
             }
             // With `wants_point`, a transaction also gets the log position at which its read was served.
-            PartitionOp::TxRead(key) => {
-                let read = KeyRead { key, wants_point: true, value_bytes_max: u64::MAX, started_us: None };
-                self.handle_read(ctx, caller, ReadTarget::Key(read))
-            }
             PartitionOp::TxReadUpTo(key, value_bytes_max) => self.handle_read(
                 ctx,
                 caller,

@@ -29,7 +29,6 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
-use messages::compat::Capability;
 use messages::cut::ClientSnapshotReply;
 use messages::find::Found;
 use messages::link::Lane;
@@ -189,10 +188,6 @@ impl PendingSweep {
     /// Asks every member that may answer for all missing partitions.
     fn ask_all(&mut self, ctx: &mut Context) {
         self.has_asked_all = true;
-        // Older nodes cannot count. All partitions are then reported as missing, and the caller lists the keys instead.
-        if self.is_count() && !ctx.ring_has(Capability::CountingSweeps) {
-            return;
-        }
         // For a snapshot, even a node that seems to be down is asked, because no other node has its pins.
         let is_useful = |node: &NodeRef| self.query.snapshot.is_some() || may_be_up(ctx, node.id);
         for node in ctx.members.in_ring().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {

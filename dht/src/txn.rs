@@ -179,9 +179,9 @@ impl Transactions {
         id: RequestId,
         mut request: TxRequest,
     ) {
-        // The *steps* are the call's operations. Their changes get the newest form that all nodes of the ring support.
+        // The *steps* are the call's operations. Their changes get the form that keeps a key's TTL.
         for step in &mut request.steps {
-            step.change = step.change.take().map(|change| crate::gateway::limits::adapt_change(ctx, change));
+            step.change = step.change.take().map(store::Change::into_safe_update);
         }
         // `complete_commit` fills in the log position of invariant 3 for a commit that needs one, and refuses an unusable one.
         if let Some(failure) = admission::check(ctx, &request) {

@@ -60,8 +60,7 @@ impl Retry {
     }
 }
 
-/// A [`Retry`] for a backup, which outlasts a long change of the ring. Each node that leaves may cost an attempt, and before
-/// release 0.8 each replica that moves.
+/// A [`Retry`] for a backup, which outlasts a long change of the ring. Each node that leaves may cost an attempt.
 pub(crate) struct BackupRetry<'a> {
     client: &'a Client,
     retry: Retry,

@@ -111,12 +111,7 @@ impl Export {
             partial::check_new_file(&self.file)?;
         }
         let client = target.connect().await?;
-        let ring = match client.ring_id().await.map_err(diagnose) {
-            Ok(ring) => Some(ring).filter(|ring| !ring.is_empty()),
-            // A node of 0.8 tells only users who may monitor it.
-            Err(e) if e.code == errors::PERMISSION_DENIED => None,
-            Err(e) => return Err(e),
-        };
+        let ring = Some(client.ring_id().await.map_err(diagnose)?).filter(|ring| !ring.is_empty());
         let mut sink = Sink::open(&self.file, layout, ring.clone())?;
         if sink.is_stdout() {
             crate::output::make_stdout_private()?;

@@ -3,7 +3,7 @@
 mod plain;
 mod revisions;
 
-use crate::client_error::{diagnose_new_call, not_found};
+use crate::client_error::{diagnose, not_found};
 use crate::input::usage;
 use crate::keys::show::{event_json, value_line};
 use crate::options::ClientOptions;
@@ -64,7 +64,7 @@ impl History {
         let (is_more, compacted) = loop {
             let left = self.limit.saturating_sub(versions.len().try_into().unwrap_or(u32::MAX));
             let before = versions.last().map(|oldest| oldest.changed).or(self.before);
-            let page = collection.history(key, before, left).await.map_err(diagnose_new_call)?;
+            let page = collection.history(key, before, left).await.map_err(diagnose)?;
             let is_last = !page.is_more || page.versions.len() >= left.try_into().unwrap_or(usize::MAX);
             versions.extend(page.versions);
             if is_last {

@@ -1,6 +1,6 @@
 //! `keep-history`: adds, changes, removes and lists the rules that keep changes for lossless watches.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::keys::show::{key_line, time_text};
 use crate::options::ClientOptions;
@@ -112,7 +112,7 @@ fn shortfalls(kept: &v1::KeptHistory, rule: &v1::HistoryRule) -> Vec<String> {
 }
 
 async fn list(client: &Client) -> Result<Output, Diagnostic> {
-    let listed = client.history_rules().await.map_err(diagnose_new_call)?;
+    let listed = client.history_rules().await.map_err(diagnose)?;
     let all = || listed.histories.iter().filter_map(|kept| Some((kept, kept.rule.as_ref()?)));
     let head = [&RULE_HEAD[..], &["EVENTS", "SIZE", "OLDEST"][..]].concat();
     let table = rows(&head, all().map(|(kept, rule)| kept_row(kept, rule)).collect());
@@ -156,7 +156,7 @@ impl KeepHistory {
             retention_milliseconds: self.retention.map_or(0, milliseconds),
             max_bytes: self.max_bytes.unwrap_or(0),
         };
-        let answer = client.keep_history(&wanted).await.map_err(diagnose_new_call)?;
+        let answer = client.keep_history(&wanted).await.map_err(diagnose)?;
         let rule = answer.rule.unwrap_or(wanted);
         let note = format!(
             "keeping the changes of {} for {}, in at most {} at each node",
@@ -177,7 +177,7 @@ impl KeepHistory {
                 "This discards the history of {selection}, and ends the watches that need it."
             ))?;
         }
-        if !client.remove_history_rule(prefix, self.collections).await.map_err(diagnose_new_call)? {
+        if !client.remove_history_rule(prefix, self.collections).await.map_err(diagnose)? {
             return Err(Diagnostic::new(
                 errors::HISTORY_RULE_NOT_FOUND,
                 format!("there is no rule for {selection}"),

@@ -117,7 +117,7 @@ pub(crate) struct Cas {
     /// Read both values as JSON
     #[arg(long)]
     json: bool,
-    /// Keep the time of expiry also below feature level 7
+    /// Keep the time of expiry, which is the default
     #[arg(long)]
     keep_ttl: bool,
     /// Use this collection instead of the plain key space
@@ -139,7 +139,7 @@ pub(crate) struct Incr {
     /// Give the key this TTL if it has none. An existing TTL keeps running
     #[arg(long, value_name = "TIME", value_parser = crate::options::duration)]
     ttl: Option<Duration>,
-    /// Keep the time of expiry also below feature level 7
+    /// Keep the time of expiry, which is the default
     #[arg(long, conflicts_with = "ttl")]
     keep_ttl: bool,
     /// Use this collection instead of the plain key space

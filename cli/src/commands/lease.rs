@@ -11,14 +11,11 @@ use clap::{Args, Subcommand};
 use client::v1::{self, LeasesRequest, RevokeRequest};
 use client::{Client, Error};
 use errors::{Diagnostic, Exit, count_text, key_text};
-use futures_util::stream::{self, StreamExt};
 use serde_json::{Value as Json, json};
 use std::time::Duration;
 
 /// How many leases one call summarizes.
 const SUMMARIES_MAX: usize = 1000;
-/// How many leases are read at once from a node that cannot summarize them.
-const READS_MAX: usize = 16;
 const NAME_COLLECTION: &str = "name the collection with --collection NAME";
 
 /// List, show or revoke the leases of collections
@@ -90,20 +87,9 @@ async fn summaries(kv: &Client, collection: &str) -> Result<Vec<v1::Lease>, Diag
         |summaries_of: Vec<i64>| LeasesRequest { collection: collection.to_owned(), lease: 0, summaries_of };
     let listed = kv.leases(request(Vec::new())).await.map_err(diagnose)?;
     let ids: Vec<i64> = listed.leases.iter().map(|lease| lease.lease).collect();
-    let (mut leases, mut unread) = (Vec::new(), ids.as_slice());
-    while !unread.is_empty() {
-        let (chunk, rest) = unread.split_at(unread.len().min(SUMMARIES_MAX));
-        let found = kv.leases(request(chunk.to_vec())).await.map_err(diagnose)?.leases;
-        // A node of release 0.8 has listed the IDs again.
-        if found.iter().any(|lease| lease.key_count.is_none()) {
-            break;
-        }
-        leases.extend(found);
-        unread = rest;
-    }
-    let mut reads = stream::iter(unread.to_vec()).map(|id| read(kv, collection, id)).buffered(READS_MAX);
-    while let Some(lease) = reads.next().await {
-        leases.extend(lease?);
+    let mut leases = Vec::new();
+    for chunk in ids.chunks(SUMMARIES_MAX) {
+        leases.extend(kv.leases(request(chunk.to_vec())).await.map_err(diagnose)?.leases);
     }
     Ok(leases)
 }

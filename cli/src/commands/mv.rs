@@ -1,6 +1,6 @@
 //! `mv`: renames the keys with a prefix in a collection.
 
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::keys::scope_text;
 use crate::options::ClientOptions;
@@ -41,7 +41,7 @@ impl Mv {
         };
         let collection = target.connect().await?.collection(&name);
         let MovePrefixResponse { moved, revision } =
-            collection.move_prefix(&from, &to).await.map_err(diagnose_new_call)?;
+            collection.move_prefix(&from, &to).await.map_err(diagnose)?;
         if moved == 0 {
             let message = format!("no {}", scope_text("keys", Some(&name), &from));
             let cause = "they were never written, or have been moved or deleted";

@@ -40,7 +40,7 @@ pub(crate) struct Patch {
     /// Only if the key has this version
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
-    /// Keep the time of expiry also below feature level 7
+    /// Keep the time of expiry, which is the default
     #[arg(long)]
     keep_ttl: bool,
     /// Do not ask on a terminal

@@ -2,7 +2,7 @@
 
 use crate::backups::report::point_time_text;
 use crate::backups::retry::Retry;
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::confirm::confirm;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
@@ -58,7 +58,7 @@ impl Promote {
         let done = loop {
             match client.promote().await {
                 Ok(done) => break done,
-                Err(error) => retry.after(diagnose_new_call(error)).await?,
+                Err(error) => retry.after(diagnose(error)).await?,
             }
         };
         let (time, lag_ms) =

@@ -5,17 +5,12 @@ use crate::confirm::{confirm, has_terminal};
 use crate::options::ClientOptions;
 use crate::outage;
 use crate::output::{Output, columns, rows};
-use crate::user_change::{HeldGrant, report_converted};
-use crate::user_records;
-use auth::ring_users::{Record, RingUser, Role};
 use clap::{Args, Subcommand};
-use client::Client;
 use errors::{Diagnostic, Exit};
 use formats::status::{self, address_of, id_of, node_list, version_text};
 use proto::v1::FinishUpgradeResponse;
 use proto::v1::member::State;
 use serde_json::json;
-use std::collections::BTreeSet;
 
 /// Show or finish a rolling upgrade.
 #[derive(Debug, Args)]
@@ -33,9 +28,7 @@ enum UpgradeCommand {
     #[command(
         long_about = "Enable the new release's features; this ends the option to roll back.\n\nRun it once every node \
         has the new release. It raises the ring's feature level, after which nodes of the older release are refused. It does \
-        nothing while a node is old or does not respond, and is safe to repeat. On a terminal, it asks for confirmation.\n\n\
-        Below feature level 7, a granted prefix also covers the collections whose names have it. The step to that level grants \
-        the existing ones by name, and lists those grants.",
+        nothing while a node is old or does not respond, and is safe to repeat. On a terminal, it asks for confirmation.",
         after_help = "Examples:\n  kvnode upgrade finish\n  kvnode upgrade finish --endpoint 10.2.1.3:8000"
     )]
     Finish {
@@ -66,18 +59,6 @@ async fn confirm_finish(target: &ClientOptions) -> Result<(), Diagnostic> {
     ))
 }
 
-/// The grants of all users and roles, if the caller may see them.
-async fn all_grants(client: &Client) -> Option<BTreeSet<HeldGrant>> {
-    let users = user_records::users(client, "").await.ok()?;
-    let roles = user_records::roles(client, "").await.ok()?;
-    let users = users.iter().map(|user| (RingUser::NOUN, &user.name, RingUser::from_wire(user).entry));
-    let roles = roles.iter().map(|role| (Role::NOUN, &role.name, Role::from_wire(role).permissions));
-    let held = users.chain(roles).flat_map(|(kind, name, entry)| {
-        entry.grants().into_iter().map(move |grant| HeldGrant { kind, name: name.clone(), grant })
-    });
-    Some(held.collect())
-}
-
 impl Upgrade {
     pub(super) async fn run(self, target: &ClientOptions) -> Result<Output, Diagnostic> {
         if self.what == (UpgradeCommand::Finish { yes: false }) && has_terminal() {
@@ -86,7 +67,6 @@ impl Upgrade {
         let client = target.connect().await?;
         let members = client.members().await.map_err(diagnose)?;
         let execute = self.what != UpgradeCommand::Status;
-        let grants_before = if execute { all_grants(&client).await } else { None };
         let r = client.finish_upgrade(execute).await.map_err(diagnose)?;
         let (level, level_max, obstacles) = (r.feature_level, r.feature_level_max, obstacles(&r));
         let is_finished = level >= level_max;
@@ -131,14 +111,6 @@ impl Upgrade {
         let plain = if execute { summary } else { format!("{summary}\n{}", columns(&table)) };
         let exit = if is_finished { Exit::Done } else { Exit::Findings };
         let warnings = Vec::from_iter(outage::warning(&client).await);
-        let mut output =
-            Output { exit, warnings, has_changed: r.executed, ..Output::new(plain, json, table) };
-        if r.executed
-            && let Some(before) = grants_before
-            && let Some(after) = all_grants(&client).await
-        {
-            report_converted(&Vec::from_iter(after.difference(&before).cloned()), &mut output);
-        }
-        Ok(output)
+        Ok(Output { exit, warnings, has_changed: r.executed, ..Output::new(plain, json, table) })
     }
 }

@@ -3,7 +3,7 @@
 mod every_change;
 mod printer;
 
-use crate::client_error::{diagnose, diagnose_new_call};
+use crate::client_error::diagnose;
 use crate::input::usage;
 use crate::keys::filter::FilterFlags;
 use crate::keys::selection::Selection;
@@ -88,7 +88,7 @@ async fn recover(error: Error, resume: &str) -> Result<(), Diagnostic> {
     } else if !matches!(error, Error::Unavailable(_) | Error::CannotConnect { .. })
         && !has_any_code(&error, &SHORT_OF_MEMORY)
     {
-        return Err(diagnose_new_call(error));
+        return Err(diagnose(error));
     }
     print_stderr(format!("no node serves the watch; retrying: {error}"));
     tokio::time::sleep(RETRY_PAUSE).await;
@@ -132,7 +132,7 @@ impl Watch {
             Some(filter) => collection.watch_matching(span, self.from, filter.clone()).await,
             None => collection.watch(span, self.from).await,
         };
-        let mut watch = watch.map_err(diagnose_new_call)?;
+        let mut watch = watch.map_err(diagnose)?;
         print_stderr(format!("watching from revision {} on", watch.position()));
         let mut printer = Printer::new(format, self.events, "REVISION")?;
         if self.initial {
@@ -140,9 +140,7 @@ impl Watch {
             let selection =
                 Selection { filter, has_values: true, revision, ..Selection::of(Some(name), &self.prefix) };
             let mut pages = selection.pages(kv, None);
-            while let Some(page) =
-                pages.next().await.map_err(diagnose_new_call)?.filter(|_| printer.events_left > 0)
-            {
+            while let Some(page) = pages.next().await.map_err(diagnose)?.filter(|_| printer.events_left > 0) {
                 let items = page
                     .iter()
                     .filter_map(|listed| if let Listed::Item(item) = listed { Some(item) } else { None });
@@ -182,8 +180,7 @@ impl Watch {
         filter: Option<Filter>,
         format: Format,
     ) -> Result<(), Diagnostic> {
-        let mut watch =
-            kv.watch_keys(&self.prefix, filter, self.start()?).await.map_err(diagnose_new_call)?;
+        let mut watch = kv.watch_keys(&self.prefix, filter, self.start()?).await.map_err(diagnose)?;
         print_stderr("watching plain keys");
         let mut printer = Printer::new(format, self.events, "VERSION")?;
         // Otherwise the first line has events, as scripts expect.

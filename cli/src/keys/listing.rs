@@ -5,7 +5,7 @@
 use super::selection::Selection;
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};
 use super::{hint, scope_text, snapshot};
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, rows, size_cell};
 use crate::partial::Missing;
 use client::v1::FindPlan;
@@ -85,7 +85,7 @@ pub(crate) async fn count(kv: &Client, selection: Selection<'_>) -> Result<Outpu
     let opened = snapshot::open_if(kv, selection.wants_snapshot && selection.collection.is_none()).await?;
     let counted = kv.keys(selection.collection).count(selection.listing(opened.as_ref())).await;
     snapshot::release(opened).await;
-    let count = counted.map_err(diagnose_new_call)?;
+    let count = counted.map_err(diagnose)?;
     Ok(Output::new(
         count.to_string(),
         json!({ "count": count }),
@@ -102,7 +102,7 @@ async fn print_pages(
     let mut table = TableStream::new(head(selection));
     let (has_values, mut is_empty) = (selection.has_values, true);
     let (mut folders, mut last) = (Vec::new(), None);
-    while let Some(page) = pages.next().await.map_err(diagnose_new_call)? {
+    while let Some(page) = pages.next().await.map_err(diagnose)? {
         let (mut text, entries) = (String::new(), entries(&page, &pages.folders, selection.is_reversed));
         match format {
             Format::Plain => text.extend(entries.iter().map(|entry| line(*entry, has_values))),

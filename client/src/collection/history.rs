@@ -78,8 +78,6 @@ impl Collection {
 
     /// Undoes what the revisions in these ranges did to the keys with a prefix, as one change. Each key gets the value that it
     /// had before the first of them that changed it. It counts as changed if any other revision has changed it after that.
-    ///
-    /// Nodes before 0.8 undo only a single revision, without a prefix.
     pub async fn undo_ranges(
         &self,
         ranges: &[RangeInclusive<u64>],

@@ -43,8 +43,7 @@ impl Collection {
         effect: Effect,
     ) -> Result<(Answers, v1::ExecuteResponse), Error> {
         let request = &v1::ExecuteRequest { collection: self.name.to_string(), ..request };
-        let (mut response, node) =
-            self.call::<v1::ExecuteResponse>(EXECUTE, request, effect).await.map_err(Error::of_item_call)?;
+        let (mut response, node) = self.call::<v1::ExecuteResponse>(EXECUTE, request, effect).await?;
         Ok((decode_results(core::mem::take(&mut response.results), results, &node.address)?, response))
     }
 }

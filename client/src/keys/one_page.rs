@@ -22,7 +22,7 @@ pub struct ListedPage {
 }
 
 impl Keys {
-    /// Reads one page: the first, or the one with this token. It needs nodes of release 0.9.
+    /// Reads one page: the first, or the one with this token.
     ///
     /// The listing's limit is that of the page. It counts keys and folders, is at most 10,000, and by default 1000. A page is
     /// shorter only if it is the last, has reached about 1 MiB or has taken a second. It is neither stale nor partial.
@@ -52,7 +52,7 @@ impl Keys {
         })
     }
 
-    /// Counts the keys of a listing, whatever its limit. It needs nodes of release 0.9.
+    /// Counts the keys of a listing, whatever its limit.
     ///
     /// A collection is counted at one revision, and plain keys at one instant only in a snapshot. Without a filter, counting in a
     /// collection takes one short step. Counting plain keys costs as much as listing them.

@@ -28,10 +28,10 @@ const VALUES_BYTES_MAX: u64 = 4 << 20;
 pub struct Listing<'a> {
     /// Only the keys with this prefix.
     pub prefix: &'a str,
-    /// Only the keys after this one, unless it is empty. With a filter or a snapshot, it needs nodes of release 0.9.
+    /// Only the keys after this one, unless it is empty.
     pub after: &'a str,
     /// If set, the keys that contain it after the prefix are replaced by their folders; see [`Pages::folders`]. A folder is a key
-    /// up to and including that first delimiter. It needs nodes of release 0.9, and makes the reads neither stale nor partial.
+    /// up to and including that first delimiter. It makes the reads neither stale nor partial.
     pub delimiter: &'a str,
     /// Only the documents that match.
     pub filter: Option<&'a Filter>,

@@ -114,7 +114,6 @@ fn without_verdict(draft: &Draft<'_>, error: Error) -> Failure {
     if is_point_refused {
         draft.client.0.points.clear();
     }
-    let error = error.of_item_call();
     if draft.has_writes {
         Failure::Transaction(error)
     } else if is_point_refused {

@@ -22,7 +22,6 @@ mod tests;
 
 use core::cmp::Ordering;
 use field::{Field, Scalar};
-use parse::Dialect;
 use pattern::Pattern;
 use prefilter::Prefilter;
 use schema::Schema;
@@ -101,18 +100,13 @@ enum Test {
 impl Filter {
     /// Parses an expression and binds its parameters.
     pub fn compile(source: &FilterSource) -> Result<Filter, SyntaxError> {
-        parse::filter(source, Dialect::Native)
-    }
-
-    /// Parses an expression that a gateway has accepted. One of a release before 0.9 takes a word without quotes for text.
-    pub fn compile_forwarded(source: &FilterSource) -> Result<Filter, SyntaxError> {
-        parse::filter(source, Dialect::Forwarded)
+        parse::filter(source, None)
     }
 
     /// Parses an expression as Consul does: an unknown field is a mistake, and a value takes the type of its field, with or without quotes.
     /// Regular expressions may also have `\Q…\E`.
     pub fn compile_for(schema: Schema, expression: &str) -> Result<Filter, SyntaxError> {
-        parse::filter(&FilterSource::new(expression), Dialect::Consul(schema))
+        parse::filter(&FilterSource::new(expression), Some(schema))
     }
 
     /// Whether the value is a document for which the expression holds.

@@ -31,18 +31,8 @@ const COMPARISONS_MAX: usize = 500;
 
 type Parsed<T> = Result<T, SyntaxError>;
 
-/// Whose expression is parsed.
-#[derive(Clone, Copy)]
-pub(crate) enum Dialect {
-    /// A client's, in which text needs quotes.
-    Native,
-    /// A gateway's.
-    Forwarded,
-    /// One of Consul's API.
-    Consul(Schema),
-}
-
-pub(crate) fn filter(source: &FilterSource, dialect: Dialect) -> Parsed<Filter> {
+/// With a `schema`, the expression is one of Consul's API, in which text needs no quotes.
+pub(crate) fn filter(source: &FilterSource, schema: Option<Schema>) -> Parsed<Filter> {
     if source.size_bytes() > SOURCE_BYTES_MAX {
         let size = source.size_bytes();
         return fail(
@@ -50,9 +40,7 @@ pub(crate) fn filter(source: &FilterSource, dialect: Dialect) -> Parsed<Filter> 
             format!("with its parameters it has {size} bytes, and the limit is {SOURCE_BYTES_MAX}"),
         );
     }
-    let schema = if let Dialect::Consul(schema) = dialect { Some(schema) } else { None };
-    let needs_quotes = matches!(dialect, Dialect::Native);
-    let mut parser = Parser { schema, needs_quotes, ..Parser::new(&source.expression, &source.parameters) };
+    let mut parser = Parser { schema, ..Parser::new(&source.expression, &source.parameters) };
     let root = parser.expression(0)?;
     if !parser.rest().is_empty() {
         return parser.expected("'and', 'or' or the end");
@@ -103,20 +91,11 @@ struct Parser<'a> {
     comparisons: usize,
     patterns: Cost,
     schema: Option<Schema>,
-    needs_quotes: bool,
 }
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str, parameters: &'a [(String, Value)]) -> Parser<'a> {
-        Parser {
-            text,
-            parameters,
-            at: 0,
-            comparisons: 0,
-            patterns: Cost::default(),
-            schema: None,
-            needs_quotes: true,
-        }
+        Parser { text, parameters, at: 0, comparisons: 0, patterns: Cost::default(), schema: None }
     }
 
     /// Skips spaces, and returns the text after them.
@@ -266,7 +245,7 @@ impl<'a> Parser<'a> {
     /// Uses an operand as the value of its comparison.
     fn value_of(&self, operand: Operand) -> Parsed<Scalar<'static>> {
         let Scalar::String(word) = &operand.value else { return Ok(operand.value) };
-        if !self.needs_quotes || self.text[operand.offset..].starts_with(['"', '`', '$']) {
+        if self.schema.is_some() || self.text[operand.offset..].starts_with(['"', '`', '$']) {
             return Ok(operand.value);
         }
         // As text, `True` would differ from every boolean, and so `active != True` would hold for all documents.

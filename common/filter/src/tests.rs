@@ -109,12 +109,6 @@ fn the_last_of_two_members_with_one_name_counts() {
 }
 
 #[test]
-fn a_leader_takes_the_unquoted_word_of_an_earlier_gateway_for_text() {
-    let filter = Filter::compile_forwarded(&FilterSource::new("city == Oslo")).expect("valid");
-    assert!(forms(&json!({"city": "Oslo"})).iter().all(|form| filter.matches(form)));
-}
-
-#[test]
 fn a_parameter_stays_text() {
     let attack = r#"x" or name != ""#;
     let parameters =

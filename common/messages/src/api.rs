@@ -191,8 +191,10 @@ pub enum Request {
         /// The node.
         node: NodeId,
     },
-    /// Raises the ring to the newest feature level (`kvnode upgrade finish`).
+    /// Raises the ring's feature level (`kvnode upgrade finish`).
     FinishUpgrade {
+        /// The level to reach. A node goes no higher than it supports.
+        level: Level,
         /// Only report what stands in the way.
         is_dry_run: bool,
     },
@@ -590,6 +592,8 @@ pub enum Event {
         /// The members that have not answered yet.
         silent: Vec<NodeRef>,
     },
+    /// This node is no longer held, and serves.
+    HoldEnded,
     /// A member runs a release that is too old for this one. This node, which was held, has stopped.
     MemberTooOld(NodeRef),
     /// The ring's feature level was raised, so its nodes can no longer be rolled back.

@@ -179,15 +179,6 @@ pub struct LocalCollections {
     pub rates: Vec<(Key, u64)>,
 }
 
-/// A node's part of a listing in a form that no supported release sends. Its message keeps its position.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LegacyListing {
-    /// The name, revision, keys, leases and bytes of each collection.
-    pub collections: Vec<(Key, Index, u64, u64, u64)>,
-    /// Whether none was left out.
-    pub is_complete: bool,
-}
-
 /// The collections of a ring, as reported by their leaders.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionListing {

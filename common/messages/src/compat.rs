@@ -16,44 +16,10 @@ use serde::{Deserialize, Serialize};
 
 /// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {
-    /// The versions of a new ring, and those after a forced recovery, start from the clock.
-    ClockVersions,
-    /// A node without a zone of its own has that of its machine.
-    MachineZones,
-    /// The restore of a collection keeps its locks.
-    RestoresKeepLocks,
-    /// A write that depends on a key's value keeps its TTL, and a sum that is not finite is refused.
-    SafeUpdates,
-    /// The transaction logs of Scalaris' clients carry a commit point.
-    ScalarisCommitPoints,
-    /// A member that requires a login refuses the nodes that do not prove its token.
-    PeerTokens,
-    /// A granted prefix other than the empty one covers only plain keys, and not the collections whose names have it.
-    PlainPrefixes,
-    /// The pages of a backup say when their keys expire.
-    BackupExpiry,
-    /// A collection marks the revisions whose commits also wrote plain keys.
-    JointRevisions,
-    /// Rules give plain keys and the names of collections a replicated history.
-    History,
-    /// A ring can be a standby, which follows the backups of another one.
-    Standby,
-    /// A gateway learns that a read is waiting for its turn, which may therefore take long.
-    LongQueues,
-    /// A collection's transaction grants the leases for its TTLs.
-    LeasesInTxns,
-    /// A collection can have a quota in keys.
-    KeyQuotas,
-    /// A transaction can read and reserve ranges of a collection.
-    RangeGuards,
-    /// A sweep counts plain keys without listing them.
-    CountingSweeps,
-    /// One query summarizes many leases.
-    LeaseSummaries,
-}
+pub enum Capability {}
 
 /// What a capability depends on.
+#[allow(dead_code, reason = "a release may add only one kind of capability")]
 enum Need {
     /// It works between the nodes that speak this protocol.
     Protocol(Protocol),
@@ -63,25 +29,7 @@ enum Need {
 
 impl Capability {
     const fn need(self) -> Need {
-        match self {
-            Self::BackupExpiry | Self::CountingSweeps | Self::LeaseSummaries | Self::LongQueues => {
-                Need::Protocol(Protocol::V9)
-            }
-
-            Self::ClockVersions
-            | Self::MachineZones
-            | Self::RestoresKeepLocks
-            | Self::SafeUpdates
-            | Self::ScalarisCommitPoints
-            | Self::PeerTokens
-            | Self::PlainPrefixes
-            | Self::LeasesInTxns
-            | Self::Standby
-            | Self::History
-            | Self::JointRevisions
-            | Self::KeyQuotas
-            | Self::RangeGuards => Need::Level(Level::L7),
-        }
+        match self {}
     }
 
     /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.
@@ -110,14 +58,14 @@ const PROTOCOL_OF_LEVEL_0: u32 = 2;
 pub struct Protocol(u32);
 
 impl Protocol {
-    /// The protocol of release 0.8.
-    pub const V8: Protocol = Protocol(8);
     /// The protocol of release 0.9.
     pub const V9: Protocol = Protocol(9);
+    /// The protocol of release 0.10.
+    pub const V10: Protocol = Protocol(10);
     /// The oldest protocol that this release speaks.
-    pub const OLDEST: Protocol = Protocol::V8;
+    pub const OLDEST: Protocol = Protocol::V9;
     /// The newest protocol that this release speaks.
-    pub const NEWEST: Protocol = Protocol::V9;
+    pub const NEWEST: Protocol = Protocol::V10;
 
     /// The protocol with the number that a handshake has negotiated.
     pub const fn from_number(number: u32) -> Protocol {
@@ -158,11 +106,13 @@ pub struct Level(u32);
 impl Level {
     /// The level of release 0.7. A stored ring below it has no layout, and is scattered.
     pub const L5: Level = Level(5);
-    /// The level of release 0.8.
+    /// The level of release 0.8, at which a ring stays until its grants are converted.
     pub const L6: Level = Level(6);
-    /// The level of release 0.9.
+    /// The level of release 0.9. From it on, a granted prefix covers only plain keys.
     pub const L7: Level = Level(7);
-    /// The lowest level at which this release serves. A ring at a lower level is raised to it first.
+    /// The level of release 0.10.
+    pub const L8: Level = Level(8);
+    /// The level that this release takes for granted. In a ring below it, a node serves only once the members support it.
     pub const OLDEST: Level = Protocol::OLDEST.level_max();
     /// The highest level that this release supports.
     pub const NEWEST: Level = Protocol::NEWEST.level_max();
@@ -181,6 +131,12 @@ impl Level {
     #[inline]
     pub const fn has(self, capability: Capability) -> bool {
         self.includes(capability.level())
+    }
+
+    /// Whether a node that serves in a ring at this level may propose a command.
+    #[inline]
+    pub fn allows(self, command: &impl LevelMin) -> bool {
+        self.and(Level::OLDEST).includes(command.level_min())
     }
 
     /// Whether it has all that `other` has. This is for upgrades; a feature asks [`Level::has`].

@@ -21,6 +21,7 @@ pub mod key_watch;
 pub mod keys;
 pub mod link;
 pub mod message;
+pub mod options;
 pub mod page_merge;
 pub mod partition_set;
 pub mod stale;

@@ -2,7 +2,7 @@
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | joining a ring | `Join`, `JoinAccepted`, `JoinAcceptedAtLevel`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | joining a ring | `Join`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
@@ -11,7 +11,7 @@
 //! | listings, finds and snapshots for clients | `Sweep`, `SweepReply`, `Cut` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
-//! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `ListCollectionsReply`, `LocalCollections` |
+//! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `LocalCollections` |
 //! | comparison of replicas | `Verify` |
 //! | forced recovery | `RecoverySurvey`, `RecoverySurveyReply`, `ForceRecovery` |
 //!
@@ -21,7 +21,7 @@ mod protocol;
 
 use crate::backup::{BackupOp, BackupOpResult};
 use crate::balance::BalanceMessage;
-use crate::collections::{LegacyListing, LocalCollections, Query, QueryResult};
+use crate::collections::{LocalCollections, Query, QueryResult};
 use crate::commit::PointRead;
 use crate::compat::Level;
 use crate::cut::CutMessage;
@@ -46,6 +46,11 @@ use store::{
     Action, Command, CommandResult, CommitId, Key, SessionName, SessionSeq, SnapshotChunk, StoreError, TxId,
     TxStatus, Value,
 };
+
+/// The content of a variant that neither this release nor the previous one sends. It has no value, so the variant
+/// keeps its position but can be neither built nor decoded. A variant that a log or a snapshot can hold is never retired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Retired {}
 
 /// Describes a ring to a node that may join it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,8 +94,8 @@ pub enum JoinRefusal {
     },
     /// Another member of the ring has this node id.
     IdTaken,
-    /// The new node is durable, and the ring, which runs 0.8, is still at feature level 0.
-    UpgradeNotFinished,
+    /// Retired.
+    UpgradeNotFinished(Retired),
 }
 
 /// An operation that a gateway sends to a partition's leader.
@@ -118,9 +123,9 @@ pub enum PartitionOp {
     Probe(WriteProbe),
     /// Find documents.
     Find(Box<FindQuery>),
-    /// Read a key for a transaction.
-    TxRead(Key),
-    /// Like `TxRead`, but a value of more than this many bytes is omitted.
+    /// Retired.
+    TxRead(Retired),
+    /// Read a key for a transaction. A value of more than this many bytes is omitted.
     TxReadUpTo(Key, u64),
     /// Read whether a commit with this id is recorded. If not, the status is pending.
     CommitStatus(CommitId),
@@ -190,7 +195,7 @@ pub enum AttemptResult {
     Keys(KeyPage),
     /// To [`PartitionOp::Find`].
     Found(Box<Result<FindPage, StoreError>>),
-    /// To [`PartitionOp::TxRead`] and [`PartitionOp::TxReadUpTo`].
+    /// To [`PartitionOp::TxReadUpTo`].
     TxRead {
         /// The version, as for a `Read`.
         version: Index,
@@ -257,8 +262,8 @@ pub enum Message {
         /// Whether the sender has a ring of its own, which it would abandon.
         has_ring: bool,
     },
-    /// Admits the sender of a `Join`.
-    JoinAccepted(JoinGrant),
+    /// Retired.
+    JoinAccepted(Retired),
     /// Refuses a `Join`.
     JoinDenied(JoinRefusal),
     /// Invites the process at a lost member's address, or at a join address, to join the sender's ring.
@@ -387,25 +392,20 @@ pub enum Message {
         /// Echoed in the reply.
         listing: u64,
     },
-    /// Replies to a `ListCollections` on a connection that cannot carry `LocalCollections`.
-    ListCollectionsReply {
-        /// The id of the request.
-        listing: u64,
-        /// The sender's part of the listing.
-        collections: LegacyListing,
-    },
+    /// Retired.
+    ListCollectionsReply(Retired),
     /// Asks for a summary of each of the receiver's replicas, to plan a forced recovery.
     RecoverySurvey {
         /// Echoed in the reply.
         survey: u64,
     },
-    /// Replies to a `RecoverySurvey`. Only the previous release splits a reply into several messages.
+    /// Replies to a `RecoverySurvey`.
     RecoverySurveyReply {
         /// The id of the survey.
         survey: u64,
         /// One summary per replica.
         summaries: Vec<ReplicaSummary>,
-        /// Whether this is the last message of the reply.
+        /// Always set. The previous release waits for a further reply otherwise.
         is_last: bool,
     },
     /// Tells the node with the best replica of a partition without a quorum to continue as its only member.
@@ -417,8 +417,8 @@ pub enum Message {
         /// The index at which the new recovery epoch starts.
         start_index: Index,
     },
-    /// Like `JoinAccepted`, with a feature level above 0 and the founders' profiles at bootstrap.
-    JoinAcceptedAtLevel(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>),
+    /// Retired.
+    JoinAcceptedAtLevel(Retired),
     /// The sender's version, boot and feature level.
     Greeting(Box<Greeting>),
     /// Asks where the receiver's votes end, in all partitions that it shares with the sender.
@@ -512,7 +512,7 @@ pub enum Message {
         /// The id of the check.
         check_id: u64,
     },
-    /// Like `JoinAcceptedAtLevel`, with the ring's founding layout.
+    /// `JoinAcceptedWithVersion` without the version. Only the previous release sends it, at feature level 6.
     JoinAcceptedWithLayout(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout),
     /// Ends a transaction's reservations at a leader.
     EndTurn {
@@ -521,7 +521,8 @@ pub enum Message {
         /// The partitions of its keys that the receiver leads.
         partitions: Vec<(PartitionId, TurnEnd)>,
     },
-    /// Like `JoinAcceptedWithLayout`, with the version at which the ring has started. Needs feature level 7.
+    /// Admits the sender of a `Join`, with the ring's feature level, the founders' profiles at bootstrap, the founding
+    /// layout, and the version at which the ring has started.
     JoinAcceptedWithVersion(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout, Index),
     /// Asks for the events of a history in some partitions. Needs feature level 7.
     HistoryPoll(Box<HistoryPoll>),
@@ -593,8 +594,6 @@ impl Message {
         matches!(
             self,
             Message::Join { .. }
-                | Message::JoinAccepted(_)
-                | Message::JoinAcceptedAtLevel(..)
                 | Message::JoinAcceptedWithLayout(..)
                 | Message::JoinAcceptedWithVersion(..)
                 | Message::JoinDenied(_)

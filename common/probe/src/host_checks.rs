@@ -134,7 +134,6 @@ impl HostChecks {
             version: state.version,
             results,
             is_leaving: false,
-            wants_records: true,
             confirms_history: false,
         }
     }

@@ -14,13 +14,12 @@ use paxos::Membership;
 use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A member's reply, or a part of it if the member runs the previous release.
+/// A member's reply.
 #[derive(Debug)]
 pub(crate) struct SurveyReply {
     pub(crate) from: NodeRef,
     pub(crate) survey: u64,
     pub(crate) summaries: Vec<ReplicaSummary>,
-    pub(crate) is_last: bool,
 }
 
 /// The replies to one survey.
@@ -51,7 +50,7 @@ impl Survey {
         }
     }
 
-    /// Records a reply if it belongs to this survey. Returns whether all live nodes have now replied in full.
+    /// Records a reply if it belongs to this survey. Returns whether all live nodes have now replied.
     pub(super) fn on_reply(&mut self, ctx: &Context, reply: &SurveyReply) -> bool {
         if reply.survey != self.id {
             return false;
@@ -59,9 +58,7 @@ impl Survey {
         for summary in reply.summaries.iter().filter(|s| ctx.partitions.contains(s.partition)) {
             self.summaries.entry(summary.partition).or_default().push((reply.from, summary.clone()));
         }
-        if reply.is_last {
-            self.awaited.remove(&reply.from.id);
-        }
+        self.awaited.remove(&reply.from.id);
         !self.awaited.iter().any(|id| ctx.member(*id).is_live())
     }
 

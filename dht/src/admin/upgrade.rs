@@ -20,6 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 struct PendingUpgrade {
     request: RequestId,
     is_dry_run: bool,
+    /// The level to reach.
+    target: Level,
     level_before: Level,
     deadline: Time,
 }
@@ -27,7 +29,7 @@ struct PendingUpgrade {
 /// The members that keep the ring from raising its level.
 #[derive(Debug, Default)]
 struct Obstacles {
-    /// Those that do not support the newest level.
+    /// Those that do not support the level.
     old: Vec<NodeRef>,
     /// Those that have not answered.
     silent: Vec<NodeRef>,
@@ -42,7 +44,7 @@ pub(crate) struct Upgrade {
 
 impl Upgrade {
     /// Starts the first round of greetings for an operator's request. A dry run only reports the obstacles.
-    pub(crate) fn begin(&mut self, ctx: &mut Context, request: RequestId, is_dry_run: bool) {
+    pub(crate) fn begin(&mut self, ctx: &mut Context, request: RequestId, level: Level, is_dry_run: bool) {
         if ctx.phase != Phase::Member {
             return ctx.reply(request, Reply::Failed(Failure::NotReady { phase: ctx.phase }));
         } else if self.pending.is_some() {
@@ -53,7 +55,9 @@ impl Upgrade {
         ctx.peers.revision += 1;
         let level_before = ctx.peers.feature_level;
         let deadline = ctx.now + ctx.timeout(Timing::AdminRound);
-        self.pending = Some(PendingUpgrade { request, is_dry_run, level_before, deadline });
+        let level_max = ctx.config.feature_level_max();
+        let target = if level_max.includes(level) { level } else { level_max };
+        self.pending = Some(PendingUpgrade { request, is_dry_run, target, level_before, deadline });
         self.next_check = ctx.now;
     }
 
@@ -71,17 +75,20 @@ impl Upgrade {
             return;
         }
         let level = ctx.peers.feature_level;
-        let level_max = ctx.config.feature_level_max();
-        let is_behind = !level.includes(level_max);
-        let Obstacles { old, silent } = if is_behind { obstacles(ctx) } else { Obstacles::default() };
+        let target = pending.target;
+        let is_behind = !level.includes(target);
+        // For the oldest level, the hold has already asked the members.
+        let Obstacles { old, silent } =
+            if is_behind && target != Level::OLDEST { obstacles(ctx, target) } else { Obstacles::default() };
         let may_raise =
             old.is_empty() && silent.is_empty() && !pending.is_dry_run && ctx.phase == Phase::Member;
         if is_behind && may_raise {
             // The request stays pending for a second round of greetings, which spreads the new level.
             pending.deadline = ctx.now + ctx.timeout(Timing::AdminRound);
-            greetings::raise_feature_level(ctx, level_max);
+            greetings::raise_feature_level(ctx, target);
             return;
         }
+        let level_max = ctx.config.feature_level_max();
         let report = UpgradeReport { level_before: pending.level_before, level, level_max, old, silent };
         ctx.reply(pending.request, Reply::Upgrade(Box::new(report)));
         self.pending = None;
@@ -95,10 +102,8 @@ impl Upgrade {
 /// Finds the obstacles among the members that are in the ring, and those that are down while a partition may still wait for
 /// them (`is_missed`). Any other member that is down is no obstacle: it stops if it returns with a release that lacks the
 /// level.
-fn obstacles(ctx: &Context) -> Obstacles {
-    let is_old = |n: &NodeRef| {
-        ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(ctx.config.feature_level_max()))
-    };
+fn obstacles(ctx: &Context, target: Level) -> Obstacles {
+    let is_old = |n: &NodeRef| ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(target));
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_missed()).map(|m| m.info.node);
     let (old, silent) = members.filter(|n| is_old(n) || is_silent(n)).partition(is_old);

@@ -12,7 +12,6 @@ use super::{Next, Phase, Results, answer};
 use crate::context::Context;
 use crate::gateway::{GatewayOp, limits};
 use messages::api::backup::{BackupError, BackupReply};
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use store::admin::AdminStep;
 use store::restore::RESTORED_VERSION_MAX;
@@ -25,9 +24,6 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
     } else if matches!(step, AdminStep::BeginRestore { first_version } if first_version > RESTORED_VERSION_MAX)
     {
         return Err(BackupError::VersionTooHigh);
-    } else if matches!(step, AdminStep::SetKeyQuota { .. }) && !ctx.ring_has(Capability::KeyQuotas) {
-        // `ring_has` is false while some node may run a release that does not understand the command.
-        return Err(BackupError::UpgradeNotFinished);
     }
     // The partition's result does not say why it has aborted a step, so the error follows from the kind of step.
     let if_aborted = if step == AdminStep::Delete {
@@ -42,10 +38,8 @@ pub(super) fn begin(ctx: &Context, collection: &Key, step: AdminStep) -> Result<
         // A load without entries is still logged, because it keeps the hidden copy from being discarded.
         batches.resize_with(batches.len().max(1), Vec::new);
         batches.into_iter().map(|entries| AdminStep::Load { restore, entries }).collect()
-    } else if let AdminStep::FinishRestore { restore, may_overwrite } = step
-        && ctx.ring_has(Capability::RestoresKeepLocks)
-    {
-        // This newer form of the step lets clients keep the locks that they hold in the collection.
+    } else if let AdminStep::FinishRestore { restore, may_overwrite } = step {
+        // This form of the step lets clients keep the locks that they hold in the collection.
         vec![AdminStep::FinishKeepingLocks { restore, may_overwrite }]
     } else {
         vec![step]

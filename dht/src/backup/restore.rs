@@ -18,7 +18,6 @@ use crate::context::Context;
 use crate::gateway::{GatewayOp, limits};
 use messages::api::backup::{BackupError, BackupReply};
 use messages::backup::{BackupOp, BackupOpResult};
-use messages::compat::LevelMin;
 use messages::message::AttemptResult;
 use paxos::Index;
 use rand_core::Rng;
@@ -71,7 +70,7 @@ pub(super) fn check_entries(ctx: &Context, entries: &[BackupEntry]) -> Result<()
             return Err(BackupError::Failed(failure));
         } else if entry.version() >= RESTORED_VERSION_MAX {
             return Err(BackupError::VersionTooHigh);
-        } else if !ctx.peers.feature_level.includes(entry.level_min()) {
+        } else if !ctx.peers.feature_level.allows(entry) {
             return Err(BackupError::UpgradeNotFinished);
         }
     }

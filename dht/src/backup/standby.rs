@@ -17,7 +17,6 @@ use crate::gateway::GatewayOp;
 use messages::api::backup::{BackupError, BackupReply};
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use messages::backup::{BackupOp, BackupOpResult};
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::PartitionId;
 use std::collections::BTreeMap;
@@ -37,10 +36,6 @@ pub(super) enum StandbyPhase {
 }
 
 pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, BackupError> {
-    // During a rolling upgrade, some members may not know these steps yet.
-    if !ctx.ring_has(Capability::Standby) {
-        return Err(BackupError::UpgradeNotFinished);
-    }
     let (phase, operations) = match request {
         StandbyRequest::Inspect => (StandbyPhase::Inspect, on_all_leaders(ctx, &BackupOp::Inspect)),
         StandbyRequest::Read(pages) => {

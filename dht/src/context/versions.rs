@@ -9,15 +9,13 @@
 
 use super::Context;
 use super::boots::RECOVERY_BOOTS;
-use messages::compat::Capability;
 use paxos::{BOOT_SHIFT, Index};
 use ring::members::MemberInfo;
 use ring::{NodeRef, Time};
 use store::first_version::clock_version;
 
 impl Context {
-    /// The wall clock in milliseconds since the Unix epoch. `None` if this node was given no wall clock, or the ring has not
-    /// enabled versions from the clock.
+    /// The wall clock in milliseconds since the Unix epoch. `None` if this node was given no wall clock.
     pub(crate) fn version_clock_ms(&self) -> Option<u64> {
         self.version_clock_ms_at(self.now)
     }
@@ -25,7 +23,7 @@ impl Context {
     /// The same for a time of this node's monotonic clock, which counts microseconds.
     fn version_clock_ms_at(&self, time: Time) -> Option<u64> {
         let origin_ms = self.config.clock_origin_ms?;
-        self.ring_has(Capability::ClockVersions).then(|| origin_ms.saturating_add(time.0 / 1000))
+        Some(origin_ms.saturating_add(time.0 / 1000))
     }
 
     /// The lowest version at which a new leader may continue a log with these members. `None` unless an operator has repaired

@@ -1,4 +1,4 @@
-//! Validates a client's request at the gateway, before any message is sent, and adapts it to the ring's feature level.
+//! Validates a client's request at the gateway, before any message is sent.
 //!
 //! The `check*` and `*_too_long` functions return the failure for the client. For those that return an `Option`, `None` means
 //! that the request is accepted, and a `?` accepts it early because there is nothing more to check.
@@ -10,8 +10,7 @@
 use crate::config::Config;
 use crate::context::Context;
 use messages::api::Failure;
-use messages::collections::Query;
-use messages::compat::{Capability, Level, LevelMin};
+use messages::compat::{Level, LevelMin};
 use messages::find::{FindQuery, FindScope};
 use messages::keys::KeyQuery;
 use messages::sweep::SweepTarget;
@@ -20,15 +19,8 @@ use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
 use store::{Change, CollectionEdit, Key, REMOVED_ITEMS_MAX, Value};
 
-/// The command for a client's change of a plain key. Once the ring has `SafeUpdates`, a change that depends on the key's value
-/// gets a newer form, which keeps the key's TTL and refuses a sum that is not finite.
-#[inline]
-pub(crate) fn adapt_change(ctx: &Context, change: Change) -> Change {
-    if ctx.ring_has(Capability::SafeUpdates) { change.into_safe_update() } else { change }
-}
-
 /// Prepares the *updates* of a collection's transaction, which compute a key's new value from its current one. Each gets this
-/// node's limit on the size of a value, and the form that [`adapt_change`] chooses.
+/// node's limit on the size of a value, and the form that refuses a sum which is not finite.
 pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         match op {
@@ -37,7 +29,7 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
                 update.value_bytes_max = update.value_bytes_max.min(ring::to_u64(ctx.config.value_bytes_max));
                 // An update always keeps its key's lease, so only an addition has a newer form.
                 if matches!(update.change, Change::AddOnNumber { .. }) {
-                    update.change = adapt_change(ctx, update.change.clone());
+                    update.change = update.change.clone().into_safe_update();
                 }
             }
             Op::Txn(nested) => adapt_txn(ctx, nested),
@@ -115,21 +107,6 @@ pub(crate) fn check_edit(
     None
 }
 
-/// The reason to reject a query of this collection, if there is one.
-pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
-    if let Some(failure) = check(&ctx.config, collection, None) {
-        return Some(failure);
-    }
-    // Nodes of an older release cannot answer these two queries.
-    if matches!(query, Query::JointRevisions(_)) && !ctx.ring_has(Capability::JointRevisions) {
-        return Some(Failure::UpgradeNotFinished);
-    }
-    if matches!(query, Query::LeaseSummaries(_)) && !ctx.ring_has(Capability::LeaseSummaries) {
-        return Some(Failure::UpgradeNotFinished);
-    }
-    None
-}
-
 /// The reason not to restore this entry, if there is one.
 pub(crate) fn check_backup_entry(config: &Config, entry: &BackupEntry) -> Option<Failure> {
     let (key, value) = match entry {
@@ -185,7 +162,7 @@ fn value_too_long(config: &Config, size_bytes: usize) -> Option<Failure> {
 
 /// The reason to reject a change that not every node of a ring at this feature level can apply.
 pub(crate) fn check_feature_level(level: Level, change: &impl LevelMin) -> Option<Failure> {
-    (!level.includes(change.level_min())).then_some(Failure::UpgradeNotFinished)
+    (!level.allows(change)).then_some(Failure::UpgradeNotFinished)
 }
 
 /// The partition of a query of plain keys, or the reason to reject it.

@@ -12,7 +12,6 @@ use super::waiting::Waiting;
 use crate::context::Context;
 use crate::replication::Replicas;
 use messages::api::{Failure, Reply, RequestId};
-use messages::compat::Capability;
 use messages::key_watch::{CURSOR_NOW, KeyWatch, PositionLoss, WatchPosition, WatchReply, WatchSource};
 use ring::{NodeId, Time};
 use std::collections::BTreeMap;
@@ -56,9 +55,6 @@ impl Subscriber {
             || self.feeds.values().map(Feed::request_count).sum::<usize>() >= ctx.config.operations_max
         {
             return ctx.reply(id, Reply::Failed(Failure::Busy));
-        } else if watch.source != WatchSource::Latest && !ctx.ring_has(Capability::History) {
-            // Histories exist only once all nodes have been upgraded to support them.
-            return ctx.reply(id, Reply::Failed(Failure::UpgradeNotFinished));
         } else if watch.position.as_ref().is_some_and(is_foreign) {
             return ctx.reply(id, Reply::PositionLost(PositionLoss::OtherRing));
         }

@@ -30,7 +30,6 @@ use crate::partition::Partition;
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
-use messages::compat::Capability;
 use messages::message::{JoinGrant, Message, RingInfo};
 use rand_core::Rng;
 use ring::members::{MemberInfo, MemberState};
@@ -249,17 +248,9 @@ impl Bootstrap {
         let founders = self.founders.clone();
         let grant = JoinGrant { info, position, members, founders };
         let profiles = self.founder_profiles.clone();
-        // The feature level says which messages all nodes of the ring understand. The older message lacks `first_version`.
-        let message = match ctx.peers.feature_level {
-            level if level.has(Capability::ClockVersions) => Message::JoinAcceptedWithVersion(
-                Box::new(grant),
-                level,
-                profiles,
-                ctx.founding_layout,
-                ctx.first_version,
-            ),
-            level => Message::JoinAcceptedWithLayout(Box::new(grant), level, profiles, ctx.founding_layout),
-        };
+        let (level, layout) = (ctx.peers.feature_level, ctx.founding_layout);
+        let message =
+            Message::JoinAcceptedWithVersion(Box::new(grant), level, profiles, layout, ctx.first_version);
         ctx.send(to, message);
     }
 

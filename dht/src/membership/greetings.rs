@@ -29,9 +29,9 @@
 use crate::context::Context;
 use crate::context::peers::{Acknowledgement, PeerReport, PeerState};
 use crate::context::timing::Timing;
+use crate::membership::hold;
 use crate::replication::Replicas;
 use core::time::Duration;
-use messages::api::Phase;
 use messages::compat::Level;
 use messages::greeting::{BootMark, Greeting, Willingness};
 use messages::{Event, Message};
@@ -304,28 +304,15 @@ fn has_run_since_before_this_boot(peer: &PeerState, mark: BootMark) -> bool {
 }
 
 /// Adopts a feature level that every member supports. `barrier` holds back all messages and replies until this node's state is
-/// synced (invariant 3). `Level::OLDEST` is the lowest level at which this release serves.
+/// synced (invariant 3).
 pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     if !ctx.peers.feature_level.includes(level) {
-        ctx.set_feature_level(level);
-        ctx.refresh_placement();
+        ctx.peers.feature_level = level;
         ctx.peers.revision += 1;
         ctx.barrier();
         ctx.emit(Event::FeatureLevelRaised { level });
-        if ctx.phase == Phase::Held && level.includes(Level::OLDEST) {
-            end_held_phase(ctx);
-        }
-    }
-}
-
-/// Ends `Phase::Held`, in which this node has not served because its ring's feature level was too low for its release.
-fn end_held_phase(ctx: &mut Context) {
-    ctx.phase = Phase::Member;
-    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it waits to hear from a
-    // peer, so resetting it gives the leaders the same time as after a restart.
-    for peer in ctx.peers.states.values_mut() {
-        if peer.verified_at.is_some() {
-            peer.verified_at = Some(ctx.now);
+        if level.includes(Level::OLDEST) {
+            hold::end(ctx);
         }
     }
 }

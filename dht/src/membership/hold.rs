@@ -1,24 +1,22 @@
-//! Keeps an upgraded node from serving while its ring's feature level is too low for this release, and raises that level.
+//! Keeps an upgraded node from serving in a ring below [`Level::OLDEST`], until it knows that the members support that level.
 //!
-//! The *feature level* says which commands the whole ring may use, and [`Level::OLDEST`] is the lowest at which this release
-//! serves. A member of a ring below that is *held* (`Phase::Held`), and [`Hold::handle_timeout`] checks regularly whether it
-//! may raise the level. Members learn each other's releases and the level from *greetings*, the messages of `greetings`.
+//! This release proposes commands that a lower level lacks. It must not simply assume the level either: members adopt a
+//! higher one from any greeting, and those that do not support it stop. A held node (`Phase::Held`) therefore greets with
+//! the ring's level, gossips, and finds out what the other members run.
 //!
-//! This release proposes commands that a lower level lacks, so it cannot serve there. It must not simply assume the level either:
-//! members adopt a higher one from any greeting, and those that do not support it stop. A held node therefore greets with the
-//! ring's level, gossips, and finds out what the other members run.
-//!
-//! For example, A, B and C are at level 2. A restarts with this release, B runs the previous one, and C is down:
+//! For example, A, B and C are at level 6. A restarts with this release, B runs the previous one, and C is down:
 //!
 //! 1. B's greeting says that it supports the level. C is silent, and is declared dead.
-//! 2. After one round of waiting, A and B are a majority. A raises the level and serves, and B adopts it.
+//! 2. After one round of waiting, A and B are a majority. A serves and then raises the level, and B adopts it.
 //! 3. C adopts it when it returns. If C had answered with a release that is too old, A would have stopped instead.
 //!
 //! Invariants:
 //! 1. A held node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the release that wrote its
 //!    data directory can still open it.
-//! 2. It raises the level only if a majority and every live member support it. A node that is cut off never does.
+//! 2. The hold ends only if a majority and every live member support the level. That of a node that is cut off never does.
 //! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the others.
+//! 4. The hold raises the level only to 6. Level 7 changes what users' grants mean, so the server raises it after converting
+//!    them, which needs a node that serves.
 //!
 //! Source: `docs/design/compatibility.md`, "Lower levels".
 
@@ -82,7 +80,7 @@ impl Hold {
         Some(self.wait.as_ref().map_or(ctx.now, |wait| wait.next_check))
     }
 
-    /// Raises the level if enough members support it, stops this node if one does not, and otherwise reports whom it waits for.
+    /// Ends the hold if enough members support the level, stops this node if one does not, and otherwise reports whom it waits for.
     pub(crate) fn handle_timeout(&mut self, ctx: &mut Context) {
         if ctx.phase != Phase::Held {
             self.wait = None;
@@ -103,7 +101,12 @@ impl Hold {
         }
         wait.voters.retain(|node| !has_gone(ctx, *node));
         // A member has answered once this node has a `report`, the state from its greeting.
-        let is_silent = |node: &NodeRef| node.id != ctx.me.id && ctx.peers.report(node.id).is_none();
+        // An answer through a relay does not count. That member may lack the ring's token, and all others would refuse it
+        // at level 7.
+        let may_lack_token = |node: &NodeRef| ctx.members.relay_to(node.id).is_some();
+        let is_silent = |node: &NodeRef| {
+            node.id != ctx.me.id && (ctx.peers.report(node.id).is_none() || may_lack_token(node))
+        };
         let silent_voters: Vec<NodeRef> = wait.counted_voters(ctx).filter(is_silent).collect();
         let has_majority = 2 * silent_voters.len() < wait.counted_voters(ctx).count();
         // Invariant 2. Every live member must have answered. If some voters are down, a majority is enough, but only after they
@@ -155,14 +158,32 @@ fn has_gone(ctx: &Context, node: NodeRef) -> bool {
         || ctx.members.get(node.id).is_some_and(|m| m.info.state == MemberState::Left)
 }
 
-/// Raises the ring's feature level, which ends the hold, and moves an old ring to today's default rule for placing replicas.
+/// Raises the ring's feature level (invariant 4), ends the hold, and moves an old ring to today's default rule for placing replicas.
 fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
-    greetings::raise_feature_level(ctx, Level::OLDEST);
+    greetings::raise_feature_level(ctx, Level::L6);
+    end(ctx);
     // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from level 5 on, so below it
     // no choice is overwritten. The rule is changed only if the ring has no more nodes than copies: every node then holds every
     // partition, so no data moves.
     if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
         ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
     }
+}
+
+/// Lets this node serve, if it is held.
+pub(crate) fn end(ctx: &mut Context) {
+    if ctx.phase != Phase::Held {
+        return;
+    }
+    ctx.phase = Phase::Member;
+    ctx.refresh_placement();
+    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it waits to hear from a
+    // peer, so resetting it gives the leaders the same time as after a restart.
+    for peer in ctx.peers.states.values_mut() {
+        if peer.verified_at.is_some() {
+            peer.verified_at = Some(ctx.now);
+        }
+    }
+    ctx.emit(Event::HoldEnded);
 }

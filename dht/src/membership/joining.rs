@@ -47,7 +47,7 @@ use messages::api::{Event, Phase};
 use messages::compat::Level;
 use messages::message::{JoinGrant, JoinRefusal, Message, RingInfo};
 use other_rings::Sightings;
-use ring::layout::{Layout, PlacementRule};
+use ring::layout::Layout;
 use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Profile, RingId, Space, Time};
 use seeds::SeedStates;
@@ -65,14 +65,14 @@ pub(crate) struct ForeignRing {
     pub(crate) last_contact: Time,
 }
 
-/// What newer versions of the protocol add to a [`JoinGrant`], the message that admits a node.
-#[derive(Debug, Default)]
+/// The ring's settings that come with a [`JoinGrant`], in the message that admits a node.
+#[derive(Debug)]
 pub(crate) struct JoinTerms {
     pub(crate) feature_level: Level,
     /// The founders' settings, such as their zones.
     pub(crate) founder_profiles: Vec<(NodeId, Profile)>,
     /// The *layout* with which the ring was created: the number of copies of each partition, and the rule that places them.
-    pub(crate) founding_layout: Option<Layout>,
+    pub(crate) founding_layout: Layout,
     /// The versions of the ring's keys start after this one.
     pub(crate) first_version: paxos::Index,
 }
@@ -165,7 +165,7 @@ impl Joining {
         self.set_seeds(ctx, seeds);
         self.replication_factor = replication_factor;
         // This level and layout are for a ring that this node creates. Joining another ring replaces them.
-        ctx.set_feature_level(ctx.config.feature_level_max());
+        ctx.peers.feature_level = ctx.config.feature_level_max();
         let (founding_layout, latest_layout) = (ctx.default_layout(), ctx.default_layout());
         ctx.enter_layout(founding_layout, latest_layout);
         if skip_probation {
@@ -229,8 +229,8 @@ impl Joining {
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
         // A node with a data directory stores its membership before it sends anything further.
         ctx.barrier();
-        // After an upgrade, the ring's feature level may be below the oldest at which this release serves. The member is then
-        // *held*: it does not serve until `membership::hold` has raised the level.
+        // After an upgrade, the ring's feature level may be below the one that this release takes for granted. The member
+        // is then held: it does not serve until `membership::hold` has found that the members support that level.
         ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
         ctx.refresh_placement();
         let Some(ring) = ctx.ring else { return };
@@ -374,14 +374,11 @@ impl Joining {
         // This node's position on the hash ring comes from a peer, and may be out of range. Splitting and rejoining it clamps it.
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
-        ctx.set_feature_level(feature_level);
+        ctx.peers.feature_level = feature_level;
         ctx.partitions = partitions;
-        // A grant has no layout below feature level 5, where `Scattered` is the only placement rule.
-        let founding =
-            founding_layout.unwrap_or(Layout::founding(partitions.space(), PlacementRule::Scattered));
         // The layout may have changed since the founding, and the members gossip the latest that they know.
-        let latest = members.iter().filter_map(|m| m.layout).fold(founding, Layout::max);
-        ctx.enter_layout(founding, latest);
+        let latest = members.iter().filter_map(|m| m.layout).fold(founding_layout, Layout::max);
+        ctx.enter_layout(founding_layout, latest);
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = first_version;
         let now = ctx.now;

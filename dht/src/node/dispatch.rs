@@ -73,36 +73,18 @@ impl DhtNode {
                     );
                 }
             }
-            // Later releases have added forms of the acceptance that carry more of the ring's settings (`JoinTerms`). Those that
-            // a form lacks get their defaults.
-            Message::JoinAccepted(grant) => self.on_join_accepted(from, grant, JoinTerms::default()),
-            Message::JoinAcceptedAtLevel(grant, feature_level, founder_profiles) => self.on_join_accepted(
-                from,
-                *grant,
-                JoinTerms { feature_level, founder_profiles, ..JoinTerms::default() },
-            ),
-            Message::JoinAcceptedWithLayout(grant, feature_level, founder_profiles, layout) => {
-                let terms = JoinTerms {
-                    feature_level,
-                    founder_profiles,
-                    founding_layout: Some(layout),
-                    first_version: 0,
-                };
+            Message::JoinAcceptedWithLayout(grant, feature_level, founder_profiles, founding_layout) => {
+                let terms = JoinTerms { feature_level, founder_profiles, founding_layout, first_version: 0 };
                 self.on_join_accepted(from, *grant, terms)
             }
             Message::JoinAcceptedWithVersion(
                 grant,
                 feature_level,
                 founder_profiles,
-                layout,
+                founding_layout,
                 first_version,
             ) => {
-                let terms = JoinTerms {
-                    feature_level,
-                    founder_profiles,
-                    founding_layout: Some(layout),
-                    first_version,
-                };
+                let terms = JoinTerms { feature_level, founder_profiles, founding_layout, first_version };
                 self.on_join_accepted(from, *grant, terms)
             }
             Message::JoinDenied(refusal) => self.joining.on_join_denied(ctx, from, refusal),
@@ -307,16 +289,14 @@ impl DhtNode {
                 let local = Box::new(self.local_collections());
                 self.ctx.send(from, Message::LocalCollections { listing, local });
             }
-            // No supported release sends this.
-            Message::ListCollectionsReply { .. } => {}
             Message::LocalCollections { listing, local } => {
                 self.listings.on_reply(ctx, from.id, listing, *local)
             }
             // A *survey* asks all nodes which replicas they have. A forced recovery and the removal of a node each run one, and
             // ignore the replies to the other's.
             Message::RecoverySurvey { survey } => survey::answer(ctx, &self.replicas, from, survey),
-            Message::RecoverySurveyReply { survey, summaries, is_last } => {
-                let reply = SurveyReply { from, survey, summaries, is_last };
+            Message::RecoverySurveyReply { survey, summaries, .. } => {
+                let reply = SurveyReply { from, survey, summaries };
                 self.recovery.on_survey_reply(ctx, &mut self.replicas, &reply);
                 self.removals.on_survey_reply(ctx, &mut self.replicas, &reply);
             }

@@ -96,7 +96,7 @@ impl Partition {
         let mut names: Vec<Key> = keys.iter().map(|key| prefix.name(key)).collect();
         names.sort_unstable();
         // `add` makes the reservation. The read does not wait for a name that it could not reserve.
-        names.retain(|name| self.pending.reservations.add(ctx, caller, name, &turn));
+        names.retain(|name| self.pending.reservations.add(ctx, name, &turn));
         let turn = ItemTurn { names, started_us: turn.started_us, extra_retention };
         self.handle_read(ctx, caller, ReadTarget::ReservedItems(Box::new(turn)))
     }

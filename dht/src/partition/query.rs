@@ -13,7 +13,6 @@ use crate::context::Context;
 use messages::collections::{
     CollectionSummary, LEASE_SUMMARIES_MAX, LeaseSummary, LeaseView, Query, QueryData, QueryResult,
 };
-use messages::compat::Capability;
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
 use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
@@ -228,10 +227,6 @@ impl Partition {
     pub(crate) fn prefers_follower_key_read(&self, ctx: &Context, key: &Key) -> bool {
         // The first two conditions spare most reads the lookup.
         if !self.keeps_up_with_leader() || !ctx.config.is_large(self.records.bytes()) {
-            return false;
-        }
-        // Without this capability, a log that `kvnode data recover` has shortened uses its lost versions again.
-        if !ctx.ring_has(Capability::ClockVersions) {
             return false;
         }
         let value = self.records.lookup(key).record.and_then(|record| record.value);

@@ -34,7 +34,6 @@ use super::reserved_prefixes::{ReservedPrefixes, prefix_of};
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;
 use core::time::Duration;
-use messages::compat::Capability;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::tx::{ReservingRead, Turn, TurnEnd};
 use paxos::EntryPayload;
@@ -222,18 +221,16 @@ impl Reservations {
     }
 
     /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
-    pub(super) fn add(&mut self, ctx: &Context, caller: AttemptCaller, key: &Key, turn: &Turn) -> bool {
+    pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn) -> bool {
         if self.queues.get(key).is_some_and(|queue| queue.by_age.contains_key(&turn.started_us)) {
             return true;
         } else if self.len >= RESERVATIONS_MAX {
             return false;
         }
         let config = &ctx.config;
-        // A gateway of release 0.8 would report a long wait as a missing quorum, so its reads get a short limit.
-        let wait_max =
-            if accepts_long_wait(ctx, caller) { config.operation_deadline } else { config.lock_age_max };
         let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
-        let reservation = Reservation { duration, until: ctx.now + wait_max, has_turn: false };
+        let reservation =
+            Reservation { duration, until: ctx.now + config.operation_deadline, has_turn: false };
         let queue = self.queues.entry(key.clone()).or_insert_with(Queue::new);
         queue.by_age.insert(turn.started_us, reservation);
         self.prefixes.insert(key);
@@ -292,11 +289,6 @@ impl Reservations {
     }
 }
 
-/// Whether the caller's release understands that a read may stay queued until the operation's deadline.
-fn accepts_long_wait(ctx: &Context, caller: AttemptCaller) -> bool {
-    caller.node.id == ctx.me.id || ctx.peer_has(caller.node.id, Capability::LongQueues)
-}
-
 /// Estimates the memory of the reservations that an operation asks for, without the first, which is admitted if there is any room.
 /// Only `PartitionOp::Point` can have several: it reserves items and prefixes of a collection, and is answered with a log position.
 pub(crate) fn further_reservation_bytes(op: &PartitionOp) -> usize {
@@ -318,7 +310,7 @@ impl Partition {
         read: ReservingRead,
     ) -> AttemptEffect {
         let ReservingRead { key, value_bytes_max, turn } = read;
-        if self.pending.reservations.add(ctx, caller, &key, &turn) {
+        if self.pending.reservations.add(ctx, &key, &turn) {
             // The leader's logical clock advances to the latest time that it has seen.
             self.pending.locks.raise_clock(turn.clock_us);
         }
@@ -338,7 +330,7 @@ impl Partition {
         // back in a queue, or if the gateway has already had to repeat it.
         let is_long_wait = is_repeated
             || read.names().iter().any(|name| self.pending.reservations.is_far_behind(name, started_us));
-        if is_long_wait && accepts_long_wait(ctx, caller) && self.awaits_turn(&read) {
+        if is_long_wait && self.awaits_turn(&read) {
             // For a reserving read, `Locked` is no refusal but a notice that it is queued. The answer follows at its turn.
             caller.respond(ctx, AttemptResult::Rejected(Rejection::Locked));
         }

@@ -13,7 +13,6 @@ use crate::partition::AttemptCaller;
 use core::time::Duration;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
-use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::{PartitionId, Time};
 use std::collections::BTreeMap;
@@ -52,7 +51,7 @@ impl Replicas {
             // remaining TTLs of the page's keys, and `Lost` says that the pin can no longer be read.
             BackupOp::Changes(request) => match self.read_changes(ctx, request) {
                 Some(page) => {
-                    match self.times_left(ctx, caller, page.changes.iter().filter_map(BackupChange::entry)) {
+                    match self.times_left(ctx, page.changes.iter().filter_map(BackupChange::entry)) {
                         Some(left_ms) => BackupOpResult::ExpiringChanges(page, left_ms),
                         None => BackupOpResult::Changes(page),
                     }
@@ -67,7 +66,7 @@ impl Replicas {
                     .chain(self.former.pinned(id))
                     .find_map(|records| records.pinned_page(*pin, after.as_ref(), committed, bytes_max));
                 match page {
-                    Some(page) => match self.times_left(ctx, caller, page.entries.iter()) {
+                    Some(page) => match self.times_left(ctx, page.entries.iter()) {
                         Some(left_ms) => BackupOpResult::ExpiringPage(page, left_ms),
                         None => BackupOpResult::Page(page),
                     },
@@ -89,17 +88,12 @@ impl Replicas {
         true
     }
 
-    /// The milliseconds that are left for each of these entries that has a TTL, in order. `None` if none has one, or if the
-    /// coordinator runs an older release, which cannot decode a page with these times.
+    /// The milliseconds that are left for each of these entries that has a TTL, in order. `None` if none has one.
     fn times_left<'a>(
         &self,
         ctx: &Context,
-        caller: AttemptCaller,
         entries: impl Iterator<Item = &'a BackupEntry>,
     ) -> Option<Vec<u64>> {
-        if !ctx.peer_has(caller.node.id, Capability::BackupExpiry) {
-            return None;
-        }
         let left_ms = entries.filter_map(BackupEntry::expiring).map(|(key, version, ttl_ms)| {
             let id = ctx.partition(key);
             match self.get(id) {

@@ -20,7 +20,6 @@ use crate::gateway::limits;
 use crate::replication::Replicas;
 use messages::api::{Denial, Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
-use messages::compat::Capability;
 use messages::tx::TxLog;
 use std::collections::BTreeSet;
 use store::collection::Txn;
@@ -67,7 +66,7 @@ pub(super) fn complete_commit(ctx: &Context, request: &mut TxRequest) -> Option<
     };
     // A collection's revision is marked as *joint* if its commit also writes keys outside the collection (`may_write`). The
     // mark shows that undoing the revision would take back only a part of the commit.
-    let is_joint = request.may_write() && ctx.ring_has(Capability::JointRevisions);
+    let is_joint = request.may_write();
     let once = request.once.as_mut()?;
     once.point = Some(point);
     if Some(point.ring) != ctx.ring {
@@ -156,13 +155,7 @@ fn check_collection(ctx: &Context, part: &CollectionPart) -> Option<Failure> {
     if let Some(failure) = read_keys.chain(lock_keys).find_map(|key| limits::key_too_long(config, key)) {
         return Some(failure);
     }
-    if let Some(failure) = part.ranges().find_map(|read| limits::range_too_long(config, &read.span)) {
-        return Some(failure);
-    }
-    if part.ranges().next().is_some() && !ctx.ring_has(Capability::RangeGuards) {
-        return Some(Failure::UpgradeNotFinished);
-    }
-    None
+    part.ranges().find_map(|read| limits::range_too_long(config, &read.span))
 }
 
 /// The keys that a commit has read, and that a local replica shows to have changed since. The commit then cannot succeed with

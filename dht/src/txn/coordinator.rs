@@ -59,7 +59,6 @@ use fetching::{Fetch, Fetched};
 use kind::CommitKind;
 use messages::api::{Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
-use messages::compat::Level;
 use messages::tx::{Turn, TxLog};
 use messages::tx_report::TxPhase;
 use plan::Participant;
@@ -155,11 +154,9 @@ pub(super) struct Coordinator {
     call: TxCall,
     kind: CommitKind,
 
-    // Copies of the node's settings, so that a run needs no `Context`. `ring` identifies the cluster, and `level` is the
-    // feature level that all its nodes support.
+    // Copies of the node's settings, so that a run needs no `Context`. `ring` identifies the cluster.
     partitions: Partitions,
     ring: Option<RingId>,
-    level: Level,
     value_bytes_max: usize,
     /// The size limit of the keys and values in one partition, which travel in one entry.
     participant_bytes_max: usize,
@@ -212,7 +209,6 @@ impl Coordinator {
             call,
             partitions: ctx.partitions,
             ring: ctx.ring,
-            level: ctx.peers.feature_level,
             value_bytes_max: ctx.config.value_bytes_max,
             participant_bytes_max: ctx.config.payload_bytes_max(),
             large_bytes_min: ctx.config.large_bytes_min(),
@@ -501,7 +497,6 @@ impl Coordinator {
             edited: self.edited.take(),
             next_point: self.next_point(),
             point_lifetime: self.point_lifetime,
-            level: is_open.then_some(self.level),
         });
         if is_denial {
             self.deny(reply, OtherSendings::MayStillCommit);

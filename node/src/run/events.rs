@@ -80,7 +80,11 @@ impl NodeProcess {
             Event::FeatureLevelUnsupported { level } => return Err(load::unsupported_level(level)),
             Event::Held { level, silent } => self.on_held(level, &silent),
             Event::MemberTooOld(member) => return Err(too_old(member)),
-            Event::FeatureLevelRaised { level } => self.on_level_raised(level),
+            Event::FeatureLevelRaised { level } => info!(
+                level = level.number(),
+                "the ring's feature level was raised: its nodes can no longer run a release without it"
+            ),
+            Event::HoldEnded => self.on_hold_ended(),
             Event::LayoutChanged(layout) => {
                 info!(replicas = layout.copies.get(), placement = %layout.rule, "the ring's layout has changed")
             }
@@ -132,14 +136,8 @@ impl NodeProcess {
         }
     }
 
-    fn on_level_raised(&mut self, level: Level) {
-        info!(
-            level = level.number(),
-            "the ring's feature level was raised: its nodes can no longer run a release without it"
-        );
-        if level.includes(Level::OLDEST)
-            && let Some(ring) = self.held_in.take()
-        {
+    fn on_hold_ended(&mut self) {
+        if let Some(ring) = self.held_in.take() {
             self.denied = None;
             self.on_serving(ring, false);
         }
@@ -238,12 +236,6 @@ impl NodeProcess {
                     info!(by = %by, "join deferred: {why}; retrying");
                     self.denied = Some(text);
                 }
-                Ok(())
-            }
-            JoinRefusal::UpgradeNotFinished => {
-                let fix = "upgrade every node and run 'kvnode upgrade finish --endpoint HOST:PORT', or start this one without --data-dir";
-                warn!(by = %by, fix, "join deferred: the ring admits no node with --data-dir before its upgrade is finished");
-                self.denied = Some(format!("the ring of {by} has not finished its upgrade ({fix})"));
                 Ok(())
             }
             JoinRefusal::IdTaken => {

@@ -469,35 +469,6 @@ async fn a_call_in_a_collection_reads_only_its_own_keys() {
     assert_eq!(both(kv).await, [0, 50]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow, but in the gate"]
-async fn a_node_of_the_previous_release_refuses_what_it_cannot_evaluate() {
-    let program = match harness::release::previous_program() {
-        Ok(program) => program,
-        Err(reason) => return crate::common::report_skip(&reason),
-    };
-    let nodes = launch::new_ring_at(&[harness::address::address()]).command(move || {
-        let mut command = std::process::Command::new(&program);
-        command.env_clear();
-        command
-    });
-    let node = launch::ready(nodes.spawn_node(0).unwrap());
-    let kv = &Client::builder([node.endpoint()]).connect().await.unwrap();
-    let c = kv.collection("c");
-    for refused in [
-        kv.keys(Some("c")).put("n", int(1), Condition::Always, Some(TTL)).await.map(drop),
-        c.edit(client::Edit::new().put_for("n", &int(1), TTL)).await.map(drop),
-        kv.commit(&add_to_both()).await.map(drop),
-        kv.transaction(add_to_both_in_closure).await,
-    ] {
-        assert_eq!(code(refused), "KV-BAK-013");
-    }
-    assert_eq!(both(kv).await, [0, 0]);
-    kv.transaction(add_in_closure).await.unwrap();
-    kv.keys(Some("c")).put("n", int(5), Condition::Always, None).await.unwrap();
-    assert_eq!(both(kv).await, [1, 5]);
-}
-
 #[tokio::test]
 async fn a_retry_reserves_the_keys_that_it_has_read_and_always_releases_them() {
     let (node, kv) = &start().await;

@@ -1,4 +1,4 @@
-//! Pins the peer protocol: the files of versions 2 to 8 together are version 8, and that of version 9 has what it adds.
+//! Pins the peer protocol: the files of versions 2 to 9 together are version 9, and that of version 10 has what it adds.
 //!
 //! `postcard` encodes variants and fields by position, so reordering or adding one silently breaks a ring of mixed
 //! versions. `version-N.txt` holds the bytes of each sample. A released file is never regenerated: a
@@ -39,6 +39,15 @@ use std::collections::BTreeMap;
 
 const RING: Option<RingId> = Some(RingId(0x0102_0304_0506_0708));
 
+/// The golden frames of retired variants, by section and label.
+const RETIRED: [(&str, &str); 5] = [
+    ("message", "membership-1"),
+    ("message", "admin-6"),
+    ("message-3", "join-accepted-at-level"),
+    ("message-3", "upgrade-not-finished"),
+    ("message-6", "txn-read"),
+];
+
 /// The golden byte strings whose label starts with `section/`, by the rest of the label.
 fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
     let files = [
@@ -62,6 +71,7 @@ fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
 /// Checks that `encoded` has exactly the labels and bytes of a section of the golden file.
 fn assert_golden(section: &str, encoded: impl IntoIterator<Item = (String, Vec<u8>)>) {
     let mut golden = golden(section);
+    golden.retain(|label, _| !RETIRED.contains(&(section, label)));
     let mut differences = Vec::new();
     for (label, bytes) in encoded {
         if golden.remove(label.as_str()).is_none_or(|expected| expected != bytes) {
@@ -103,8 +113,15 @@ fn the_messages_of_the_previous_release_keep_their_bytes_and_are_sent_to_it() {
     ] {
         assert_frames(section, &samples);
         for (label, message) in samples {
-            assert!(Protocol::V8.carries(&message), "{section}/{label}");
+            assert!(Protocol::OLDEST.carries(&message), "{section}/{label}");
         }
+    }
+}
+
+#[test]
+fn a_retired_variant_is_not_taken_for_another_message() {
+    for (section, label) in RETIRED {
+        assert!(decode_frame(golden(section)[label].clone()).is_err(), "{section}/{label}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Pins what has no bytes of its own: the effects of interleaved transactions.
 
 use crate::samples::key;
-use messages::compat::{Level, LevelMin};
+use messages::compat::Level;
 use ring::{NodeId, PartitionId};
 use std::collections::HashSet;
 use store::collection::{Compare, CompareNote, CompareOperand, KeyRange, Op, Put, Relation, Txn};
@@ -272,7 +272,7 @@ fn effects(level: Level) -> (String, usize) {
         for index in 2..ENTRIES {
             generator.index = index;
             let command = generator.command();
-            assert!(Level::L6.includes(command.level_min()), "{command:?}");
+            assert!(Level::OLDEST.allows(&command), "{command:?}");
             let result = records.apply(index, &command);
             let state = records.digest(None, usize::MAX).expect("there is no history").hash;
             hash = extend_hash(hash, &postcard::to_vec(&(&result, state)).expect("it can be encoded"));

@@ -4,12 +4,11 @@
 
 use messages::Message;
 use messages::balance::{BalanceMessage, PlacementOverride};
-use messages::collections::LegacyListing;
 use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::compat::Level;
 use messages::greeting::{BootMark, Greeting, Willingness};
 use messages::message::{
-    AttemptResult, JoinGrant, JoinRefusal, PartitionOp, Rejection, ReplicaKeyState, ReplicaSummary, RingInfo,
+    AttemptResult, JoinRefusal, PartitionOp, Rejection, ReplicaKeyState, ReplicaSummary, RingInfo,
 };
 use paxos::{Ballot, Entry, Membership, PaxosBody};
 use ring::members::{Gossip, MemberInfo, MemberState};
@@ -88,7 +87,8 @@ pub(crate) fn all() -> Vec<(String, Message)> {
         ("admin", admin_messages()),
     ];
     let labelled = |(group, messages): (&'static str, Vec<Message>)| {
-        messages.into_iter().enumerate().map(move |(at, message)| (format!("{group}-{at}"), message))
+        let labels = (0..).map(move |at| format!("{group}-{at}"));
+        labels.filter(|label| !crate::RETIRED.contains(&("message", label))).zip(messages)
     };
     groups.into_iter().flat_map(labelled).collect()
 }
@@ -120,14 +120,6 @@ fn members() -> Vec<MemberInfo> {
 
 /// The messages that version 3 adds, with their labels.
 pub(crate) fn version_3() -> Vec<(String, Message)> {
-    let info = RingInfo {
-        ring: RingId(2),
-        replaced: vec![RingId(3)],
-        replication_factor: 5,
-        partitions: 1024,
-        has_data: true,
-    };
-    let grant = JoinGrant { info, position: 1 << 100, members: members(), founders: vec![(6, node(7))] };
     // Each flag is set in one sample, so that swapping two of them changes the bytes.
     let greeting = |flag| {
         Message::Greeting(Box::new(Greeting {
@@ -149,14 +141,10 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
     let zone = Zone::try_from("rack-1".to_owned()).ok();
     let profile = Profile { zone, process: NodeId(21), memory_bytes_max: 22 };
     let load = Load { data_bytes: 23, data_bytes_max: 24, leader_load: 25 };
-    let info = MemberInfo { profile: Some(profile.clone().into()), load, ..member(MemberState::Alive) };
+    let info = MemberInfo { profile: Some(profile.into()), load, ..member(MemberState::Alive) };
     let (partition, balance) = (PARTITION, |message| Message::Balance(Box::new(message)));
     let overrides = vec![PlacementOverride { partition, index: 26, members: vec![NodeId(27), NodeId(28)] }];
     let samples = [
-        (
-            "join-accepted-at-level",
-            Message::JoinAcceptedAtLevel(Box::new(grant), Level::from_number(1), vec![(NodeId(7), profile)]),
-        ),
         ("join-with-profile", Message::Join { info: info.clone(), replication_factor: None, has_ring: true }),
         ("gossip-with-profile", Message::Gossip(Gossip::Table { members: vec![info], has_data: true })),
         (
@@ -167,7 +155,6 @@ pub(crate) fn version_3() -> Vec<(String, Message)> {
         ("offer-leadership", balance(BalanceMessage::OfferLeadership { partition, rate: 5, leader_load: 6 })),
         ("move-leadership", balance(BalanceMessage::MoveLeadership { partition })),
         ("overrides", balance(BalanceMessage::Overrides(overrides))),
-        ("upgrade-not-finished", Message::JoinDenied(JoinRefusal::UpgradeNotFinished)),
         ("greeting-avoids-leading", greeting(0)),
         ("greeting-verified", greeting(1)),
         ("greeting-wants-reply", greeting(2)),
@@ -204,12 +191,6 @@ fn membership_messages() -> Vec<Message> {
     };
     vec![
         Message::Join { info: member(MemberState::Alive), replication_factor: Some(3), has_ring: false },
-        Message::JoinAccepted(JoinGrant {
-            info: info(),
-            position: 1 << 100,
-            members: members(),
-            founders: vec![(6, node(7))],
-        }),
         Message::JoinDenied(JoinRefusal::NotReady),
         Message::JoinDenied(JoinRefusal::FormerRing),
         Message::JoinDenied(JoinRefusal::ReplicationFactor { ring: 7 }),
@@ -300,7 +281,6 @@ fn replication_messages() -> Vec<Message> {
 
 fn admin_messages() -> Vec<Message> {
     let inspected = |state| Message::InspectReply { inspection: 2, state };
-    let summary = (key("c"), 6, 7, 8, 9);
     let holding =
         ReplicaSummary { partition: PARTITION, members: membership(), recency: (ballot(12), 13), keys: 14 };
     vec![
@@ -310,10 +290,6 @@ fn admin_messages() -> Vec<Message> {
         inspected(ReplicaKeyState::Absent),
         inspected(ReplicaKeyState::Record { version: 3, applied: 4 }),
         Message::ListCollections { listing: 5 },
-        Message::ListCollectionsReply {
-            listing: 5,
-            collections: LegacyListing { collections: vec![summary], is_complete: false },
-        },
         Message::RecoverySurvey { survey: 11 },
         Message::RecoverySurveyReply { survey: 11, summaries: vec![holding], is_last: false },
         Message::ForceRecovery { partition: PARTITION, lost_membership: 15, start_index: 1 << 52 },

@@ -1,7 +1,7 @@
 //! Samples of the messages that version 6 adds.
 
 use messages::Message;
-use messages::message::{AttemptResult, PartitionOp};
+use messages::message::AttemptResult;
 use messages::stale::VotesDigest;
 use messages::verify::{ComparisonState, Divergence, StateSlice, VerifyMessage};
 use ring::{NodeId, NodeRef, PartitionId};
@@ -9,26 +9,14 @@ use store::transaction::commit_id::ReadPoint;
 use store::{DigestCursor, Key, TxId, Value};
 
 fn transactions() -> Vec<(&'static str, Message)> {
-    let (partition, op) = (PartitionId(1), PartitionOp::TxRead(Key::new(b"k")));
     let result = AttemptResult::TxRead {
         version: 5,
         value: Some(Value::int(6)),
         point: ReadPoint { recovery_id: 7, version: 8 },
     };
     vec![
-        (
-            "txn-read",
-            Message::Attempt {
-                partition,
-                operation: 2,
-                attempt: 3,
-                waits_for_locks: true,
-                promise_count: 4,
-                op,
-            },
-        ),
         ("txn-read-reply", Message::AttemptReply { operation: 2, attempt: 3, result }),
-        ("txn-progress", Message::TxProgress(TxId { partition, session: 9, seq: 10 })),
+        ("txn-progress", Message::TxProgress(TxId { partition: PartitionId(1), session: 9, seq: 10 })),
     ]
 }
 

@@ -412,7 +412,7 @@ impl Caller {
             | Request::LookUp(_)
             | Request::ChangeLayout { is_dry_run: true, .. }
             | Request::ForceRecovery { is_dry_run: true }
-            | Request::FinishUpgrade { is_dry_run: true }
+            | Request::FinishUpgrade { is_dry_run: true, .. }
             | Request::Dissolve { ring: None } => Permission::Monitor,
             Request::ForceRecovery { is_dry_run: false } => Permission::Administer("salvage"),
             Request::Dissolve { ring: Some(_) } => Permission::Administer("dissolve"),
@@ -425,7 +425,7 @@ impl Caller {
             }
             Request::ChangeLayout { is_dry_run: false, .. } => Permission::Administer("layout"),
             Request::Remove { .. } => Permission::Administer("remove"),
-            Request::FinishUpgrade { is_dry_run: false } => Permission::Administer("upgrade"),
+            Request::FinishUpgrade { is_dry_run: false, .. } => Permission::Administer("upgrade"),
             Request::Start { .. } | Request::Seeds(_) | Request::SeedsUnresolved(_) => {
                 Permission::Administer("join")
             }

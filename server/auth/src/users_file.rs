@@ -50,7 +50,7 @@ pub struct UserEntry {
     pub read: Vec<String>,
     /// Those that the user may read and write.
     pub write: Vec<String>,
-    /// Whether the user may view nodes, load and settings. It is written as `watch`, because nodes of 0.8 may share the file.
+    /// Whether the user may view nodes, load and settings. It is written as `watch`, which is its name in stored records.
     #[serde(rename = "watch", alias = "monitor")]
     pub monitor: bool,
     /// Whether the user may stop nodes and administer the ring. Implies `monitor` and `checks`.

@@ -80,8 +80,6 @@ pub struct BackupSettings {
     pub interval: Duration,
     /// Whether the ring also saves its changes, in between full backups.
     pub is_continuous: bool,
-    /// Whether `is_continuous` is the default, which members of release 0.8 do not share.
-    pub is_default: bool,
 }
 
 impl BackupSettings {
@@ -95,8 +93,7 @@ impl BackupSettings {
         let location = checked(layers, "backup-to", location)?;
         let is_continuous = checked(layers, "backup-continuous", parse::boolean)?;
         let (_, origin) = layers.get("backup-continuous");
-        let is_default = *origin == Origin::Default;
-        if is_continuous && location.is_none() && !is_default {
+        if is_continuous && location.is_none() && *origin != Origin::Default {
             return Err(Diagnostic::new(
                 errors::SETTING_INVALID,
                 format!("the setting backup-continuous (from {origin}) needs a destination"),
@@ -104,7 +101,7 @@ impl BackupSettings {
                 "also set --backup-to (KVNODE_BACKUP_TO)",
             ));
         }
-        Ok(location.map(|location| BackupSettings { location, interval, is_continuous, is_default }))
+        Ok(location.map(|location| BackupSettings { location, interval, is_continuous }))
     }
 
     /// The time between two deltas of a continuous backup.

@@ -37,7 +37,6 @@ mod sender;
 mod shared;
 mod thread;
 mod token;
-mod token_survey;
 mod transport;
 mod unsent_limit;
 mod writer;
@@ -48,7 +47,6 @@ pub use duplicates::find_duplicate;
 pub use error::{PACKETS_FIX, PeerError, TOO_OLD_FIX};
 pub use shared::{Duplicate, Peers};
 pub(crate) use thread::{PeerThread, TransportHandle};
-pub use token_survey::members_without_token;
 pub use transport::Transport;
 
 use crate::node_tls::NodeTls;

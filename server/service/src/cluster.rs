@@ -14,7 +14,7 @@ use errors::Diagnostic;
 use formats::health::{Severity, contents};
 use formats::status::node_list;
 use messages::api::{LinkStatus, MemberView, NodeStatus, Phase, TransferStatus, ZoneStatus};
-use messages::compat::Capability;
+use messages::compat::Level;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1::member::State;
@@ -362,13 +362,7 @@ impl Api {
 
     /// Raises the ring's feature level if every member supports the newest, or only reports on that.
     pub async fn finish_upgrade(&self, is_dry_run: bool) -> Result<v1::FinishUpgradeResponse, ApiError> {
-        let reply = match is_dry_run {
-            true => self.call_core(Request::FinishUpgrade { is_dry_run }).await?,
-            false => {
-                self.check_peer_tokens().await?;
-                self.raise_feature_level().await?
-            }
-        };
+        let reply = self.raise_feature_level(Level::NEWEST, is_dry_run).await?;
         let Reply::Upgrade(r) = reply else { return Err(unexpected(&reply)) };
         Ok(v1::FinishUpgradeResponse {
             executed: !is_dry_run && r.is_raised(),
@@ -377,31 +371,6 @@ impl Api {
             old: r.old.iter().copied().map(node).collect(),
             silent: r.silent.iter().copied().map(node).collect(),
         })
-    }
-
-    /// Refuses to finish an upgrade that would lock members out for their tokens.
-    async fn check_peer_tokens(&self) -> Result<(), ApiError> {
-        // The request itself is then refused, and audited once.
-        if !self.handle.caller().may_submit(&Request::FinishUpgrade { is_dry_run: false }) {
-            return Ok(());
-        }
-        let is_enforced = self.node_status().await?.durability.feature_level.has(Capability::PeerTokens);
-        let Some(peers) = self.info.peers.as_ref().filter(|_| !is_enforced) else { return Ok(()) };
-        let reply = self.call_core(Request::Members).await?;
-        let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
-        let live: Vec<NodeRef> =
-            members.iter().filter(|m| m.condition.is_live()).map(|m| m.info.node).collect();
-        let lacking = runtime::peer::members_without_token(peers, &live).await;
-        if lacking.is_empty() {
-            return Ok(());
-        }
-        let lacking: Vec<_> = lacking.into_iter().map(node).collect();
-        let cause = format!(
-            "these members do not have the ring's token, so it would refuse them: {}",
-            node_list(&lacking)
-        );
-        let fix = "give every node the same --secret-file, --root-token-file or --users, then run this again";
-        Err(Diagnostic::new(errors::UPGRADE_BLOCKED, "the upgrade was not finished", cause, fix).into())
     }
 
     /// Dissolves the ring `name` in favour of another. An empty name only reports what that would do.

@@ -12,7 +12,7 @@ use messages::api::{Denial, TxOutcome, TxRequest, TxResponse};
 use messages::commit::{CommitPoint, OnceCommit, PointRequest};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
-use store::transaction::once::{CollectionDenial, CollectionPart};
+use store::transaction::once::CollectionDenial;
 use store::{CollectionEdit, CommitId, CommitSessionId, Key, StoreError};
 use telemetry::traces::TraceParent;
 
@@ -67,25 +67,11 @@ impl Api {
 
     /// Submits a commit with a point, and returns the core's reply.
     pub async fn commit(&self, parent: Option<TraceParent>, txn: TxRequest) -> Result<Reply, ApiError> {
-        let Some(CollectionPart { name, edit: Some(CollectionEdit::GrantingTxn(granting)), .. }) =
-            txn.collection()
-        else {
-            return self.submit_commit(parent, txn).await;
-        };
-        let mut reply = self.submit_commit(parent, txn.clone()).await?;
-        if reply == Reply::Failed(Failure::UpgradeNotFinished) {
-            let granted = self.collections().grant_first(name, (**granting).clone()).await;
-            let (edit, leases) = granted.map_err(|error| collection_error(name, error))?;
-            let mut without_grants = txn.clone();
-            if let Some(part) = without_grants.once.as_mut().and_then(|once| once.collection.as_mut()) {
-                part.edit = Some(edit);
-            }
-            reply = self.submit_commit(parent, without_grants).await?;
-            if matches!(reply, Reply::Transacted(_) | Reply::Failed(Failure::UpgradeNotFinished)) {
-                self.collections().revoke_unused(name, &leases).await;
-            }
-        }
-        if let Reply::Transacted(done) = &mut reply
+        let edit = txn.collection().and_then(|part| part.edit.as_ref());
+        let grants_leases = matches!(edit, Some(CollectionEdit::GrantingTxn(_)));
+        let mut reply = self.submit_commit(parent, txn).await?;
+        if grants_leases
+            && let Reply::Transacted(done) = &mut reply
             && let TxOutcome::Denied(Denial::Collection(denial)) = &mut done.outcome
             && *denial == CollectionDenial::Refused(StoreError::LeaseExists)
         {

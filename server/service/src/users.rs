@@ -41,6 +41,8 @@ pub(crate) struct UserState {
     is_ring_open: AtomicBool,
     /// Held during a change. Two at once would only make one of them start again.
     changing: Mutex<()>,
+    /// Held while the feature level is raised or examined, because the core refuses a second such request.
+    raising: Mutex<()>,
     logins: login::PasswordLogins,
 }
 
@@ -48,6 +50,9 @@ pub(crate) struct UserState {
 pub async fn follow(api: Api) {
     if api.info.access.has_users() {
         tokio::join!(follow_records(&api), prefixes::follow_rule(&api));
+    } else {
+        // The ring may store users although this node requires no login.
+        prefixes::follow_rule(&api).await;
     }
 }
 

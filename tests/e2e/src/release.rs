@@ -14,7 +14,7 @@ const BINARY_VARIABLE: &str = "WIRE_TEST_PREVIOUS_BINARY";
 /// A release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
-    /// Its version, such as `0.8`.
+    /// Its version, such as `0.9`.
     pub version: &'static str,
     /// Its commit.
     pub commit: &'static str,

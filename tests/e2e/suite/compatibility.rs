@@ -22,14 +22,10 @@ const PAIRS: [&str; 4] = [
     "new command line, old ring",
     "new command line, new ring",
 ];
-/// The index of the pair in which some steps are refused.
-const NEW_ON_OLD: u8 = 2;
 
 struct Step<'a> {
     code: i32,
     precision: Precision,
-    /// Whether the new command line refuses it against the old ring.
-    needs_new_nodes: bool,
     command: &'a str,
 }
 
@@ -38,14 +34,13 @@ fn parse(script: &str) -> Res<Vec<Step<'_>>> {
     for line in script.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let invalid = || format!("{SCRIPT} has an invalid line: {line}");
         let (head, command) = line.split_once(" $ ").ok_or_else(invalid)?;
-        let mut words: Vec<&str> = head.split_whitespace().collect();
-        let needs_new_nodes = words.pop_if(|word| *word == "new-nodes").is_some();
+        let words: Vec<&str> = head.split_whitespace().collect();
         let (code, precision) = match words.as_slice() {
             [code, "="] => (code, Precision::Exact),
             [code, "~"] => (code, Precision::Shape),
             _ => return Err(invalid()),
         };
-        steps.push(Step { code: code.parse().map_err(|_| invalid())?, precision, needs_new_nodes, command });
+        steps.push(Step { code: code.parse().map_err(|_| invalid())?, precision, command });
     }
     Ok(steps)
 }
@@ -57,8 +52,7 @@ fn run(steps: &[Step<'_>], pair: u8, client: &Path, server: &Path) -> Res<Vec<Ou
         let linked = program.canonicalize().and_then(|program| symlink(program, folder.join(name)));
         linked.map_err(|e| format!("cannot link {}: {e}", program.display()))?;
     }
-    // The default zone differs from release 0.9 on.
-    let flags = ["--max-memory", "1GiB", "--zone", "east"];
+    let flags = ["--max-memory", "1GiB"];
     let ring = |last| Ring::at(&[loopback(last)]).program(server).flags(&flags);
     let data_dir = folder.join("data").display().to_string();
     let node = ring(10 + pair).flags(&["--data-dir", &data_dir]).start_node()?;
@@ -75,18 +69,7 @@ fn run(steps: &[Step<'_>], pair: u8, client: &Path, server: &Path) -> Res<Vec<Ou
         shell.current_dir(&folder).env_clear().envs(env.clone()).stdin(Stdio::null());
         shell.output().map_err(|e| format!("{command}: {e}"))
     };
-    let run_step = |step: &Step<'_>| -> Res<Outcome> {
-        let output = run_command(step.command)?;
-        if !step.needs_new_nodes || pair != NEW_ON_OLD {
-            return Ok(Outcome::of(&output));
-        }
-        let is_refused =
-            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("KV-BAK-013");
-        ensure(is_refused, || format!("{} is not refused: {output:?}", step.command))?;
-        // The old command line gets the usual result only if nothing was applied.
-        Ok(Outcome::of(&run_command(&step.command.replace("kvnode ", "server "))?))
-    };
-    steps.iter().map(run_step).collect()
+    steps.iter().map(|step| Ok(Outcome::of(&run_command(step.command)?))).collect()
 }
 
 /// Checks a step's outcomes, which are in the order of [`PAIRS`].
@@ -105,7 +88,7 @@ pub(crate) fn script() -> Res<()> {
     let steps = &parse(&script)?;
     let (old, new) = (&*previous_program()?, kvnode()?);
     let runs: Vec<Vec<Outcome>> = thread::scope(|scope| {
-        let pairs = [(0, old, old), (1, old, new), (NEW_ON_OLD, new, old), (3, new, new)];
+        let pairs = [(0, old, old), (1, old, new), (2, new, old), (3, new, new)];
         let threads =
             pairs.map(|(pair, client, server)| scope.spawn(move || run(steps, pair, client, server)));
         threads.into_iter().map(|thread| thread.join().expect("a run does not panic")).collect::<Res<_>>()

@@ -437,9 +437,9 @@ const CASES: &[Case] = &[
         Need::Bucket(&Need::Kustomize),
     ),
     concurrent(
-        "watches::end_when_a_ring_of_the_previous_release_is_recreated",
-        watches::previous_release_recreated,
-        Need::Previous,
+        "watches::end_when_the_ring_of_a_restricted_user_is_recreated",
+        watches::recreated_for_a_restricted_user,
+        Need::Nothing,
     ),
     concurrent("watches::end_when_their_ring_is_dissolved", watches::dissolved, Need::Nothing),
     concurrent("dns::a_wildcard_socket_replies_from_the_queried_address", dns::wildcard, Need::Dns(&[])),
@@ -513,7 +513,7 @@ const CASES: &[Case] = &[
     ),
     case("backup::a_distant_restore_downloads_each_delta_once", backup::distant::long_chain, Need::Nothing),
     concurrent(
-        "backup::the_previous_release_restores_what_it_knows_of_a_chain",
+        "backup::the_previous_release_restores_a_chain",
         backup::continuous::previous_release,
         Need::Bucket(&Need::Previous),
     ),

@@ -5,7 +5,6 @@ use harness::binary::scratch;
 use harness::daemon::signal;
 use harness::poll::{ensure, until};
 use harness::process::{Node, READY_WITHIN, bare_command};
-use harness::release::previous_program;
 use harness::{Res, Ring, cli, grpc};
 use std::fs::File;
 use std::path::PathBuf;
@@ -61,15 +60,15 @@ fn put(node: &Node, token: &str) -> Res<()> {
     })
 }
 
-/// The node is of the previous release, which shows its status only to some users.
-pub(crate) fn previous_release_recreated() -> Res<()> {
+/// The user may not see the status of the ring.
+pub(crate) fn recreated_for_a_restricted_user() -> Res<()> {
     let users = scratch("watches")?.join("users.toml");
     let _ = std::fs::remove_file(&users);
     let users = users.display().to_string();
     let token =
-        cli::run(&["user", "--users", &users, "add", "app", "--read", "config", "--write", "config"])?.stdout;
+        cli::run(&["user", "--users", &users, "add", "app", "--collection", "config", "--write", ""])?.stdout;
     for (token, flags) in [("", &[][..]), (token.as_str(), &["--users", users.as_str()])] {
-        let ring = Ring::processes(1).seeds(0).program(&previous_program()?).flags(flags);
+        let ring = Ring::processes(1).seeds(0).flags(flags);
         let node = ring.start_node()?;
         let watcher = Watcher::start(&node, token)?;
         put(&node, token)?;

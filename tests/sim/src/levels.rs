@@ -5,7 +5,7 @@
 
 use crate::invariants::{Violation, violated};
 use dht::partition::Partition;
-use messages::compat::{Level, LevelMin};
+use messages::compat::Level;
 use paxos::{Ballot, EntryPayload, Index};
 use ring::{PartitionId, RingId};
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ impl LevelChecker {
             }
             for (index, entry) in p.log.retained() {
                 if let EntryPayload::Apply(command) = &entry.command
-                    && !level.includes(command.level_min())
+                    && !level.allows(command)
                 {
                     return violated(
                         "feature level",

@@ -1,6 +1,6 @@
 //! The retained changes of a plain key.
 
-use crate::client_error::{diagnose_new_call, not_found};
+use crate::client_error::{self, not_found};
 use crate::keys::show::{time_text, value_json, value_line};
 use crate::output::{Output, rows};
 use client::v1::change_event::Cause;
@@ -56,7 +56,7 @@ fn start_text(start: Start) -> &'static str {
 }
 
 fn diagnose(error: Error) -> Diagnostic {
-    let report = diagnose_new_call(error);
+    let report = client_error::diagnose(error);
     if report.code != errors::NO_HISTORY {
         return report;
     }

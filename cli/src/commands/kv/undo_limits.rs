@@ -58,7 +58,7 @@ impl Limits {
 /// Why the deletion of the keys with a prefix could not be undone, if it could not.
 pub(super) async fn obstacle(kv: &Client, name: &str, prefix: &str) -> Result<Option<String>, Error> {
     let mut limits = Limits { config: dht::Config::default(), quota_bytes: None, data_bytes: 0 };
-    // The defaults have to do for a user who may read only a part of the collection, and for a node before 0.8.
+    // The defaults have to do for a user who may read only a part of the collection.
     if let Ok(described) = kv.describe_collection_with_limits(name).await {
         let all = described.collection.unwrap_or_default();
         (limits.quota_bytes, limits.data_bytes) = (all.quota_bytes, all.data_bytes);

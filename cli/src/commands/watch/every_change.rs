@@ -1,7 +1,7 @@
 //! `watch --every-change` and `watch --collections`.
 
 use super::printer::{Printer, decode_position, keys_json, warn_of_reach};
-use crate::client_error::diagnose_new_call;
+use crate::client_error::diagnose;
 use crate::keys::show::value_json;
 use crate::output::{Format, print_stderr};
 use client::{ChangeAction, ChangeBatch, ChangeEvent, Error, WatchChanges};
@@ -81,7 +81,7 @@ impl EveryChange<'_> {
         if self.is_of_collections {
             options = options.collections();
         }
-        let mut watch = options.start().await.map_err(diagnose_new_call)?;
+        let mut watch = options.start().await.map_err(diagnose)?;
         print_stderr(if self.is_of_collections { "watching collections" } else { "watching every change" });
         let mut printer = Printer::new(
             format,
@@ -104,7 +104,7 @@ impl EveryChange<'_> {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
                 }
-                Err(error) => return Err(diagnose_new_call(error)),
+                Err(error) => return Err(diagnose(error)),
             };
             let has_reach_changed = warn_of_reach(&mut unreachable, batch.partitions_unreachable);
             if !batch.events.is_empty()

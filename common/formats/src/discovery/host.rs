@@ -42,9 +42,6 @@ pub struct Heartbeat {
     /// Whether this last heartbeat removes the host with its instances.
     #[serde(default)]
     pub is_leaving: bool,
-    /// Always set. A node of 0.8 sends the host's records only then.
-    #[serde(default)]
-    pub wants_records: bool,
     /// Whether the node writes to the registry before it reads the records. A salvage shows in [`RegistryHistory`] only after a write.
     #[serde(default)]
     pub confirms_history: bool,

@@ -113,7 +113,7 @@ pub enum BackupReply {
     Entries {
         /// About 2 MiB at most, unless values are large. There may be none.
         entries: Vec<BackupEntry>,
-        /// The milliseconds that are left for the plain keys with a TTL. Members before release 0.9 do not report them.
+        /// The milliseconds that are left for the plain keys with a TTL.
         left_ms: BTreeMap<Key, u64>,
         /// Whether the backup is complete.
         is_last: bool,

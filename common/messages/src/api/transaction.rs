@@ -2,7 +2,6 @@
 
 use super::{Failure, Reply};
 use crate::commit::{CommitPoint, OnceCommit};
-use crate::compat::Level;
 use crate::tx::{Step, TxLog};
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -52,15 +51,13 @@ pub struct TxResponse {
     pub next_point: Option<CommitPoint>,
     /// For how long that point, or those of the log, should be used for new commits.
     pub point_lifetime: Duration,
-    /// The ring's feature level, if the transaction is still open.
-    pub level: Option<Level>,
 }
 
 impl TxResponse {
     /// The response to a call that has ended its transaction, and has no results.
     pub fn ended(outcome: TxOutcome) -> TxResponse {
         let (log, results, point_lifetime) = Default::default();
-        TxResponse { log, results, outcome, edited: None, next_point: None, point_lifetime, level: None }
+        TxResponse { log, results, outcome, edited: None, next_point: None, point_lifetime }
     }
 
     /// The result of the collection's edit, whichever of its branches has run.

@@ -5,13 +5,12 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
 
-use super::{Capability, Level};
+use super::Level;
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
 use store::restore::RestoreStep;
 use store::transaction::access::{Access, KeyAccess};
-use store::transaction::once::Guard;
 use store::{Action, Change, CollectionEdit, Command};
 
 /// A command, or a part of one.
@@ -30,8 +29,6 @@ impl LevelMin for Command {
     fn level_min(&self) -> Level {
         match self {
             Self::Execute { action, .. } => action.level_min(),
-            Self::RaiseVersions { .. } => Capability::ClockVersions.level(),
-            Self::History(_) => Capability::History.level(),
             _ => Level::OLDEST,
         }
     }
@@ -46,10 +43,8 @@ impl LevelMin for Action {
             Self::Conclude(conclusion) => conclusion.accesses.keys.level_min(),
             Self::ConcludeOnce(conclusion) => {
                 let of_edit = self.edit().map_or(Level::OLDEST, |(_, edit)| edit.level_min());
-                let guards = conclusion.collection.as_ref().map_or(&[][..], |part| &part.guards);
-                conclusion.accesses.keys.level_min().and(of_edit).and(guards.level_min())
+                conclusion.accesses.keys.level_min().and(of_edit)
             }
-            Self::Restore { step: RestoreStep::Standby(_), .. } => Capability::Standby.level(),
             Self::Administer { step, .. } => step.level_min(),
             Self::Restore { step: RestoreStep::Load(entries), .. } => entries.level_min(),
             _ => Level::OLDEST,
@@ -60,8 +55,6 @@ impl LevelMin for Action {
 impl LevelMin for AdminStep {
     fn level_min(&self) -> Level {
         match self {
-            Self::FinishKeepingLocks { .. } => Capability::RestoresKeepLocks.level(),
-            Self::SetKeyQuota { .. } => Capability::KeyQuotas.level(),
             Self::Load { entries, .. } => entries.level_min(),
             _ => Level::OLDEST,
         }
@@ -70,19 +63,7 @@ impl LevelMin for AdminStep {
 
 impl LevelMin for BackupEntry {
     fn level_min(&self) -> Level {
-        match self {
-            Self::KeyQuota { .. } => Capability::KeyQuotas.level(),
-            _ => Level::OLDEST,
-        }
-    }
-}
-
-impl LevelMin for Guard {
-    fn level_min(&self) -> Level {
-        match self {
-            Self::Range(_) => Capability::RangeGuards.level(),
-            _ => Level::OLDEST,
-        }
+        Level::OLDEST
     }
 }
 
@@ -98,7 +79,6 @@ impl LevelMin for KeyAccess {
 impl LevelMin for Change {
     fn level_min(&self) -> Level {
         match self {
-            Self::Increment { .. } => Capability::SafeUpdates.level(),
             Self::KeepingTtl(change) => change.to_change().level_min(),
             _ => Level::OLDEST,
         }
@@ -108,9 +88,8 @@ impl LevelMin for Change {
 impl LevelMin for CollectionEdit {
     fn level_min(&self) -> Level {
         match self {
-            Self::Txn(txn) | Self::LiveTxn(txn) => txn.level_min(),
-            Self::GrantingTxn(granting) => Capability::LeasesInTxns.level().and(granting.txn.level_min()),
-            Self::JointTxn(txn) => Capability::JointRevisions.level().and(txn.level_min()),
+            Self::Txn(txn) | Self::LiveTxn(txn) | Self::JointTxn(txn) => txn.level_min(),
+            Self::GrantingTxn(granting) => granting.txn.level_min(),
             _ => Level::OLDEST,
         }
     }

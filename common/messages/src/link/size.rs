@@ -26,9 +26,7 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
-                PartitionOp::Read(key) | PartitionOp::TxRead(key) | PartitionOp::TxReadUpTo(key, _) => {
-                    key.as_bytes().len()
-                }
+                PartitionOp::Read(key) | PartitionOp::TxReadUpTo(key, _) => key.as_bytes().len(),
                 PartitionOp::Query(collection, query) => collection.as_bytes().len() + query.size_bytes(),
                 PartitionOp::Reserve(read) => read.key.as_bytes().len(),
                 PartitionOp::Point(read) => read.size_bytes(),
@@ -40,6 +38,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 | PartitionOp::CommitStatus(_)
                 | PartitionOp::ReadIndex
                 | PartitionOp::Probe(_)
+                | PartitionOp::TxRead(_)
                 | PartitionOp::OpenSession(_)
                 | PartitionOp::OpenNamedSession(_)
                 | PartitionOp::FinishTx(..) => 0,
@@ -74,10 +73,12 @@ pub fn size_estimate(message: &Message) -> usize {
                 | AttemptResult::LeadershipLost => 0,
             },
             Message::SnapshotChunk { chunk: part, .. } => part.size_bytes(),
-            Message::JoinAccepted(w) => (w.members.len() + w.founders.len()) * MEMBER,
-            Message::JoinAcceptedAtLevel(w, ..)
-            | Message::JoinAcceptedWithLayout(w, ..)
-            | Message::JoinAcceptedWithVersion(w, ..) => (w.members.len() + w.founders.len()) * MEMBER,
+            Message::JoinAccepted(retired)
+            | Message::JoinAcceptedAtLevel(retired)
+            | Message::ListCollectionsReply(retired) => match *retired {},
+            Message::JoinAcceptedWithLayout(w, ..) | Message::JoinAcceptedWithVersion(w, ..) => {
+                (w.members.len() + w.founders.len()) * MEMBER
+            }
             Message::Balance(message) => {
                 if let BalanceMessage::Overrides(all) = message.as_ref() {
                     all.len() * PEER
@@ -114,9 +115,6 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::StaleReadReply { answer: StaleAnswer::Data(data, _), .. } => data.size_bytes(),
             Message::LeaderHint { partitions } => partitions.len() * 5,
             Message::Inspect { key, .. } => key.as_bytes().len(),
-            Message::ListCollectionsReply { collections: listed, .. } => {
-                listed.collections.iter().map(|(name, ..)| 40 + name.as_bytes().len()).sum()
-            }
             Message::LocalCollections { local, .. } => {
                 let rates = local.rates.iter().map(|(name, _)| 16 + name.as_bytes().len());
                 local.listing.collections.iter().map(CollectionSummary::size_bytes).chain(rates).sum()

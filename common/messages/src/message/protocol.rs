@@ -9,14 +9,11 @@
 #[cfg(test)]
 mod tests;
 
-use super::{AttemptResult, Message, PartitionOp};
-use crate::backup::{BackupOp, BackupOpResult};
-use crate::collections::{Query, QueryData, QueryResult};
-use crate::compat::{Capability, LevelMin, Protocol};
-use crate::sweep::SweepTarget;
+use super::{Message, PartitionOp};
+use crate::collections::Query;
+use crate::compat::{LevelMin, Protocol};
 use paxos::{Entry, EntryPayload, PaxosBody};
-use store::restore::RestoreState;
-use store::{ChangeRefusal, Command, CommandResult, StoreError};
+use store::Command;
 
 impl Protocol {
     /// Whether a connection with this protocol can carry the message.
@@ -57,13 +54,7 @@ impl Wire for Message {
         match self {
             Self::Log { message, .. } => message.body.needs(),
             Self::Attempt { op, .. } => op.needs(),
-            Self::AttemptReply { result, .. } => result.needs(),
             Self::Relay { messages, .. } => all(messages),
-            Self::JoinAcceptedWithVersion(..) => Capability::ClockVersions.protocol(),
-            Self::Sweep(request) if matches!(request.query.target, SweepTarget::Count(_)) => {
-                Capability::CountingSweeps.protocol()
-            }
-            Self::HistoryPoll(_) | Self::HistoryPollReply(_) => Capability::History.protocol(),
             _ => Protocol::OLDEST,
         }
     }
@@ -96,9 +87,7 @@ impl Wire for PartitionOp {
     fn needs(&self) -> Protocol {
         match self {
             Self::Query(_, query) => query.needs(),
-            Self::History(_) => Capability::History.protocol(),
             Self::Execute(_, action) => action.level_min().protocol_min(),
-            Self::Backup(op) if matches!(**op, BackupOp::StandbyPage(_)) => Capability::Standby.protocol(),
             _ => Protocol::OLDEST,
         }
     }
@@ -108,74 +97,6 @@ impl Wire for Query {
     fn needs(&self) -> Protocol {
         match self {
             Self::Txn(txn) => txn.level_min().protocol_min(),
-            Self::JointRevisions(_) => Capability::JointRevisions.protocol(),
-            Self::LeaseSummaries(_) => Capability::LeaseSummaries.protocol(),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl Wire for AttemptResult {
-    fn needs(&self) -> Protocol {
-        match self {
-            Self::Queried(result) => result.needs(),
-            Self::History(_) => Capability::History.protocol(),
-            Self::Applied(result) => result.needs(),
-            Self::Backup(result) => result.needs(),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl<T: Wire> Wire for Result<T, StoreError> {
-    fn needs(&self) -> Protocol {
-        self.as_ref().map_or_else(StoreError::needs, T::needs)
-    }
-}
-
-impl Wire for QueryResult {
-    fn needs(&self) -> Protocol {
-        match self.data {
-            QueryData::JointRevisions(_) => Capability::JointRevisions.protocol(),
-            QueryData::LeaseSummaries(_) => Capability::LeaseSummaries.protocol(),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl Wire for CommandResult {
-    fn needs(&self) -> Protocol {
-        match self {
-            Self::Refused { refusal, .. } => refusal.needs(),
-            Self::Edited(result) => all(Result::as_ref(result).err()),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl Wire for StoreError {
-    fn needs(&self) -> Protocol {
-        match self {
-            Self::Refused { refusal, .. } => refusal.needs(),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl Wire for ChangeRefusal {
-    fn needs(&self) -> Protocol {
-        match self {
-            Self::NotFinite => Capability::SafeUpdates.protocol(),
-            _ => Protocol::OLDEST,
-        }
-    }
-}
-
-impl Wire for BackupOpResult {
-    fn needs(&self) -> Protocol {
-        match self {
-            Self::ExpiringPage(..) | Self::ExpiringChanges(..) => Capability::BackupExpiry.protocol(),
-            Self::Inspected { restore: RestoreState::Standby(_), .. } => Capability::Standby.protocol(),
             _ => Protocol::OLDEST,
         }
     }

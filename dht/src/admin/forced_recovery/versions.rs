@@ -26,8 +26,7 @@ pub(super) fn continued_version(
     start_index: Index,
 ) -> Index {
     let mut witnesses = witnesses(replicas, id);
-    // Versions from the clock need feature level 7, which a ring enables once all its nodes support it. Until then, the versions
-    // jump together with the log index. `version_at` gives the version that an entry at that index would have.
+    // Without a wall clock, the versions jump together with the log index. `version_at` gives the version that an entry at that index would have.
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.iter().map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };

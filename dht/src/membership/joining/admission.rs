@@ -133,7 +133,13 @@ impl Joining {
             // A grant without members serves as the refusal: the node checks the level in it first, and exits with the reason.
             Some(info) if is_member => {
                 let grant = JoinGrant { info, position: 0, members: Vec::new(), founders: Vec::new() };
-                Message::JoinAcceptedAtLevel(Box::new(grant), ctx.peers.feature_level, Vec::new())
+                Message::JoinAcceptedWithVersion(
+                    Box::new(grant),
+                    ctx.peers.feature_level,
+                    Vec::new(),
+                    ctx.founding_layout,
+                    0,
+                )
             }
             // This keeps it from bootstrapping a second ring.
             _ if ctx.members.has_data() => Message::JoinDenied(JoinRefusal::FormerRing),

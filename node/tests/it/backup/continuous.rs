@@ -336,29 +336,3 @@ fn every_node_knows_the_figure_and_names_those_without_the_setting() {
     }
     assert_eq!(site.saved_keys(), 2);
 }
-
-#[test]
-#[ignore = "slow"]
-fn the_default_takes_effect_when_the_upgrade_is_finished_and_is_no_finding_before() {
-    let Ok(previous) =
-        harness::release::previous_program().inspect_err(|reason| crate::common::report_skip(reason))
-    else {
-        return;
-    };
-    let site = Site::new();
-    let plan = launch::new_ring_at(&[address()]).flags(&site.flags());
-    let old = plan.command(move || {
-        let mut command = std::process::Command::new(&previous);
-        command.env_clear().env("WIRE_TEST_PARTITIONS", "16");
-        command
-    });
-    let old = launch::ready(old.spawn_node(0).unwrap());
-    let new = launch::ready(launch::spawn(address(), &[old.ip()], &site.flags()));
-    for key in ["a", "b"] {
-        put_and_wait(&new, key);
-    }
-    assert!(!reports(&old, "continuous") && !reports(&new, "continuous") && site.files(".delta").is_empty());
-    old.leave().unwrap();
-    wait("the upgrade is finished", || run(&["upgrade", "finish", "--endpoint", &new.endpoint()]).0 == 0);
-    new.wait_log(HOLDER, launch::TIMEOUT).unwrap();
-}

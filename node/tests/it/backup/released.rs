@@ -58,7 +58,7 @@ fn unpacked(version: &str) -> Folder {
 #[test]
 #[ignore = "slow, but in the gate"]
 fn the_backups_and_exports_of_every_release_load() {
-    for version in ["0.3", "0.4", "0.6", "0.7", "0.8"] {
+    for version in ["0.3", "0.4", "0.6", "0.7", "0.8", "0.9"] {
         let folder = unpacked(version);
         for file in ["keys.jsonl", "keys.csv"] {
             let expiring = vec![" expiring/1".to_owned(), "etcd leased/1".to_owned()];
@@ -78,7 +78,7 @@ fn the_backups_and_exports_of_every_release_load() {
 #[test]
 #[ignore = "slow, but in the gate"]
 fn the_encrypted_destinations_of_every_release_restore_with_their_deltas() {
-    for (version, has_deltas) in [("0.6", false), ("0.7", false), ("0.8", true)] {
+    for (version, has_deltas) in [("0.6", false), ("0.7", false), ("0.8", true), ("0.9", true)] {
         let (folder, mut expected) = (unpacked(version), common_keys());
         if has_deltas {
             expected.remove(" bytes");

@@ -9,7 +9,7 @@ use harness::ring::builder::Builder;
 use std::fs;
 use std::io::Write;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -114,6 +114,16 @@ impl Folder {
     /// Durable nodes that list each other as join addresses. Each has a data directory in this folder.
     pub(crate) fn durable_nodes(&self, ips: &[Ipv4Addr]) -> Builder {
         self.hosts(launch::nodes_at(ips)).flags(&["--data-dir", "data-{index}"]).seeds(ips.len())
+    }
+
+    /// Makes these nodes run another program in this folder.
+    pub(crate) fn with_program(&self, nodes: Builder, program: &Path) -> Builder {
+        let (program, dir) = (program.to_owned(), self.0.clone());
+        nodes.command(move || {
+            let mut command = Command::new(&program);
+            command.env_clear().current_dir(&dir);
+            command
+        })
     }
 
     /// Starts a node with `node.pem` and this `--tls` mode, or without a certificate if `tls` is `None`. It does not wait.

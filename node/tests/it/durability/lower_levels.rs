@@ -20,7 +20,7 @@ use std::time::Duration;
 const ARCHIVE: &str = "0.5";
 const LEVEL: u32 = 3;
 
-/// Refuses a handshake as a member of the caller's ring does that runs release 0.7.
+/// Refuses a handshake as a member of the caller's ring does that runs release 0.8.
 fn refuse_as_old_member(mut stream: TcpStream) -> io::Result<()> {
     let mut head = [0; Hello::MAGIC.len() + 4];
     stream.read_exact(&mut head)?;
@@ -29,7 +29,7 @@ fn refuse_as_old_member(mut stream: TcpStream) -> io::Result<()> {
     stream.read_exact(&mut body)?;
     let (ring, result) = (Hello::decode(body.into()).unwrap().ring, Err(HandshakeRejection::Version));
     let sender = NodeRef { id: NodeId(5), addr: stream.local_addr()? };
-    let body = Welcome { protocol: (3, 7), ring, sender, result }.encode();
+    let body = Welcome { protocol: (2, 8), ring, sender, result }.encode();
     stream.write_all(&[&Hello::MAGIC[..], &u32::try_from(body.len()).unwrap().to_le_bytes(), &body].concat())
 }
 
@@ -47,7 +47,7 @@ fn a_node_beside_a_member_that_is_too_old_exits_and_leaves_its_level_as_it_was()
     let listener = TcpListener::bind((at[1], 14195)).unwrap();
     thread::spawn(move || listener.incoming().flatten().for_each(|stream| _ = refuse_as_old_member(stream)));
     let log = Process::spawn(&folder, "data-0", at[0], &at, &[]).exits_with(12);
-    for part in ["KV-DATA-010", &format!("its member {}:14195", at[1]), "upgrade its ring to 0.8 first"] {
+    for part in ["KV-DATA-010", &format!("its member {}:14195", at[1]), "upgrade its ring to 0.9 first"] {
         assert!(log.contains(part), "{part}: {log}");
     }
     assert_eq!(stored_level(&folder, "data-0"), LEVEL);
@@ -71,9 +71,9 @@ fn a_lone_survivor_names_the_silent_members_and_can_be_salvaged() {
     for lost in ["127.255.255.61:14195", "127.255.255.63:14195"] {
         node.ok(&["remove", lost, "--yes"]);
     }
-    wait("the level is raised", || node.feature_level() == Level::OLDEST.number());
     node.wait_log("joined the ring and serving");
     node.ok(&["salvage", "--yes"]);
+    wait("the level is raised", || node.feature_level() == Level::OLDEST.number());
     assert_eq!(node.ok(&["get", "rate"]), "1\n");
 }
 
@@ -98,7 +98,7 @@ fn the_previous_release_at_a_lower_level_is_upgraded_under_writes_and_can_be_rol
     };
     let mut nodes = Vec::from([0, 1, 2].map(|i| start(i, old)));
     nodes.iter().for_each(Process::wait_fully_replicated);
-    assert_eq!(nodes[0].feature_level(), LEVEL);
+    assert_eq!(nodes[0].feature_level(), Level::L6.number());
 
     let endpoints = ips.map(|ip| ip.to_string()).join(",");
     let (written, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
@@ -122,7 +122,9 @@ fn the_previous_release_at_a_lower_level_is_upgraded_under_writes_and_can_be_rol
             stopped.exits_with(0);
             nodes.insert(index, start(index, program));
             nodes.iter().for_each(Process::wait_fully_replicated);
-            assert!(nodes.iter().all(|node| node.feature_level() == Level::OLDEST.number()));
+            wait("all have the level", || {
+                nodes.iter().all(|node| node.feature_level() == Level::OLDEST.number())
+            });
             let before = written.load(Ordering::SeqCst);
             wait("the writes go on", || written.load(Ordering::SeqCst) > before + 1);
         }

@@ -5,7 +5,6 @@ use crate::common::launch::{self, Requests, wait_for};
 use harness::process::Node;
 use std::net::Ipv4Addr;
 use std::path::Path;
-use std::process::Command;
 
 /// Dropping it is `kill -9`.
 pub(super) struct Process<'a> {
@@ -38,12 +37,7 @@ impl<'a> Process<'a> {
         ip: Ipv4Addr,
         join: &[Ipv4Addr],
     ) -> Process<'a> {
-        let (program, directory) = (program.to_owned(), folder.path(""));
-        let nodes = launch::nodes_at(&[ip]).flags(&["--data-dir", dir]).command(move || {
-            let mut command = Command::new(&program);
-            command.env_clear().current_dir(&directory);
-            command
-        });
+        let nodes = folder.with_program(launch::nodes_at(&[ip]).flags(&["--data-dir", dir]), program);
         Process {
             folder,
             node: nodes.spawn_joining(0, join).unwrap(),

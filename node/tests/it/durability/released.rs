@@ -2,7 +2,7 @@
 
 use super::process::Process;
 use crate::common::folder::Folder;
-use crate::common::launch::{Requests, wait_for};
+use crate::common::launch::{Requests, wait, wait_for};
 use harness::address::addresses;
 use harness::release::FEATURE_LEVEL;
 use messages::compat::Level;
@@ -140,7 +140,7 @@ fn serve_and_upgrade(version: &str) {
 
     let third = start(2);
     third.wait_fully_replicated();
-    assert_eq!(third.feature_level(), Level::OLDEST.number());
+    wait("the third node has the level", || third.feature_level() == Level::OLDEST.number());
     assert_eq!(json_of(&first, &["upgrade", "finish"])["feature_level"], FEATURE_LEVEL);
     write_all_accounts(&third, acknowledged.len());
     assert_eq!(plain_keys(&third), keys, "the entries that only the third node had are discarded");
@@ -191,6 +191,12 @@ fn a_scattered_ring_of_0_6_with_five_nodes_keeps_its_replicas_where_they_are() {
 #[ignore = "slow, but in the gate"]
 fn a_ring_that_four_releases_have_written_keeps_its_replicas_where_they_are() {
     serve_scattered("scattered/0.5-0.8", &["0.6", "0.7", "0.8"]);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_killed_ring_of_0_9_serves_without_one_member_and_finishes_its_upgrade() {
+    serve_and_upgrade("0.9");
 }
 
 #[test]

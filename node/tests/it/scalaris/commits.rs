@@ -81,19 +81,6 @@ socket_tests! {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_7_a_log_has_the_bytes_that_the_previous_release_accepts() {
-    let node = FaultyNode::at_oldest_level().await;
-    let mut t = Fixture { socket: Socket::open(node.addr), node };
-    tokio::task::block_in_place(|| {
-        let log = t.log_of(&[json!({ "add_on_nr": { "k": 1 } })]);
-        let bytes = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, log.as_str().unwrap())
-            .unwrap();
-        assert_eq!(bytes[..4], [1, 1, b'k', 4], "the only flag is that of a write");
-        assert_eq!(t.commit(&log, &[]), "ok");
-    });
-}
-
 #[test]
 fn only_a_write_removes_a_ttl() {
     let node = launch::node();

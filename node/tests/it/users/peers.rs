@@ -74,34 +74,34 @@ fn a_first_node_that_restarts_without_the_token_creates_no_second_ring() {
 
 #[test]
 #[ignore = "slow"]
-fn a_ring_with_an_open_member_upgrades_but_finishes_only_when_all_have_the_token() {
+fn a_ring_at_level_6_is_not_raised_while_that_would_lock_out_a_member_without_the_token() {
     let Ok(previous) = harness::release::previous_program().inspect_err(|reason| report_skip(reason)) else {
         return;
     };
     let (folder, ips) = (Folder::new("peer-upgrade"), addresses::<3>());
-    let (rooted, directory) = (["--root-token", ROOT_TOKEN], folder.path(""));
+    folder.unpack("0.7");
+    let rooted = ["--root-token", ROOT_TOKEN];
+    let old = folder.with_program(folder.durable_nodes(&ips), &previous);
     let flags = |index: usize| if index == 2 { &[][..] } else { &rooted };
-    let old = folder.durable_nodes(&ips).command(move || {
-        let mut command = std::process::Command::new(&previous);
-        command.env_clear().env("WIRE_TEST_PARTITIONS", "16").current_dir(&directory);
-        command
-    });
     let mut nodes = [0, 1, 2].map(|index| old.clone().flags(flags(index)).spawn_node(index).unwrap());
     wait("the old ring serves", || nodes.iter().all(Node::is_ready));
-    folder.root(&nodes[0], "put k v").ok();
-    let restart = |nodes: &mut [Node; 3], index: usize, flags: &[&str]| {
-        nodes[index].signal("TERM").unwrap();
-        nodes[index].wait_exit(launch::TIMEOUT).unwrap();
-        nodes[index] = launch::ready(folder.durable_nodes(&ips).flags(flags).spawn_node(index).unwrap());
-        assert_eq!(folder.root(&nodes[index], "get k").ok(), "v");
+    let stop = |node: &mut Node| {
+        node.signal("TERM").unwrap();
+        node.wait_exit(launch::TIMEOUT).unwrap();
     };
-    (0..3).for_each(|index| restart(&mut nodes, index, flags(index)));
-    for at in [0, 2] {
-        let refused = folder.root(&nodes[at], "upgrade finish");
-        let named = ips.map(|ip| refused.err.contains(&format!("{ip}:14195")));
-        assert!(refused.err.contains("the ring's token") && named == [false, false, true], "{refused:?}");
-    }
-    restart(&mut nodes, 2, &rooted);
-    wait("the upgrade is finished", || folder.root(&nodes[0], "upgrade finish").code == Some(0));
+
+    stop(&mut nodes[0]);
+    nodes[0] = folder.durable_nodes(&ips).flags(&rooted).spawn_node(0).unwrap();
+    nodes[0].wait_log(REFUSAL, launch::TIMEOUT).unwrap();
+    // The hold's round ends, and the link is relayed, within this time.
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    assert!(!nodes[0].log().contains("and serving"), "{}", nodes[0].log());
+    folder.root(&nodes[2], "put k v").ok();
+
+    stop(&mut nodes[2]);
+    nodes[2] = old.flags(&rooted).spawn_node(2).unwrap();
+    wait("all serve", || nodes.iter().all(Node::is_ready));
+    nodes[2].wait_log("feature level was raised", launch::TIMEOUT).unwrap();
+    assert_eq!(folder.root(&nodes[0], "get k").ok(), "v");
     assert_is_refused(&folder, &join(&folder, &nodes[0], &[]), "");
 }

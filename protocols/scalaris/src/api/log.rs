@@ -5,7 +5,6 @@
 //! Invariants:
 //! 1. `from_bytes(to_bytes(log))` is `log`. No input causes a panic, and a foreign one is a [`BadToken`].
 //! 2. Once an operation on a key has failed, the key stays failed, and the log is never committed.
-//! 3. Below feature level 7, no entry has a stamp or keeps a TTL, because the nodes of earlier releases refuse such a log.
 
 use messages::commit::CommitPoint;
 use prost::encoding::{decode_varint, encode_varint};

@@ -108,7 +108,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
             return backup_entry(step).into_iter().for_each(|entry| record(entry, outcome));
         }
         Request::ForceRecovery { is_dry_run: false } => Entry::new("salvage"),
-        Request::FinishUpgrade { is_dry_run: false } => Entry::new("upgrade"),
+        Request::FinishUpgrade { is_dry_run: false, .. } => Entry::new("upgrade"),
         Request::ChangeLayout { change, is_dry_run: false } => {
             Entry::new(if change.copies.is_some() { "replicas" } else { "placement" })
         }
@@ -151,7 +151,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::ChangeLayout { is_dry_run: true, .. }
         | Request::Scan { .. }
         | Request::ForceRecovery { is_dry_run: true }
-        | Request::FinishUpgrade { is_dry_run: true }
+        | Request::FinishUpgrade { is_dry_run: true, .. }
         | Request::Dissolve { ring: None } => return,
     };
     record(entry, outcome);

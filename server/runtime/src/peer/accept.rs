@@ -3,13 +3,12 @@
 use super::connect::echo_mtu_probe;
 use super::handshake::{HandshakeError, ONLY_PRIVATE, ONLY_TLS, preview, read_handshake, write_handshake};
 use super::receiver::read_frames;
-use super::token::{self, Exchange, Side, Terms};
+use super::token::{self, Exchange, Side};
 use super::{PeerError, PeerInput, PeerInputHandler, Peers};
 use crate::node_tls::RotationWatch;
 use crate::{listener, task};
 use core::time::Duration;
 use messages::api::AddressReport;
-use messages::compat::Capability;
 use proto::peer::{HandshakeRejection, Hello, Identity, PROTOCOL_MAX, PROTOCOL_MIN, Welcome};
 use ring::NodeRef;
 use socket2::{SockRef, TcpKeepalive};
@@ -37,8 +36,8 @@ pub(super) struct AcceptedPeer {
     sender: NodeRef,
     protocol: u32,
     loaded_bytes: u64,
-    /// Its terms, unless it has proved a token.
-    unproved: Option<Terms>,
+    /// Whether it has proved a token.
+    is_proved: bool,
 }
 
 /// Accepts peer connections on the current thread. Never returns.
@@ -75,7 +74,7 @@ async fn serve_connection(
     if !matches!(answered, Ok(Some(_))) && peers.lockout().is_some() {
         on_input(PeerInput::Address(from, AddressReport::LockedOut));
     }
-    let Some((stream, AcceptedPeer { sender, protocol, loaded_bytes, unproved })) = answered? else {
+    let Some((stream, AcceptedPeer { sender, protocol, loaded_bytes, is_proved })) = answered? else {
         return Ok(());
     };
     if loaded_bytes > 0 {
@@ -87,7 +86,7 @@ async fn serve_connection(
     tokio::select! {
         biased;
         () = task::poll_when_woken(distrusted) => Err(io::Error::other("its secret was retired")),
-        () = token::until_refused(peers, unproved) => Err(io::Error::other("it has proved no token")),
+        () = token::until_refused(peers, is_proved) => Err(io::Error::other("it has proved no token")),
         ended = read_frames(stream, sender, peers, on_input) => ended,
     }
 }
@@ -221,8 +220,7 @@ async fn accept_handshake(
         stream.write_all(ONLY_PRIVATE).await?;
         return stream.shutdown().await.map(|()| None);
     }
-    let (addr, terms) = (hello.sender.addr, Terms::of(&identity, hello.protocol.1));
-    let needs_proof = terms.need_proof(Terms::own(peers));
+    let addr = hello.sender.addr;
     let answer = if let Some((ours, theirs)) = name_conflict {
         if peers.may_log(from.ip(), "ring name") {
             warn!(peer = %hello.sender, ours, theirs = ?theirs, "refused a node with another ring name");
@@ -230,9 +228,6 @@ async fn accept_handshake(
         refusal(peers, HandshakeRejection::WrongNode)
     } else if peers.note_duplicate(hello.sender, hello.ring, &identity).is_some() {
         refusal(peers, HandshakeRejection::WrongNode)
-    } else if needs_proof && !terms.can_prove {
-        let refused = refusal(peers, HandshakeRejection::Version);
-        Welcome { protocol: (Capability::PeerTokens.protocol().number(), refused.protocol.1), ..refused }
     } else if has_slot {
         hello.respond(peers.me, peers.ring())
     } else {
@@ -258,11 +253,10 @@ async fn accept_handshake(
         identity.proofs = third.ok_or_else(|| io::Error::other("the handshake is incomplete"))?.proofs;
     }
     let is_proved = exchange.verify(&hello, peers.me.id, &identity);
-    if needs_proof && !is_proved {
+    if !is_proved && token::needs_proof(peers, &identity) {
         report(PeerError::Token { addr });
         return Ok(None);
     }
     echo_mtu_probe(stream, hello.packet_bytes).await?;
-    let (loaded_bytes, unproved) = (identity.loaded_bytes, (!is_proved).then_some(terms));
-    Ok(Some(AcceptedPeer { sender: hello.sender, protocol, loaded_bytes, unproved }))
+    Ok(Some(AcceptedPeer { sender: hello.sender, protocol, loaded_bytes: identity.loaded_bytes, is_proved }))
 }

@@ -9,7 +9,6 @@
 //! 1. A connection in use has carried a full-size packet in each direction.
 
 use super::handshake::{Answer, check_welcome, perform_handshake};
-use super::token::Terms;
 use super::{PeerError, PeerOptions, Peers};
 use core::time::Duration;
 use messages::api::AddressReport;
@@ -56,8 +55,8 @@ pub(super) struct PeerConnection {
     pub(super) packet_bytes: usize,
     /// The largest packet size that passes, if the path drops full-size packets.
     pub(super) mtu_limit: Option<u16>,
-    /// The peer's terms, unless it has proved a token.
-    pub(super) unproved: Option<Terms>,
+    /// Whether the peer has proved a token.
+    pub(super) is_proved: bool,
 }
 
 /// IP and TCP header bytes, without options.
@@ -258,7 +257,7 @@ async fn attempt(
         Err(_) => return Err(PeerError::Packets { addr, passing: None }),
     }
     let peer = NodeRef { id: sender, addr };
-    Ok(PeerConnection { stream, peer, protocol, packet_bytes, mtu_limit, unproved: answer.unproved })
+    Ok(PeerConnection { stream, peer, protocol, packet_bytes, mtu_limit, is_proved: answer.is_proved })
 }
 
 /// Connects, clamping the MSS in both directions.

@@ -10,7 +10,7 @@ pub const PACKETS_FIX: &str = "set the MTU of the overlay network, or of that ho
      docker network create --opt com.docker.network.driver.mtu=SIZE";
 
 /// The suggested fix for a node that speaks none of this release's protocols.
-pub const TOO_OLD_FIX: &str = "that node runs a release before 0.8: upgrade its ring to 0.8 first, or stop all its nodes and start \
+pub const TOO_OLD_FIX: &str = "that node runs a release before 0.9: upgrade its ring to 0.9 first, or stop all its nodes and start \
      this release on their data directories; memory-only nodes lose their data if all stop";
 
 /// Why there is no connection to a peer.

@@ -1,6 +1,6 @@
 //! The peer handshake: magic bytes, a length, then [`Hello`] or [`Welcome`].
 
-use super::token::{Exchange, Side, Terms};
+use super::token::{self, Exchange, Side};
 use super::{PeerError, Peers};
 use bytes::Bytes;
 use proto::peer::{HandshakeRejection, Hello, Identity, PeerWireError, Welcome};
@@ -23,8 +23,8 @@ pub(super) const ONLY_PRIVATE: &[u8] = b"without a login, only private addresses
 pub(super) struct Answer {
     pub(super) welcome: Welcome,
     pub(super) identity: Identity,
-    /// Its terms, unless it has proved a token.
-    pub(super) unproved: Option<Terms>,
+    /// Whether it has proved a token.
+    pub(super) is_proved: bool,
 }
 
 /// Why a handshake message could not be read.
@@ -136,14 +136,13 @@ pub(super) async fn perform_handshake(
         let third = Identity { proofs, ..Identity::default() };
         write_handshake(stream, &third.append_to(Vec::new())).await.map_err(broken)?;
     }
-    let unproved = (!is_proved).then(|| Terms::of(&identity, welcome.protocol.1));
-    Ok(Answer { welcome, identity, unproved })
+    Ok(Answer { welcome, identity, is_proved })
 }
 
 /// Returns the protocol version, if the answer to `hello` allows a connection.
 pub(super) fn check_welcome(
     hello: &Hello,
-    Answer { welcome, identity, unproved }: &Answer,
+    Answer { welcome, identity, is_proved }: &Answer,
     addr: SocketAddr,
     peers: &Peers,
 ) -> Result<u32, PeerError> {
@@ -159,9 +158,7 @@ pub(super) fn check_welcome(
         Err(problem)
     };
     match welcome.result {
-        Ok(_) if unproved.is_some_and(|theirs| theirs.need_proof(Terms::own(peers))) => {
-            mismatch(PeerError::Token { addr })
-        }
+        Ok(_) if !is_proved && token::needs_proof(peers, identity) => mismatch(PeerError::Token { addr }),
         Ok(protocol) if protocol >= hello.protocol.0 => Ok(protocol),
         Ok(_) | Err(HandshakeRejection::Version) => {
             mismatch(PeerError::Version { addr, theirs: welcome.protocol, ours: hello.protocol })

@@ -238,7 +238,7 @@ async fn run(link: Rc<Link>, peers: Arc<Peers>, on_input: PeerInputHandler) {
                 {
                     info!(peer = %peer, "peer is reachable again");
                 }
-                let refused = token::until_refused(&peers, connection.unproved);
+                let refused = token::until_refused(&peers, connection.is_proved);
                 let reason = tokio::select! {
                     biased;
                     () = refused => DisconnectReason::Broken("the peer has proved no token".to_owned()),

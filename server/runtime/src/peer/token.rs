@@ -5,8 +5,7 @@
 //!
 //! Invariants:
 //! 1. A proof holds for one direction of one handshake, so it can be neither replayed nor reflected.
-//! 2. A member of a ring with [`Capability::PeerTokens`] keeps no connection without a proof, even one that it accepted earlier.
-//! 3. A node that is in no ring does without a proof only for an older release, or for a member of a ring below that level.
+//! 2. A node that requires a token keeps no connection without a proof, even one that it accepted earlier.
 //!
 //! Source: `docs/design/bootstrap.md`, "Peers that require a login".
 
@@ -14,11 +13,10 @@ use super::Peers;
 use auth::peer_tokens::PeerTokens;
 use bytes::Bytes;
 use core::time::Duration;
-use messages::compat::{Capability, Level, Protocol};
 use proto::peer::{Hello, Identity};
 use ring::NodeId;
 
-/// How often a connection without a proof is checked against the ring's level and the users file.
+/// How often a connection without a proof is checked against the users file.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An end of a connection.
@@ -95,77 +93,22 @@ impl Exchange {
     }
 }
 
-/// What decides whether a node does without a proof, and whether others do without its proof.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Terms {
-    pub(super) requires_token: bool,
-    level: Option<Level>,
-    /// Whether its release can prove a token.
-    pub(super) can_prove: bool,
+/// Whether this node requires a proof. That can change when its users file is reloaded.
+fn requires_token(peers: &Peers) -> bool {
+    peers.options.access.peer_tokens().is_some_and(|tokens| tokens.is_required())
 }
 
-impl Terms {
-    /// Those of a node that has said `identity`, and speaks protocols up to `protocol_max`.
-    pub(super) fn of(identity: &Identity, protocol_max: u32) -> Terms {
-        let can_prove = Protocol::from_number(protocol_max).has(Capability::PeerTokens);
-        Terms { requires_token: identity.requires_token, level: identity.feature_level, can_prove }
-    }
-
-    /// This node's present ones.
-    pub(super) fn own(peers: &Peers) -> Terms {
-        let requires_token = peers.options.access.peer_tokens().is_some_and(|tokens| tokens.is_required());
-        Terms { requires_token, level: peers.ring_level(), can_prove: true }
-    }
-
-    /// Whether either of two nodes refuses a connection without a proof.
-    pub(super) fn need_proof(self, other: Terms) -> bool {
-        self.refuses(other) || other.refuses(self)
-    }
-
-    fn refuses(self, other: Terms) -> bool {
-        let is_enforced = |level: Level| level.has(Capability::PeerTokens);
-        let is_exempt = match self.level {
-            Some(level) => !is_enforced(level),
-            None => !other.can_prove || other.level.is_some_and(|level| !is_enforced(level)),
-        };
-        self.requires_token && !is_exempt
-    }
+/// Whether this node or its peer refuses a connection without a proof.
+pub(super) fn needs_proof(peers: &Peers, theirs: &Identity) -> bool {
+    theirs.requires_token || requires_token(peers)
 }
 
-/// Completes when this node has to close a connection, whose peer has these terms if it has proved no token (invariant 2).
-pub(super) async fn until_refused(peers: &Peers, unproved: Option<Terms>) {
-    let Some(theirs) = unproved.filter(|_| peers.options.access.has_users()) else {
+/// Completes when this node has to close a connection, because its peer has proved no token (invariant 2).
+pub(super) async fn until_refused(peers: &Peers, is_proved: bool) {
+    if is_proved || !peers.options.access.has_users() {
         return core::future::pending().await;
-    };
-    while !Terms::own(peers).refuses(theirs) {
-        tokio::time::sleep(RECHECK_INTERVAL).await;
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_proof_is_needed_except_in_a_ring_whose_upgrade_is_not_finished() {
-        let secured = |level| Terms { requires_token: true, level, can_prove: true };
-        let open = |level| Terms { requires_token: false, level, can_prove: true };
-        let older = Terms { requires_token: false, level: None, can_prove: false };
-        let (before, after) = (Some(Level::L6), Some(Level::L7));
-        for (a, b, is_needed) in [
-            (secured(after), open(None), true),
-            (secured(after), open(before), true),
-            (secured(after), older, true),
-            (secured(None), open(None), true),
-            (secured(None), open(after), true),
-            (secured(None), open(before), false),
-            (secured(None), older, false),
-            (secured(before), open(None), false),
-            (secured(before), secured(None), false),
-            (secured(before), older, false),
-            (open(after), open(None), false),
-        ] {
-            assert_eq!((a.need_proof(b), b.need_proof(a)), (is_needed, is_needed), "{a:?}, {b:?}");
-        }
+    while !requires_token(peers) {
+        tokio::time::sleep(RECHECK_INTERVAL).await;
     }
 }

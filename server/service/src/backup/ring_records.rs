@@ -11,7 +11,7 @@ use bytes::Bytes;
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::api::{NodeStatus, Phase};
-use messages::compat::Capability;
+use messages::compat::Level;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::budget::{Account, Class};
@@ -79,7 +79,7 @@ impl Api {
                 .into_iter()
                 .flat_map(|prefix| records.with_prefix(prefix));
             let has_users = records.with_prefix(ring_users::PREFIX.as_bytes()).next().is_some();
-            let mark = (has_users && level.has(Capability::PlainPrefixes)).then_some((BACKUP_MARK, &[][..]));
+            let mark = (has_users && level.includes(Level::L7)).then_some((BACKUP_MARK, &[][..]));
             ring_records::encode(all.map(|(key, record)| (key.as_bytes(), record.bytes())).chain(mark))
         };
         let bytes = self.ring_collection.copy().map_or(0, |records| records.bytes());

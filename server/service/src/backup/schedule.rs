@@ -28,13 +28,11 @@ use crate::ring_collection::{RecordWrite, RingRecords};
 use chain_record::{ChainRecord, FullBackup};
 use claim::{Claim, Vacancy, superseded};
 use config::backup::BackupSettings;
-use core::sync::atomic::Ordering;
 use core::time::Duration;
 use destination::pace::Supervision;
 use destination::save::{AttemptEnd, Occasion};
 use errors::Diagnostic;
 use messages::api::{NodeStatus, Phase};
-use messages::compat::Level;
 use proto::error::ApiError;
 use proto::v1::SaveBackupResponse;
 use record::{ScheduleRecord, sentence};
@@ -89,16 +87,6 @@ async fn follow(api: &Api) {
     }
 }
 
-/// Whether no member can be of release 0.8, whose backups are continuous only on request, and which ignores a stopping node.
-fn is_upgraded(status: &NodeStatus) -> bool {
-    status.durability.feature_level.includes(Level::L7)
-}
-
-/// Whether this node saves deltas. The default waits for the upgrade, so that the members agree meanwhile.
-fn saves_deltas(settings: &BackupSettings, status: &NodeStatus) -> bool {
-    settings.is_continuous && (!settings.is_default || is_upgraded(status))
-}
-
 struct Schedule<'a> {
     api: &'a Api,
     settings: &'a BackupSettings,
@@ -113,7 +101,6 @@ impl Schedule<'_> {
                 && let (Phase::Member, Some(ring)) = (status.phase, status.ring)
                 && let Some((records, _)) = self.api.ring_collection.last_known()
             {
-                self.api.administration.backups.is_upgraded.store(is_upgraded(&status), Ordering::Relaxed);
                 return (status, ring, records);
             }
         }
@@ -153,7 +140,7 @@ impl Schedule<'_> {
                 continue;
             }
             let (node, seen) = (status.node.addr.to_string(), view.observe(&records));
-            let (kind, interval) = match saves_deltas(self.settings, &status) {
+            let (kind, interval) = match self.settings.is_continuous {
                 true => {
                     let is_behind = view.unsaved().is_some_and(|unsaved| unsaved > UNSAVED_MAX);
                     ChainRecord::read(&records).next_full_backup(&seen.record, self.settings, is_behind)

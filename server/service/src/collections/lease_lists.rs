@@ -5,7 +5,6 @@
 
 use super::{CollectionError, Collections, RANGE_BYTES_MAX};
 use futures_util::future::try_join_all;
-use messages::Failure;
 use messages::collections::{LeaseSummary, LeaseView, Query, QueryData, QueryResult};
 use ring::to_u64;
 use runtime::budget::Class;
@@ -66,11 +65,7 @@ impl Collections {
     ) -> Result<Vec<LeaseSummary>, CollectionError> {
         let query = Query::LeaseSummaries(leases.iter().copied().map(LeaseId).collect());
         let queried = self.query_once(collection, query).await;
-        if let Err(
-            CollectionError::Failure(Failure::UpgradeNotFinished)
-            | CollectionError::Store(StoreError::TooLarge),
-        ) = queried
-        {
+        if let Err(CollectionError::Store(StoreError::TooLarge)) = queried {
             return Box::pin(self.summarize_singly(collection, leases)).await;
         }
         let QueryData::LeaseSummaries(summaries) = queried?.data else {
@@ -79,7 +74,7 @@ impl Collections {
         Ok(summaries)
     }
 
-    /// Makes one query for each lease, which also the nodes of the previous release answer.
+    /// Makes one query for each lease.
     async fn summarize_singly(
         &self,
         collection: &Key,
@@ -153,7 +148,6 @@ mod tests {
         ];
         for (first_reply, later) in [
             (answer(QueryData::LeaseSummaries(summaries.clone())), &singly[..0]),
-            (Reply::Failed(Failure::UpgradeNotFinished), &singly[..]),
             (Reply::Queried(Box::new(Err(StoreError::TooLarge))), &singly[..]),
         ] {
             let (handle, mut core) = NodeHandle::channel(100);

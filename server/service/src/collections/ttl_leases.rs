@@ -1,14 +1,7 @@
-//! The leases that give the keys of an edit their TTLs.
-//!
-//! From feature level 7 on, the edit's own entry grants them. Below that, the node grants them first.
-//!
-//! Invariant: such a lease belongs to one sending of one request. It is revoked only after that sending has its outcome, and only
-//! if it has no key.
+//! The leases that give the keys of an edit their TTLs. The edit's own entry grants them.
 
 use super::{CollectionError, Collections};
-use auth::Caller;
 use formats::lease_ids;
-use messages::Failure;
 use store::collection::{GrantingTxn, Op, Txn};
 use store::{CollectionEdit, EditResult, Key, LeaseId, StoreError};
 
@@ -56,7 +49,7 @@ fn replace_lease(txn: &mut Txn, old: LeaseId, new: LeaseId) {
 }
 
 impl Collections {
-    /// Runs a transaction that grants leases, at any feature level.
+    /// Runs a transaction that grants leases.
     pub(super) async fn edit_granting(
         &self,
         collection: &Key,
@@ -65,9 +58,6 @@ impl Collections {
         for _ in 0..ID_TRIES_MAX {
             match self.propose(collection, CollectionEdit::GrantingTxn(granting.clone())).await {
                 Err(CollectionError::Store(StoreError::LeaseExists)) => {}
-                Err(CollectionError::Failure(Failure::UpgradeNotFinished)) => {
-                    return self.edit_after_grants(collection, *granting).await;
-                }
                 edited => return edited,
             }
             let GrantingTxn { txn, leases, .. } = &mut *granting;
@@ -78,50 +68,5 @@ impl Collections {
             }
         }
         Err(StoreError::LeaseExists.into())
-    }
-
-    async fn edit_after_grants(
-        &self,
-        collection: &Key,
-        granting: GrantingTxn,
-    ) -> Result<EditResult, CollectionError> {
-        let (edit, leases) = self.grant_first(collection, granting).await?;
-        let edited = self.propose(collection, edit).await;
-        // Without a quorum, revoking would only delay the error.
-        if let Ok(_)
-        | Err(
-            CollectionError::Store(_) | CollectionError::Failure(Failure::Full | Failure::QuotaExceeded),
-        ) = &edited
-        {
-            self.revoke_unused(collection, &leases).await;
-        }
-        edited
-    }
-
-    /// Grants the leases of a transaction by entries of their own. Returns the edit that is left, and the leases.
-    pub(crate) async fn grant_first(
-        &self,
-        collection: &Key,
-        granting: GrantingTxn,
-    ) -> Result<(CollectionEdit, Vec<LeaseId>), CollectionError> {
-        let (mut txn, mut granted) = (granting.txn, Vec::new());
-        for (planned, ttl_s) in granting.leases {
-            let (lease, _) = self.grant_for_keys(collection, None, ttl_s).await?;
-            replace_lease(&mut txn, planned, lease);
-            granted.push(lease);
-        }
-        Ok((CollectionEdit::Txn(txn), granted))
-    }
-
-    /// Revokes those of [`Collections::grant_first`] that have got no key. One that is left expires.
-    pub(crate) async fn revoke_unused(&self, collection: &Key, leases: &[LeaseId]) {
-        let node = self.on_behalf_of(Caller::default());
-        for &lease in leases {
-            if let Ok((_, Some(view))) = node.lease(collection, lease, true).await
-                && view.keys.is_empty()
-            {
-                _ = node.propose(collection, CollectionEdit::Revoke { lease }).await;
-            }
-        }
     }
 }

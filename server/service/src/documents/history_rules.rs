@@ -11,7 +11,6 @@
 
 use crate::Api;
 use crate::convert::to_u32;
-use crate::error::failure;
 use crate::ring_collection::{HISTORY_PREFIX, RecordWrite, RingCollection, RingRecords};
 use auth::{Caller, Permission};
 use backup::ring_records::SavedRecord;
@@ -19,9 +18,8 @@ use core::time::Duration;
 use errors::text::shell_word;
 use errors::{Diagnostic, count_text, duration_text, key_text, size_text};
 use futures_util::future::join_all;
-use messages::compat::Capability;
 use messages::history::{HistoryAnswer, HistoryRead, RuleUsage};
-use messages::{Failure, Reply, Request};
+use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::history::rule_to_wire;
 use proto::v1;
@@ -210,9 +208,6 @@ impl Api {
         wire: &v1::HistoryRule,
     ) -> Result<v1::SetHistoryRuleResponse, ApiError> {
         self.handle.caller().authorize(Permission::Administer("keep-history"))?;
-        if !self.has_history_level().await? {
-            return Err(failure(&Failure::UpgradeNotFinished, ""));
-        }
         let before = self
             .change_history_rules(|rules| {
                 let rule = requested(wire, rules);
@@ -235,13 +230,11 @@ impl Api {
         let before = self
             .change_history_rules(|rules| Ok(Vec::from_iter(rules.get(scope, &prefix).map(removal))))
             .await?;
-        if self.has_history_level().await? {
-            self.await_history_rules().await?;
-        }
+        self.await_history_rules().await?;
         Ok(before.get(scope, &prefix).is_some())
     }
 
-    /// Adds the rules of a backup's header. A ring whose upgrade is not finished stores them, and keeps a history from then on.
+    /// Adds the rules of a backup's header.
     pub(crate) async fn restore_history_rules(&self, saved: &[SavedRecord]) -> Result<(), ApiError> {
         let saved: Vec<Rule> =
             saved.iter().filter_map(|record| parse_record(&record.key, &record.value)).collect();
@@ -249,15 +242,7 @@ impl Api {
             return Ok(());
         }
         self.change_history_rules(|rules| Ok(restoring_writes(&saved, rules))).await?;
-        if self.has_history_level().await? {
-            self.await_history_rules().await?;
-        }
-        Ok(())
-    }
-
-    async fn has_history_level(&self) -> Result<bool, ApiError> {
-        let status = self.on_behalf_of(Caller::default()).node_status().await?;
-        Ok(status.durability.feature_level.has(Capability::History))
+        self.await_history_rules().await
     }
 
     /// Applies the writes that `plan` makes for the current rules, and returns those rules.

@@ -1,8 +1,14 @@
-//! The step to feature level 7, from which a granted prefix covers only plain keys.
+//! Takes a stored ring to feature level 7, from which a granted prefix covers only plain keys.
+//!
+//! The hold leaves the ring at level 6, where every release applies the earlier rule. So the level itself records that the
+//! conversion is pending, on every disk and also for the nodes of the previous release.
 //!
 //! Invariants:
 //! 1. The level is raised only after the users and roles have a grant for each collection that their prefixes cover.
+//!    The conversion is safe to repeat, so any node continues it after a crash.
 //! 2. A running node applies the new rule only after it has those grants, so no call is refused in between.
+//!
+//! Source: `docs/design/compatibility.md`, "Lower levels".
 
 use super::change::ATTEMPTS_MAX;
 use super::{JOIN_POLL_INTERVAL, UserChanges, UserRecords};
@@ -15,32 +21,52 @@ use core::time::Duration;
 use errors::Diagnostic;
 use errors::text::shell_word;
 use messages::api::Phase;
-use messages::compat::Capability;
+use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use runtime::offload;
 use std::collections::BTreeSet;
+use tokio::time::sleep;
 
-/// How often a node looks whether the upgrade of its ring was finished.
-const LEVEL_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits before it tries the conversion again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// The most commands that an error suggests.
 const COMMANDS_MAX: usize = 20;
 
-/// Keeps the rule in step with the ring's feature level, until that has the last rule.
+/// Keeps the rule in step with the ring's feature level, and raises that level if it has the earlier rule.
 pub(super) async fn follow_rule(api: &Api) {
     let access = &api.info.access;
     access.set_prefix_rule(PrefixRule::Unknown);
     let mut had_earlier_rule = false;
+    let mut reported = None;
     while let Ok(status) = api.node_status().await {
-        if status.durability.feature_level.has(Capability::PlainPrefixes) && status.phase == Phase::Member {
+        if status.phase != Phase::Member {
+            sleep(JOIN_POLL_INTERVAL).await;
+            continue;
+        }
+        if status.durability.feature_level.includes(Level::L7) {
             if !had_earlier_rule || api.sync_users(&[]).await.is_ok() {
                 return access.set_prefix_rule(PrefixRule::OnlyKeys);
             }
-        } else if status.phase == Phase::Member {
+        } else {
             had_earlier_rule = true;
             access.set_prefix_rule(PrefixRule::KeysAndCollections);
+            match api.raise_feature_level(Level::L7, false).await {
+                Ok(Reply::Upgrade(report)) if report.level.includes(Level::L7) => continue,
+                Ok(_) => {}
+                Err(error) => warn_once(error.diagnostic(), &mut reported),
+            }
         }
-        tokio::time::sleep(if had_earlier_rule { LEVEL_POLL_INTERVAL } else { JOIN_POLL_INTERVAL }).await;
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Logs why the conversion has to wait, unless that is the `reported` cause.
+fn warn_once(report: &Diagnostic, reported: &mut Option<String>) {
+    if reported.as_ref() != Some(&report.cause) {
+        let (cause, fix) = (&report.cause, &report.fix);
+        tracing::warn!(cause, fix, "granted prefixes still cover the collections whose names have them");
+        *reported = Some(cause.clone());
     }
 }
 
@@ -74,22 +100,29 @@ fn blocked(cause: &str, fix: impl Into<String>) -> ApiError {
 
 impl Api {
     /// Asks the core to raise the feature level, after converting the users and roles if the new level changes the rule.
-    pub(crate) async fn raise_feature_level(&self) -> Result<Reply, ApiError> {
-        let (raise, node) =
-            (Request::FinishUpgrade { is_dry_run: false }, self.on_behalf_of(Caller::default()));
+    pub(crate) async fn raise_feature_level(
+        &self,
+        level: Level,
+        is_dry_run: bool,
+    ) -> Result<Reply, ApiError> {
+        let _turn = self.administration.users.raising.lock().await;
+        let raise = Request::FinishUpgrade { level, is_dry_run };
+        let node = self.on_behalf_of(Caller::default());
         let status = node.node_status().await?;
         let may_have_users = status.phase == Phase::Member && !status.availability.awaits_restore;
         if may_have_users
-            && !status.durability.feature_level.has(Capability::PlainPrefixes)
+            && !is_dry_run
+            && !status.durability.feature_level.includes(Level::L7)
             && self.handle.caller().may_submit(&raise)
         {
-            let reply = node.call_core(Request::FinishUpgrade { is_dry_run: true }).await?;
+            let reply = node.call_core(Request::FinishUpgrade { level, is_dry_run: true }).await?;
             let Reply::Upgrade(report) = &reply else { return Ok(reply) };
-            if report.level_max.has(Capability::PlainPrefixes) {
-                // Asked again, the core might find no obstacle, and raise the level without the conversion.
-                if !report.old.is_empty() || !report.silent.is_empty() {
-                    return Ok(reply);
-                }
+            // Asked again, the core might find no obstacle, and raise the level without the conversion.
+            if !report.old.is_empty() || !report.silent.is_empty() {
+                return Ok(reply);
+            }
+            // Another node may have converted them meanwhile. A collection that is newer than that gets no grant.
+            if !report.level.includes(Level::L7) {
                 node.convert_prefixes().await?;
             }
         }
@@ -129,7 +162,7 @@ impl Api {
         } else {
             Err(blocked(
                 "not all collections could be listed, which is needed to convert the users' permissions",
-                "wait until 'kvnode status' reports no problem, then run this again",
+                "wait until 'kvnode status' reports no problem",
             ))
         }
     }
@@ -148,10 +181,7 @@ impl Api {
         commands.truncate(COMMANDS_MAX);
         Err(blocked(
             "users of the users file have collections through a prefix, which covers only plain keys after the upgrade",
-            format!(
-                "grant those collections, copy the file to every node, then run this again: {}",
-                commands.join("; ")
-            ),
+            format!("grant those collections, and copy the file to every node: {}", commands.join("; ")),
         ))
     }
 }

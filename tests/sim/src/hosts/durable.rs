@@ -178,7 +178,9 @@ impl<M: Machine> Hosts<M> {
 
     /// Runs `kvnode upgrade finish` at a host.
     pub fn finish_upgrade(&mut self, host: u16, is_dry_run: bool) -> UpgradeReport {
-        let Reply::Upgrade(report) = self.call(host, Request::FinishUpgrade { is_dry_run }) else {
+        let Reply::Upgrade(report) =
+            self.call(host, Request::FinishUpgrade { level: messages::compat::Level::NEWEST, is_dry_run })
+        else {
             panic!("host {host} did not report on the upgrade")
         };
         *report

@@ -119,7 +119,10 @@ impl Operator {
             (upgrade.is_finishing, upgrade.next_step) = (true, now + FINISH_RETRY_DELAY);
             self.count("upgrade finish");
             if let Some(at) = self.draw.pick(&cluster.serving()) {
-                cluster.request(at.id, Request::FinishUpgrade { is_dry_run: false })?;
+                cluster.request(
+                    at.id,
+                    Request::FinishUpgrade { level: messages::compat::Level::NEWEST, is_dry_run: false },
+                )?;
             }
             return Ok(());
         }

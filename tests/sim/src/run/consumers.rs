@@ -9,7 +9,6 @@ use crate::rng::{RngStream, SimRng};
 use crate::run_kind::Scenario;
 use crate::settings::Settings;
 use core::time::Duration;
-use messages::compat::Capability;
 use messages::key_watch::Share;
 use messages::{Reply, Request, RequestId};
 use ring::{NodeId, PartitionId, Partitions, Space};
@@ -147,12 +146,10 @@ impl<M: Machine> Run<M> {
             let scope = if consumers.draw.chance(500) { Scope::Keys } else { Scope::Collections };
             consumers.change_rule(scope, false);
         }
-        let may_have_rules =
-            |machine: &M| machine.core().is_some_and(|core| core.feature_level().has(Capability::History));
         let nodes: Vec<NodeId> = self.cluster.serving().iter().map(|node| node.id).collect();
         for node in nodes {
             // Some nodes keep an old copy for a while.
-            if self.cluster.processes().any(|p| p.me.id == node && !p.is_paused && may_have_rules(&p.machine))
+            if self.cluster.processes().any(|p| p.me.id == node && !p.is_paused && p.machine.core().is_some())
                 && consumers.draw.chance(800)
             {
                 let id = self.cluster.request(node, Request::SetHistoryRules(consumers.rules.clone()))?;

@@ -98,7 +98,7 @@ pub struct PendingTx {
     stage: Stage,
     /// Whether its reads are complete.
     has_read: bool,
-    /// Whether its client is of release 0.8 or later.
+    /// Whether its client sends commit points, as the libraries do.
     knows_points: bool,
     point: PointState,
     items: ItemDraft,

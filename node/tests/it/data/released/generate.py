@@ -62,12 +62,12 @@ def until(condition: Callable[[], bool], what: str) -> None:
 
 
 class Ring:
-    def __init__(self, program: Path, folder: Path, *flags: str) -> None:
-        self.program, self.folder, self.flags = program, folder, flags
+    def __init__(self, program: Path, folder: Path, *flags: str, login: tuple[str, ...] = ()) -> None:
+        self.program, self.folder, self.flags, self.login = program, folder, flags, login
         self.nodes: list[subprocess.Popen[bytes]] = []
 
     def command(self, *args: str) -> "subprocess.CompletedProcess[bytes]":
-        line = [str(self.program), *args, "--endpoint", ADDRESSES[0]]
+        line = [str(self.program), *args, *self.login, "--endpoint", ADDRESSES[0]]
         return subprocess.run(line, cwd=self.folder, env={}, capture_output=True, timeout=TIMEOUT_S, check=False)
 
     def start(self, size: int) -> None:

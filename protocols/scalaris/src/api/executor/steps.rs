@@ -5,12 +5,11 @@ use super::retry::{Retries, without_result};
 use super::ticket::Ticket;
 use super::{Executor, read_failed, read_result};
 use crate::api::log::{Log, Stamp};
-use crate::api::operation::{Edit, Operation, Outcome, Request};
+use crate::api::operation::{Operation, Outcome, Request};
 use crate::api::transaction::{self, EditLimitExceeded, Read};
 use errors::{Diagnostic, TOO_MANY_OPERATIONS};
 use messages::api::{TxRequest, TxResponse};
 use messages::commit::CommitPoint;
-use messages::compat::Capability;
 use messages::tx::Step;
 use messages::{Reply, Request as CoreRequest};
 use proto::error::ApiError;
@@ -70,9 +69,7 @@ impl Executor<'_> {
 
     async fn apply(&self, log: &mut Log, requests: &[Request]) -> Result<Vec<Outcome>, ApiError> {
         let mut keys = transaction::keys_to_read(log, requests);
-        // The read of a stamp also shows whether the ring's feature level lets the commit keep TTLs.
-        let wants_stamp =
-            !transaction::commits(requests) || requests.iter().filter_map(Request::edit).any(Edit::keeps_ttl);
+        let wants_stamp = !transaction::commits(requests);
         let stamped_key = if wants_stamp && log.stamp().is_none() { keys.pop_first() } else { None };
         let (reads, stamp) = self.reads(keys, stamped_key.as_deref(), requests).await?;
         offload::charge(transaction::text_list_bytes(requests, &reads)).await;
@@ -86,15 +83,13 @@ impl Executor<'_> {
             self.equality,
         )
         .map_err(edit_limit_error)?;
-        match (stamped_key, stamp) {
-            (Some(key), Some(stamp)) => log.entries.entry(key).or_default().stamp = Some(Box::new(stamp)),
-            (Some(_), None) => log.entries.values_mut().for_each(|entry| entry.keeps_ttl = false),
-            (None, _) => {}
+        if let (Some(key), Some(stamp)) = (stamped_key, stamp) {
+            log.entries.entry(key).or_default().stamp = Some(Box::new(stamp));
         }
         Ok(outcomes)
     }
 
-    /// Reads the keys that a step needs, concurrently. The read of `stamped_key` also yields a stamp, if the ring has them.
+    /// Reads the keys that a step needs, concurrently. The read of `stamped_key` also yields a stamp.
     async fn reads(
         &self,
         keys: BTreeSet<String>,
@@ -169,9 +164,6 @@ impl Executor<'_> {
 }
 
 fn stamp_of(read: &TxResponse) -> Option<Stamp> {
-    if !read.level?.has(Capability::ScalarisCommitPoints) {
-        return None;
-    }
     let (&partition, &position) = read.log.trailer.read_points.first_key_value()?;
     let point = CommitPoint { ring: read.log.trailer.ring?, partition, position, started_us: None };
     Some(Stamp { nonce: rand::random(), point })

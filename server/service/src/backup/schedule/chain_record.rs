@@ -79,7 +79,7 @@ pub(super) struct ChainRecord {
     /// Why the holder cannot check that a restore would find the chain.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) doubt: String,
-    /// The revision of the last [request of a stopping node](super::stop) whose earlier writes are saved. Release 0.8 drops it.
+    /// The revision of the last [request of a stopping node](super::stop) whose earlier writes are saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) answered: Option<u64>,
 }
@@ -221,12 +221,7 @@ mod tests {
 
     fn settings() -> BackupSettings {
         let location = Location::parse("s3://b/ring").unwrap();
-        BackupSettings {
-            location,
-            interval: Duration::from_secs(900),
-            is_continuous: true,
-            is_default: false,
-        }
+        BackupSettings { location, interval: Duration::from_secs(900), is_continuous: true }
     }
 
     /// The records of a ring whose chain has a base and some deltas.

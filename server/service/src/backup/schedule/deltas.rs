@@ -11,7 +11,7 @@ use super::claim::{self, Claim, Vacancy};
 use super::open_chain::{ChainTask, Discontinued, OpenChain};
 use super::record::{ScheduleRecord, sentence};
 use super::worker::{ChunkReader, Worker};
-use super::{Schedule, saves_deltas, stop};
+use super::{Schedule, stop};
 use crate::backup::CHAIN_ENDED;
 use crate::backup::delta::Delta;
 use core::time::Duration;
@@ -63,7 +63,6 @@ impl Schedule<'_> {
             let (status, ring, records) = self.next_poll().await;
             let (node, record) = (status.node.addr.to_string(), ChainRecord::read(&records));
             let is_free = !view.stopping.is_cancelled()
-                && saves_deltas(self.settings, &status)
                 && record.link_to_continue(&ScheduleRecord::read(&records), location).is_some()
                 && view.chain.record_age() >= record.wait(&node, self.settings, view.has_problem());
             if !vacancy.may_claim(is_free, view.has_problem(), Instant::now()) {

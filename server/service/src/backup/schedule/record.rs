@@ -216,7 +216,6 @@ mod tests {
             location: Location::parse("s3://b/ring").unwrap(),
             interval: Duration::from_secs(900),
             is_continuous: false,
-            is_default: false,
         };
         let nodes = [("10.2.1.3:14195", false), ("other", false), ("without access", true)];
         let waits_s = |record: &ScheduleRecord| {

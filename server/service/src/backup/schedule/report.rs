@@ -15,7 +15,6 @@ use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
 use crate::member_reports::BackupFindings;
 use crate::ring_collection::RingRecords;
-use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 use formats::health::age_text;
 use messages::api::{NodeStatus, Phase};
@@ -69,7 +68,6 @@ pub(crate) struct ScheduleView {
     observed: Mutex<Option<Observed>>,
     /// Why this node cannot use the destination.
     problem: Mutex<Option<String>>,
-    pub(super) is_upgraded: AtomicBool,
     pub(super) requests: Requests,
     pub(super) chain: ChainView,
     pub(super) proof: Proof,
@@ -209,12 +207,9 @@ impl Api {
         }
     }
 
-    /// Whether this node's backups are continuous. `None` without a destination, and while the default waits for the upgrade.
+    /// Whether this node's backups are continuous. `None` without a destination.
     fn own_continuity(&self) -> Option<bool> {
-        let settings = self.info.settings.backup.as_ref()?;
-        let is_in_force =
-            !settings.is_default || self.administration.backups.is_upgraded.load(Ordering::Relaxed);
-        is_in_force.then_some(settings.is_continuous)
+        self.info.settings.backup.as_ref().map(|settings| settings.is_continuous)
     }
 
     /// Whether this node, or a member that it has heard from, has `--backup-continuous`.

@@ -10,7 +10,6 @@
 use super::chain_record::ChainRecord;
 use super::claim::Claim;
 use super::record::ScheduleRecord;
-use super::{is_upgraded, saves_deltas};
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingRecords};
 use config::backup::BackupSettings;
@@ -75,15 +74,13 @@ impl Api {
 
     async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) {
         let is_alone = status.members_alive <= 1;
-        let is_continuous = saves_deltas(settings, status);
-        let can_ask =
-            is_continuous && (is_upgraded(status) || *self.administration.backups.is_holding.borrow());
+        let is_continuous = settings.is_continuous;
         let limit = if is_alone { LONE_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
         let began = Moment::now();
         let cause = if status.partitions_without_quorum > 0 {
             "the ring has no quorum".to_owned()
-        } else if !can_ask && !is_alone {
-            // Otherwise a rolling restart would begin a full backup at every node, or wait for a holder that never answers.
+        } else if !is_continuous && !is_alone {
+            // Otherwise a rolling restart would begin a full backup at every node.
             return info!(saved_until = self.saved_until(), "the backups are left to the other nodes");
         } else {
             match timeout(

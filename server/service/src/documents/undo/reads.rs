@@ -3,7 +3,6 @@
 use super::plan::Plan;
 use crate::collections::{CollectionError, Collections, WatchBatch};
 use futures_util::future::try_join_all;
-use messages::Failure;
 use messages::collections::{JOINT_REVISIONS_MAX, Query, QueryData};
 use runtime::budget::Grant;
 use runtime::handle::HandleError;
@@ -38,11 +37,7 @@ pub(super) async fn first_joint(
     revisions: &[u64],
 ) -> Result<Option<u64>, CollectionError> {
     for among in revisions.chunks(JOINT_REVISIONS_MAX) {
-        let read = match node.query(name, Query::JointRevisions(among.to_vec())).await {
-            // Such a ring has not marked any revision.
-            Err(CollectionError::Failure(Failure::UpgradeNotFinished)) => break,
-            read => read?,
-        };
+        let read = node.query(name, Query::JointRevisions(among.to_vec())).await?;
         let QueryData::JointRevisions(joint) = read.data else {
             return Err(CollectionError::UnexpectedReply);
         };

@@ -1,4 +1,4 @@
-//! Directories at a feature level below the oldest one that this release serves at.
+//! Directories at a feature level below the oldest one that this release takes for granted.
 
 use super::support::{ALL, assert_has_all, node_record, ring, write_keys};
 use dht::Config;
@@ -69,15 +69,23 @@ fn serves(h: &Hosts, hosts: &[u16]) -> bool {
     hosts.iter().all(|host| h.node(*host).phase() == Phase::Member)
 }
 
+/// What the server of a node asks for once it has converted the users' grants.
+fn raise_to_oldest(h: &mut Hosts, host: u16) {
+    let reply = h.call(host, Request::FinishUpgrade { level: Level::OLDEST, is_dry_run: false });
+    assert!(matches!(&reply, Reply::Upgrade(report) if report.level == Level::OLDEST), "{reply:?}");
+}
+
 #[test]
-fn a_stopped_ring_raises_its_level_to_the_oldest_and_no_further() {
+fn a_stopped_ring_serves_at_level_6_until_its_server_raises_it_to_the_oldest() {
     for (level, rule) in [(LOW, PlacementRule::Successors), (Level::L5, PlacementRule::Scattered)] {
         let (mut h, keys) = stopped_ring(1, 3, level);
         h.restart(&ALL);
         assert_eq!(h.node(1).phase(), Phase::Held);
-        let took = h.until("the level is raised", |h| serves(h, &ALL));
+        let took = h.until("all serve", |h| serves(h, &ALL));
         assert!(took.as_millis() < 500, "with all members present, it has waited for {took:?}");
         assert_has_all(&mut h, 2, &keys);
+        assert_eq!(h.node(2).feature_level(), Level::L6);
+        raise_to_oldest(&mut h, 2);
         h.until("the ring is whole", |h| h.is_fully_replicated(3) && h.are_disks_idle());
         for host in ALL {
             assert_eq!(node_record(&mut h, host).feature_level, Level::OLDEST);
@@ -123,12 +131,26 @@ fn a_minority_stays_held_through_restarts_and_writes_only_its_node_record() {
     assert_eq!(h.node(1).phase(), Phase::Held, "the third member may still answer");
     h.until("a majority serves", |h| serves(h, &[1, 2]));
     assert_has_all(&mut h, 1, &keys);
+    raise_to_oldest(&mut h, 1);
     h.restart(&[3]);
     h.until("the third member adopts the level", |h| serves(h, &[3]) && h.is_fully_replicated(3));
 }
 
+/// The member at the other end may lack the ring's token, and level 7 would lock it out.
 #[test]
-fn a_node_that_is_cut_off_stays_held_until_it_hears_of_the_level() {
+fn a_node_stays_held_while_it_reaches_a_member_only_through_a_relay() {
+    let (mut h, keys) = stopped_ring(9, 3, Level::L6);
+    let cut = h.cut(&[1], &[3]);
+    h.restart(&ALL);
+    h.advance_ms(10_000);
+    assert_eq!(ALL.map(|host| h.node(host).phase()), [Phase::Held, Phase::Member, Phase::Held]);
+    h.reconnect(cut);
+    h.until("all serve", |h| serves(h, &ALL));
+    assert_has_all(&mut h, 3, &keys);
+}
+
+#[test]
+fn a_node_that_is_cut_off_stays_held_until_it_hears_from_the_others() {
     let (mut h, keys) = stopped_ring(4, 3, LOW);
     let cut = h.isolate(3);
     h.restart(&ALL);
@@ -198,7 +220,8 @@ fn crash_at_every_step(stride: usize) {
         h.restart(&ALL);
         (0..steps).for_each(|_| h.step());
         let held = ALL.iter().filter(|host| h.node(**host).phase() == Phase::Held).count();
-        let is_stored = ALL.iter().all(|host| node_record(&mut h, *host).feature_level == Level::OLDEST);
+        let is_stored =
+            ALL.iter().all(|host| node_record(&mut h, *host).feature_level == Level::L6) && held == 0;
         phases.push(held);
         let victims = [&ALL[..], &[1], &[2, 3], &[3]][round % 4];
         victims.iter().for_each(|volume| h.cluster.cut_power(*volume, Loss::All));
@@ -207,6 +230,7 @@ fn crash_at_every_step(stride: usize) {
             serves(h, &ALL) && h.is_fully_replicated(3)
         });
         assert_has_all(&mut h, 1, &keys);
+        raise_to_oldest(&mut h, 3);
         h.write(2, "after");
         h.advance_ms(2000);
         for host in ALL {

@@ -2,10 +2,8 @@
 
 use super::txn_support::{self, commit, one_call, value};
 use dht::Config;
-use messages::compat::Level;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, durable_config};
-use sim::release::Release;
 use store::patch::Patch;
 use store::{Change, ChangeRefusal, Condition, Data, Key, Value};
 
@@ -123,15 +121,8 @@ fn a_write_that_depends_on_the_value_keeps_the_time_of_expiry() {
 }
 
 #[test]
-fn an_addition_keeps_its_released_effect_until_the_upgrade_is_finished() {
-    let mut h = Hosts::with(6, durable_config());
-    h.install(&[1, 2, 3], Release::Previous);
-    let mut h = h.formed_durable(3);
-    for host in [1, 2, 3] {
-        h.stop(host);
-        h.install(&[host], Release::Current);
-        h.restart(&[host]);
-    }
+fn an_addition_that_overflows_is_refused_and_keeps_the_ttl() {
+    let mut h = Hosts::with(6, durable_config()).formed_durable(3);
     let add = || Change::AddOnNumber { by: Value::encode(&Data::Double(f64::MAX)) };
     let overflow = |h: &mut Hosts, key| {
         change(h, key, put_for(5000));
@@ -140,7 +131,5 @@ fn an_addition_keeps_its_released_effect_until_the_upgrade_is_finished() {
         h.advance_ms(8000);
         (matches!(reply, Reply::Refused { refusal: ChangeRefusal::NotFinite, .. }), h.has(2, key))
     };
-    assert_eq!(overflow(&mut h, "before"), (false, true));
-    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
-    assert_eq!(overflow(&mut h, "after"), (true, false));
+    assert_eq!(overflow(&mut h, "sum"), (true, false));
 }
