@@ -9,6 +9,7 @@ mod collection_restore;
 mod continuous;
 mod destinations;
 mod released;
+mod released_features;
 mod retention;
 mod scheduled;
 mod secured;

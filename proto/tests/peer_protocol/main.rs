@@ -121,7 +121,8 @@ fn the_messages_of_the_previous_release_keep_their_bytes_and_are_sent_to_it() {
 #[test]
 fn a_retired_variant_is_not_taken_for_another_message() {
     for (section, label) in RETIRED {
-        assert!(decode_frame(golden(section)[label].clone()).is_err(), "{section}/{label}");
+        let decoded = decode_frame(golden(section)[label].clone()).expect("a frame");
+        assert_eq!((decoded.messages, decoded.unknown), (Vec::new(), 1), "{section}/{label}");
     }
 }
 

@@ -98,9 +98,13 @@ fn a_ring_at_level_6_is_not_raised_while_that_would_lock_out_a_member_without_th
     assert!(!nodes[0].log().contains("and serving"), "{}", nodes[0].log());
     folder.root(&nodes[2], "put k v").ok();
 
-    stop(&mut nodes[2]);
-    nodes[2] = old.flags(&rooted).spawn_node(2).unwrap();
-    wait("all serve", || nodes.iter().all(Node::is_ready));
+    // The upgrade guide's steps: roll the node back, give the member the token, and upgrade again.
+    let (old, new) = (old.flags(&rooted), folder.durable_nodes(&ips).flags(&rooted));
+    for (index, program) in [(0, &old), (2, &old), (0, &new)] {
+        stop(&mut nodes[index]);
+        nodes[index] = program.spawn_node(index).unwrap();
+        wait("all serve", || nodes.iter().all(Node::is_ready));
+    }
     nodes[2].wait_log("feature level was raised", launch::TIMEOUT).unwrap();
     assert_eq!(folder.root(&nodes[0], "get k").ok(), "v");
     assert_is_refused(&folder, &join(&folder, &nodes[0], &[]), "");

@@ -90,6 +90,9 @@ fn users_of_0_8_keep_their_collections_through_a_crash_before_or_after_the_conve
 #[ignore = "slow"]
 fn users_of_0_8_are_converted_also_by_nodes_that_require_no_login() {
     let ring = StoredRing::unpack(&[]);
+    for dir in ["data-0", "data-1", "data-2"] {
+        assert!(ring.folder.kvnode().args(["data", "unsecure", dir]).output().unwrap().status.success());
+    }
     let open = ring.folder.durable_nodes(&addresses::<3>());
     let nodes = [0, 1, 2].map(|index| open.spawn_node(index).unwrap());
     nodes.iter().for_each(|node| node.wait_log("feature level was raised", launch::TIMEOUT).unwrap());

@@ -48,7 +48,7 @@ def fill(ring: Ring) -> None:
     for line in BEFORE_THE_FULL_BACKUP.strip().splitlines():
         run(ring, line)
     (ring.folder / "app.credential").write_bytes(run(ring, "user add app --write order/ --role clerk"))
-    run(ring, "backup now")
+    run(ring, "backup --now")
     for line in IN_DELTAS:
         save_in_delta(ring, line)
     run(ring, "backup ring.backup")
