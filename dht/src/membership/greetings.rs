@@ -29,9 +29,9 @@
 use crate::context::Context;
 use crate::context::peers::{Acknowledgement, PeerReport, PeerState};
 use crate::context::timing::Timing;
-use crate::membership::hold;
 use crate::replication::Replicas;
 use core::time::Duration;
+use messages::api::Phase;
 use messages::compat::Level;
 use messages::greeting::{BootMark, Greeting, Willingness};
 use messages::{Event, Message};
@@ -312,9 +312,26 @@ pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
         ctx.barrier();
         ctx.emit(Event::FeatureLevelRaised { level });
         if level.includes(Level::OLDEST) {
-            hold::end(ctx);
+            end_hold(ctx);
         }
     }
+}
+
+/// Lets this node serve, if it is held.
+pub(crate) fn end_hold(ctx: &mut Context) {
+    if ctx.phase != Phase::Held {
+        return;
+    }
+    ctx.phase = Phase::Member;
+    ctx.refresh_placement();
+    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it waits to hear from a
+    // peer, so resetting it gives the leaders the same time as after a restart.
+    for peer in ctx.peers.states.values_mut() {
+        if peer.verified_at.is_some() {
+            peer.verified_at = Some(ctx.now);
+        }
+    }
+    ctx.emit(Event::HoldEnded);
 }
 
 /// Records that a node will never vote again, because it has left or was removed.

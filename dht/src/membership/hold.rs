@@ -162,28 +162,11 @@ fn has_gone(ctx: &Context, node: NodeRef) -> bool {
 fn raise(ctx: &mut Context) {
     let could_choose_rule = ctx.peers.feature_level.includes(Level::L5);
     greetings::raise_feature_level(ctx, Level::L6);
-    end(ctx);
+    greetings::end_hold(ctx);
     // The ring's *layout* is its number of copies and that rule. Operators can choose the rule only from level 5 on, so below it
     // no choice is overwritten. The rule is changed only if the ring has no more nodes than copies: every node then holds every
     // partition, so no data moves.
     if !could_choose_rule && ctx.hash_ring().len() <= ctx.copies() {
         ctx.follow_layout(ctx.layout().with(ctx.layout().copies, ctx.default_layout().rule));
     }
-}
-
-/// Lets this node serve, if it is held.
-pub(crate) fn end(ctx: &mut Context) {
-    if ctx.phase != Phase::Held {
-        return;
-    }
-    ctx.phase = Phase::Member;
-    ctx.refresh_placement();
-    // This node has dropped its leaders' messages meanwhile. `verified_at` is also the time from which it waits to hear from a
-    // peer, so resetting it gives the leaders the same time as after a restart.
-    for peer in ctx.peers.states.values_mut() {
-        if peer.verified_at.is_some() {
-            peer.verified_at = Some(ctx.now);
-        }
-    }
-    ctx.emit(Event::HoldEnded);
 }
