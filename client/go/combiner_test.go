@@ -391,7 +391,7 @@ func TestWritesThatEndBeforeTheyAreSentAreNotApplied(t *testing.T) {
 func TestWithoutAStreamCallsAreSentSinglyAndWritesHaveTickets(t *testing.T) {
 	refuse := func(err error) func(context.Context) error { return func(context.Context) error { return err } }
 	for name, refusal := range map[string]func(context.Context) error{
-		"older node":      refuse(status.Error(codes.Unimplemented, "")),
+		"no such method":  refuse(status.Error(codes.Unimplemented, "")),
 		"strict proxy":    refuse(status.Error(codes.PermissionDenied, "")),
 		"short of memory": refuse(nodeError(codes.ResourceExhausted, codeRequestsFull, "not_done")),
 		"buffering proxy": func(ctx context.Context) error {

@@ -48,7 +48,7 @@ fn named_span(span: Option<v1::Span>) -> Result<KeyRange, WireError> {
     })
 }
 
-/// Converts the key range of a read or a watch. An empty one means all keys, as the Rust client and the command line of 0.8 write it.
+/// Converts the key range of a read or a watch. An empty one means all keys.
 pub fn span_from_wire(span: Option<v1::Span>) -> Result<KeyRange, WireError> {
     if span == Some(v1::Span { kind: None }) { Ok(KeyRange::all()) } else { named_span(span) }
 }

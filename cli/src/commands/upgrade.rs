@@ -78,8 +78,9 @@ impl Upgrade {
                 "upgrade the old nodes, start or remove those that do not respond, then run this again",
             ));
         }
-        let unfinished =
-            format!("the ring is at feature level {level} of {level_max}, and can still be rolled back");
+        let unfinished = format!(
+            "the ring is at feature level {level} of {level_max}, and can still be rolled back by one release"
+        );
         let summary = if r.executed {
             format!(
                 "the upgrade is finished: the ring is at feature level {level}, and can no longer be rolled back"

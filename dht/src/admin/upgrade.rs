@@ -77,9 +77,7 @@ impl Upgrade {
         let level = ctx.peers.feature_level;
         let target = pending.target;
         let is_behind = !level.includes(target);
-        // For the oldest level, the hold has already asked the members.
-        let Obstacles { old, silent } =
-            if is_behind && target != Level::OLDEST { obstacles(ctx, target) } else { Obstacles::default() };
+        let Obstacles { old, silent } = if is_behind { obstacles(ctx, target) } else { Obstacles::default() };
         let may_raise =
             old.is_empty() && silent.is_empty() && !pending.is_dry_run && ctx.phase == Phase::Member;
         if is_behind && may_raise {
@@ -103,6 +101,12 @@ impl Upgrade {
 /// them (`is_missed`). Any other member that is down is no obstacle: it stops if it returns with a release that lacks the
 /// level.
 fn obstacles(ctx: &Context, target: Level) -> Obstacles {
+    if target == Level::OLDEST {
+        // The hold has asked the members. One that has since come within reach of only a relay may lack the ring's token.
+        let live = ctx.members.in_ring().map(|m| m.node);
+        let silent = live.filter(|n| ctx.members.relay_to(n.id).is_some()).collect();
+        return Obstacles { old: Vec::new(), silent };
+    }
     let is_old = |n: &NodeRef| ctx.peers.report(n.id).is_some_and(|r| !r.feature_level_max.includes(target));
     let is_silent = |n: &NodeRef| !ctx.peers.is_up_to_date(n.id) || ctx.peers.report(n.id).is_none();
     let members = ctx.members.iter().filter(|m| m.is_in_ring() || m.is_missed()).map(|m| m.info.node);

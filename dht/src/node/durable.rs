@@ -64,8 +64,6 @@ impl DhtNode {
         ctx.begin_boot(Boots::after(stored.boots, last_batch, token));
         ctx.peers.feature_level = stored.feature_level;
         if stored.ring.is_some() {
-            // Unlike the assignment above, this also updates what the node gossips about itself, which depends on the level.
-            ctx.peers.feature_level = stored.feature_level;
             // A machine's zone (failure domain) gets a new name when the machine reboots, so the former name reveals a reboot.
             ctx.reboots.restore(stored.id, stored.machine_zone);
         }

@@ -168,7 +168,7 @@ impl Transactions for GrpcApi {
         let mut read = self.commit_point(parent, request.clone()).await;
         if !knows_places && read.as_ref().is_err_and(|e| e.diagnostic().code == errors::TRANSACTION_CONFLICT)
         {
-            // A client of release 0.8 expects no conflict here, so it goes on without a turn.
+            // A client that sends no place expects no conflict here, so it goes on without a turn.
             request.reserved_keys.clear();
             request.reserved_prefixes.clear();
             read = self.commit_point(parent, request).await;

@@ -11,6 +11,7 @@
 
 use crate::Api;
 use crate::convert::to_u32;
+use crate::error::failure;
 use crate::ring_collection::{HISTORY_PREFIX, RecordWrite, RingCollection, RingRecords};
 use auth::{Caller, Permission};
 use backup::ring_records::SavedRecord;
@@ -18,8 +19,9 @@ use core::time::Duration;
 use errors::text::shell_word;
 use errors::{Diagnostic, count_text, duration_text, key_text, size_text};
 use futures_util::future::join_all;
+use messages::compat::Level;
 use messages::history::{HistoryAnswer, HistoryRead, RuleUsage};
-use messages::{Reply, Request};
+use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use proto::history::rule_to_wire;
 use proto::v1;
@@ -208,6 +210,9 @@ impl Api {
         wire: &v1::HistoryRule,
     ) -> Result<v1::SetHistoryRuleResponse, ApiError> {
         self.handle.caller().authorize(Permission::Administer("keep-history"))?;
+        if !self.do_all_leaders_keep_histories().await? {
+            return Err(failure(&Failure::UpgradeNotFinished, ""));
+        }
         let before = self
             .change_history_rules(|rules| {
                 let rule = requested(wire, rules);
@@ -242,7 +247,16 @@ impl Api {
             return Ok(());
         }
         self.change_history_rules(|rules| Ok(restoring_writes(&saved, rules))).await?;
-        self.await_history_rules().await
+        if self.do_all_leaders_keep_histories().await? {
+            self.await_history_rules().await?;
+        }
+        Ok(())
+    }
+
+    /// A leader of the previous release does not, while a stored ring waits at level 6 for the conversion of its grants.
+    async fn do_all_leaders_keep_histories(&self) -> Result<bool, ApiError> {
+        let status = self.on_behalf_of(Caller::default()).node_status().await?;
+        Ok(status.durability.feature_level.includes(Level::L7))
     }
 
     /// Applies the writes that `plan` makes for the current rules, and returns those rules.

@@ -17,6 +17,7 @@ use auth::Caller;
 use auth::grant::Grant;
 use auth::name_prefixes::{self, PrefixRule};
 use auth::ring_users::{Record, RingUser, Role};
+use auth::users_file::UserEntry;
 use core::time::Duration;
 use errors::Diagnostic;
 use errors::text::shell_word;
@@ -25,11 +26,13 @@ use messages::compat::Level;
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use runtime::offload;
-use std::collections::BTreeSet;
-use tokio::time::sleep;
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::{Instant, sleep};
 
-/// How long a node waits before it tries the conversion again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// How often a node looks whether the level or its users file has changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause between two attempts, each of which asks every member.
+const RETRY_PAUSE_MAX: Duration = Duration::from_mins(1);
 /// The most commands that an error suggests.
 const COMMANDS_MAX: usize = 20;
 
@@ -38,7 +41,7 @@ pub(super) async fn follow_rule(api: &Api) {
     let access = &api.info.access;
     access.set_prefix_rule(PrefixRule::Unknown);
     let mut had_earlier_rule = false;
-    let mut reported = None;
+    let mut attempts = Attempts::default();
     while let Ok(status) = api.node_status().await {
         if status.phase != Phase::Member {
             sleep(JOIN_POLL_INTERVAL).await;
@@ -51,22 +54,47 @@ pub(super) async fn follow_rule(api: &Api) {
         } else {
             had_earlier_rule = true;
             access.set_prefix_rule(PrefixRule::KeysAndCollections);
-            match api.raise_feature_level(Level::L7, false).await {
-                Ok(Reply::Upgrade(report)) if report.level.includes(Level::L7) => continue,
-                Ok(_) => {}
-                Err(error) => warn_once(error.diagnostic(), &mut reported),
+            if attempts.raise_if_due(api).await {
+                continue;
             }
         }
-        sleep(RETRY_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Logs why the conversion has to wait, unless that is the `reported` cause.
-fn warn_once(report: &Diagnostic, reported: &mut Option<String>) {
-    if reported.as_ref() != Some(&report.cause) {
-        let (cause, fix) = (&report.cause, &report.fix);
-        tracing::warn!(cause, fix, "granted prefixes still cover the collections whose names have them");
-        *reported = Some(cause.clone());
+/// This node's attempts to convert the grants and raise the level.
+#[derive(Default)]
+struct Attempts {
+    /// The users file at the last attempt, and when the next one is due unless that file changes.
+    last: Option<(BTreeMap<String, UserEntry>, Instant)>,
+    pause: Duration,
+    /// The cause that was logged last.
+    reported: String,
+}
+
+impl Attempts {
+    /// Returns whether the ring is now at level 7.
+    async fn raise_if_due(&mut self, api: &Api) -> bool {
+        let file = api.info.access.file_users();
+        if self.last.as_ref().is_some_and(|(last, due)| *last == file && Instant::now() < *due) {
+            return false;
+        }
+        match api.raise_feature_level(Level::L7, false).await {
+            Ok(Reply::Upgrade(report)) if report.level.includes(Level::L7) => return true,
+            Err(error) if error.diagnostic().cause != self.reported => {
+                let Diagnostic { cause, fix, .. } = error.diagnostic();
+                tracing::warn!(
+                    cause,
+                    fix,
+                    "granted prefixes still cover the collections whose names have them"
+                );
+                self.reported.clone_from(cause);
+            }
+            Ok(_) | Err(_) => {}
+        }
+        self.pause = (2 * self.pause).clamp(POLL_INTERVAL, RETRY_PAUSE_MAX);
+        self.last = Some((file, Instant::now() + self.pause));
+        false
     }
 }
 
@@ -181,7 +209,10 @@ impl Api {
         commands.truncate(COMMANDS_MAX);
         Err(blocked(
             "users of the users file have collections through a prefix, which covers only plain keys after the upgrade",
-            format!("grant those collections, and copy the file to every node: {}", commands.join("; ")),
+            format!(
+                "grant those collections, and copy the file to every node, first to those of the previous release: {}",
+                commands.join("; ")
+            ),
         ))
     }
 }
