@@ -16,7 +16,10 @@ use serde::{Deserialize, Serialize};
 
 /// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// A ring that was created by accident yields to an older one, and sends joining nodes there.
+    Yielding,
+}
 
 /// What a capability depends on.
 #[allow(dead_code, reason = "a release may add only one kind of capability")]
@@ -29,7 +32,9 @@ enum Need {
 
 impl Capability {
     const fn need(self) -> Need {
-        match self {}
+        match self {
+            Capability::Yielding => Need::Protocol(Protocol::V10),
+        }
     }
 
     /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.

@@ -2,7 +2,7 @@
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | joining a ring | `Join`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | joining a ring | `Join`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `OlderRing`, `Dissolve` |
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
@@ -30,6 +30,7 @@ use crate::greeting::Greeting;
 use crate::history::{HistoryAnswer, HistoryOp};
 use crate::key_watch::{ChangePoll, ChangePollReply, HistoryPoll, WatchReply};
 use crate::keys::{KeyPage, KeyQuery};
+use crate::options::Options;
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
 use crate::sweep::{SweepReply, SweepRequest};
 use crate::tx::{ReservingRead, TurnEnd};
@@ -528,6 +529,18 @@ pub enum Message {
     HistoryPoll(Box<HistoryPoll>),
     /// Replies to a `HistoryPoll`.
     HistoryPollReply(Box<WatchReply>),
+    /// Names a ring with data that has lost a member at the address of another ring's founder. That ring sends it to the
+    /// founder, which yields, and passes it on to its own members and to the nodes that ask to join.
+    OlderRing {
+        /// There are none yet.
+        options: Options<()>,
+        /// The older ring.
+        ring: RingId,
+        /// A member of it.
+        member: NodeRef,
+        /// Its first version, which shows when it was created.
+        first_version: Index,
+    },
 }
 
 impl From<VerifyMessage> for Message {
@@ -599,6 +612,7 @@ impl Message {
                 | Message::JoinDenied(_)
                 | Message::RejoinProbe { .. }
                 | Message::RejoinDenied(_)
+                | Message::OlderRing { .. }
                 | Message::IdentityProbe { .. }
                 | Message::IdentityReply { .. }
         )

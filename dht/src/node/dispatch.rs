@@ -17,6 +17,7 @@ use crate::admin::forced_recovery;
 use crate::admin::inspection;
 use crate::admin::layout_record;
 use crate::admin::survey::{self, SurveyReply};
+use crate::context::closure::OlderRing;
 use crate::gateway::{OperationResult, Waiter};
 use crate::membership::death_proof::DeathVerdict;
 use crate::membership::greetings;
@@ -93,6 +94,14 @@ impl DhtNode {
                 self.joining.on_rejoin_probe(ctx, &mut self.replicas, from, &info, members);
             }
             Message::RejoinDenied(info) => self.joining.on_rejoin_denied(ctx, &self.replicas, from, &info),
+            Message::OlderRing { options: _, ring, member, first_version } => {
+                self.joining.on_older_ring(
+                    ctx,
+                    &self.replicas,
+                    from,
+                    OlderRing { ring, member, first_version },
+                );
+            }
             // An operator has discarded this ring in favour of `other`.
             Message::Dissolve { ring, other, at } => {
                 if ctx.ring == Some(ring) && ring != other {
@@ -111,6 +120,7 @@ impl DhtNode {
             // The sender wants to know which node listens at this address, for a proof of death.
             Message::IdentityProbe { nonce } => ctx.send(from, Message::IdentityReply { nonce }),
             Message::IdentityReply { nonce } => {
+                self.joining.on_identity_reply(ctx, from);
                 let verdict = self.death_proofs.on_identity_reply(ctx, from, nonce);
                 self.on_death_verdict(verdict);
             }
@@ -314,7 +324,7 @@ impl DhtNode {
 
     /// Enters the ring that has admitted this node, and drops what is left of an earlier one.
     fn on_join_accepted(&mut self, from: NodeRef, grant: JoinGrant, terms: JoinTerms) {
-        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from.addr, grant, terms) {
+        if self.joining.on_join_accepted(&mut self.ctx, &mut self.replicas, from, grant, terms) {
             self.forget_ring();
         }
     }

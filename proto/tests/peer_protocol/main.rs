@@ -59,6 +59,7 @@ fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
         include_str!("version-7.txt"),
         include_str!("version-8.txt"),
         include_str!("version-9.txt"),
+        include_str!("version-10.txt"),
     ];
     let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
         let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;
@@ -116,6 +117,14 @@ fn the_messages_of_the_previous_release_keep_their_bytes_and_are_sent_to_it() {
             assert!(Protocol::OLDEST.carries(&message), "{section}/{label}");
         }
     }
+}
+
+#[test]
+fn the_name_of_an_older_ring_keeps_its_bytes_and_is_not_sent_to_the_previous_release() {
+    let (options, member) = (messages::options::Options(()), samples::node(4));
+    let message = Message::OlderRing { options, ring: RingId(1), member, first_version: 2 };
+    assert!(!Protocol::V9.carries(&message));
+    assert_frames("yielding", &[("older-ring".to_owned(), message)]);
 }
 
 #[test]

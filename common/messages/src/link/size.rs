@@ -124,6 +124,7 @@ pub fn size_estimate(message: &Message) -> usize {
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)
+            | Message::OlderRing { .. }
             | Message::Dissolve { .. }
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }

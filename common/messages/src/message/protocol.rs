@@ -11,7 +11,7 @@ mod tests;
 
 use super::{Message, PartitionOp};
 use crate::collections::Query;
-use crate::compat::{LevelMin, Protocol};
+use crate::compat::{Capability, LevelMin, Protocol};
 use paxos::{Entry, EntryPayload, PaxosBody};
 use store::Command;
 
@@ -55,6 +55,7 @@ impl Wire for Message {
             Self::Log { message, .. } => message.body.needs(),
             Self::Attempt { op, .. } => op.needs(),
             Self::Relay { messages, .. } => all(messages),
+            Self::OlderRing { .. } => Capability::Yielding.protocol(),
             _ => Protocol::OLDEST,
         }
     }

@@ -107,7 +107,7 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
-    check::<Message>(MESSAGES_RELEASED, &[]);
+    check::<Message>(MESSAGES_RELEASED, &["OlderRing"]);
     check::<crate::message::PartitionOp>(18, &[]);
     check::<crate::message::AttemptResult>(14, &[]);
     check::<crate::message::Rejection>(7, &[]);
