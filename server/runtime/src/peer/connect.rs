@@ -131,7 +131,7 @@ async fn socket(
     mtu_limit: Option<u16>,
 ) -> Result<(TcpStream, Duration), PeerError> {
     let options = &peers.options;
-    let failed = |cause: String| PeerError::Connect { addr, cause };
+    let failed = |cause: String, is_refused| PeerError::Connect { addr, cause, is_refused };
     let timed = || async {
         let began = Instant::now();
         open(addr, mtu_limit).await.map(|stream| (stream, began.elapsed()))
@@ -145,10 +145,11 @@ async fn socket(
         opened = timed() => opened,
         opened = second => opened,
         () = sleep(options.connect_timeout) => {
-            return Err(failed(format!("no answer within {} ms", options.connect_timeout.as_millis())));
+            return Err(failed(format!("no answer within {} ms", options.connect_timeout.as_millis()), false));
         }
     };
-    let (stream, round_trip) = opened.map_err(|e| failed(e.to_string()))?;
+    let (stream, round_trip) =
+        opened.map_err(|e| failed(e.to_string(), e.kind() == std::io::ErrorKind::ConnectionRefused))?;
     let unacknowledged_max = options.unacknowledged_max + round_trip * UNACKNOWLEDGED_ROUND_TRIPS;
     let prepared =
         stream.set_nodelay(true).and_then(|()| platform::set_send_timeout(&stream, unacknowledged_max));

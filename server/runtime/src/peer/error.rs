@@ -23,6 +23,8 @@ pub enum PeerError {
         addr: SocketAddr,
         /// The operating system's error.
         cause: String,
+        /// Whether the host has answered that nothing listens there.
+        is_refused: bool,
     },
     /// The connection closed during the handshake.
     #[error("{addr} accepted the connection but did not complete the kvnode handshake: {cause}")]
