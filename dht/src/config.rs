@@ -11,7 +11,7 @@ use messages::api::Closure;
 use messages::compat::{Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
-use ring::{NodeId, Profile, Zone};
+use ring::{NodeId, NodeRef, Profile, Zone};
 
 /// The number of replicas of each partition, unless the operator chooses another.
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
@@ -160,6 +160,11 @@ pub struct Config {
     pub stop_timeout: Duration,
     /// Whether a node refrains from creating a ring while a node at one of its join addresses (seeds) may be in one.
     pub waits_for_seeds: bool,
+    /// The members that the previous process at this address knew. With `waits_for_seeds`, a starting node asks them first, and
+    /// creates no ring while one of them may be running.
+    pub former_members: Vec<NodeRef>,
+    /// How long it waits for those that are silent. `None` sets no limit.
+    pub former_members_timeout: Option<Duration>,
     /// Whether a ring that this node creates is closed to clients until a backup has been restored into it.
     pub awaits_restore: bool,
     /// Whether such a closed ring is a *standby*, which applies another ring's backups until it is promoted. Its error messages
@@ -329,6 +334,8 @@ impl Default for Config {
             replace_after: Duration::from_secs(60),
             stop_timeout: Duration::from_secs(110),
             waits_for_seeds: true,
+            former_members: Vec::new(),
+            former_members_timeout: None,
             awaits_restore: false,
             is_standby: false,
             closure: None,

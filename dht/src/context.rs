@@ -14,7 +14,7 @@
 
 pub(crate) mod boots;
 mod capabilities;
-mod closure;
+pub(crate) mod closure;
 mod conditions;
 pub(crate) mod disk;
 pub(crate) mod journal;
@@ -32,6 +32,7 @@ mod versions;
 
 use crate::config::Config;
 use boots::Boots;
+use closure::OlderRing;
 use conditions::Ranking;
 use core::time::Duration;
 use disk::DiskState;
@@ -91,6 +92,8 @@ pub(crate) struct Context {
     pub(crate) restore_wait: RestoreWait,
     /// Why the server process has closed this node to clients, if it has.
     pub(crate) imposed_closure: Option<Closure>,
+    /// The older ring to which this node's ring has yielded, if it has.
+    pub(crate) yielded_to: Option<OlderRing>,
     /// The member table, which gossip and the failure detector maintain.
     pub(crate) members: Members,
     /// The number of replicas and the placement rule with which the ring was created.
@@ -174,6 +177,7 @@ impl Context {
             partitions,
             ring: None,
             restore_wait: RestoreWait::Open,
+            yielded_to: None,
             members,
             founding_layout,
             placement: PlacementView::new(me, partitions, founding_layout, now),
@@ -208,6 +212,7 @@ impl Context {
     /// Makes `ring` this node's ring. `has_data` says whether that ring may have acknowledged a write.
     pub(crate) fn enter_ring(&mut self, ring: RingId, has_data: bool) {
         self.ring = Some(ring);
+        self.yielded_to = None;
         self.members.set_has_data(has_data);
         self.restore_wait = RestoreWait::on_entering(ring, has_data);
     }

@@ -360,7 +360,7 @@ pub enum Failure {
     AwaitingRestore,
     /// Not applied: the ring is a standby, and is closed until it is promoted.
     AwaitingPromotion,
-    /// Not applied: this node is closed to clients, because another ring serves in place of its own.
+    /// Not applied: this node is closed to clients.
     Closed(Closure),
     /// Not applied: the commit may have waited for this node during a long stall.
     Stalled,
@@ -537,6 +537,13 @@ pub enum Event {
         /// Its ring.
         ring: RingId,
     },
+    /// This node's ring was created by accident, and has yielded to an older one. The node is closed to clients.
+    Yielded {
+        /// The older ring.
+        to: RingId,
+        /// A member of it.
+        member: NodeRef,
+    },
     /// An operator discarded this node's ring in favour of another. The node has stopped, and the process
     /// must restart it with a new id, no data, and `at` as its join address.
     RingDissolved {
@@ -619,7 +626,7 @@ pub enum Event {
     ReplicaDiverged(PartitionId, NodeRef),
     /// The replicas of a partition differ, and no majority of independent ones agrees.
     PartitionDisputed(PartitionId),
-    /// This empty node creates no ring before these join addresses have said that they have no data.
+    /// This empty node creates no ring before these join addresses or former members are known to have no data.
     AwaitingSeeds(Vec<SocketAddr>),
     /// The disk has stalled, so this node gives up leadership; or it has been fast again for a while.
     DiskStalled(bool),

@@ -170,6 +170,7 @@ impl MessageKind {
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)
+            | Message::OlderRing { .. }
             | Message::IdentityProbe { .. }
             | Message::IdentityReply { .. }
             | Message::Dissolve { .. } => MessageKind::Join,

@@ -75,6 +75,7 @@ impl Lane {
             | Message::JoinDenied(_)
             | Message::RejoinProbe { .. }
             | Message::RejoinDenied(_)
+            | Message::OlderRing { .. }
             | Message::Dissolve { .. }
             | Message::Gossip(_)
             | Message::Greeting(_)

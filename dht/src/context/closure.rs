@@ -3,24 +3,36 @@
 //! Invariants:
 //! 1. A closed node begins no read or write of a client's data. What it has begun before goes on.
 //! 2. It still votes, takes backups and serves the ring's own collection, so logins and administration work.
+//! 3. A node that has yielded takes only a partial backup, so that its keys never pass for those of the older ring.
 
 use super::Context;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{Closure, Failure, Reply, Request};
 use messages::history::HistoryRead;
+use paxos::Index;
+use ring::{NodeRef, RingId};
+
+/// A ring to which another has to yield.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OlderRing {
+    pub(crate) ring: RingId,
+    /// The member that was in contact last.
+    pub(crate) member: NodeRef,
+    pub(crate) first_version: Index,
+}
 
 impl Context {
     /// Why this node is closed to clients, if it is.
     #[inline]
     pub(crate) fn closure(&self) -> Option<Closure> {
-        self.imposed_closure
+        self.yielded_to.map(|older| Closure::Yielded { to: older.ring }).or(self.imposed_closure)
     }
 
     /// The reply with which this node refuses a request, or `None` if it serves the request.
     #[inline]
     pub(crate) fn refusal(&self, request: &Request) -> Option<Reply> {
         if let Some(closure) = self.closure()
-            && is_of_client(request)
+            && (is_of_client(request) || self.yielded_to.is_some() && begins_ordinary_backup(request))
         {
             return Some(failed(request, Failure::Closed(closure)));
         }
@@ -34,26 +46,34 @@ impl Context {
 }
 
 fn failed(request: &Request, failure: Failure) -> Reply {
-    match request {
-        Request::Backup(_) => Reply::Backup(Box::new(Err(BackupError::Failed(failure)))),
-        _ => Reply::Failed(failure),
+    if matches!(request, Request::Backup(_)) {
+        return Reply::Backup(Box::new(Err(BackupError::Failed(failure))));
     }
+    Reply::Failed(failure)
+}
+
+fn begins_ordinary_backup(request: &Request) -> bool {
+    let Request::Backup(step) = request else { return false };
+    matches!(
+        **step,
+        BackupRequest::Begin | BackupRequest::BeginCollection { .. } | BackupRequest::BeginLink { .. }
+    )
 }
 
 fn is_served_before_restore(ctx: &Context, request: &Request) -> bool {
-    match request {
-        Request::Backup(step) => matches!(
+    if let Request::Backup(step) = request {
+        return matches!(
             **step,
             BackupRequest::BeginRestore { .. }
                 | BackupRequest::Load { .. }
                 | BackupRequest::FinishRestore { .. }
                 | BackupRequest::Standby(_)
-        ),
-        // A write to the ring's own collection would give an empty ring data, which keeps its nodes from switching to another
-        // ring. So it is allowed only once a restore has begun, which counts as data.
-        Request::Edit { .. } if !ctx.members.has_data() => false,
-        _ => !is_of_client(request),
+        );
     }
+    // A write to the ring's own collection would give an empty ring data, which keeps its nodes from switching to another ring.
+    // So it is allowed only once a restore has begun, which counts as data.
+    let is_first_write = matches!(request, Request::Edit { .. }) && !ctx.members.has_data();
+    !is_first_write && !is_of_client(request)
 }
 
 /// Whether a request reads or writes clients' data, other than for a backup or a restore of the whole ring.

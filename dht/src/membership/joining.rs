@@ -2,6 +2,7 @@
 //!
 //! A *ring* is a cluster. This file has a node's way into one: from `start` through the phase `Joining` or `Probation` to `Member`.
 //! The submodules admit other nodes (`admission`), send and answer probes (`rejoin`), and track the join addresses (`seeds`).
+//! `former_members` prevents most second rings, and `yielding` closes the others.
 //!
 //! To *bootstrap* is to create a ring, and the nodes with which it is created are its *founders*. The *join addresses*, or
 //! seeds, come from `--join`. *Probation* is a short wait in which a node has an empty ring but serves no client. A *rejoin
@@ -34,15 +35,18 @@
 //! 5. No ring admits a node whose release lacks the ring's feature level.
 
 mod admission;
+mod former_members;
 mod other_rings;
 mod rejoin;
 mod seeds;
+mod yielding;
 
 use crate::context::Context;
 use crate::membership::bootstrap::{Bootstrap, knows_no_data};
 use crate::membership::greetings;
 use crate::replication::Replicas;
 use core::time::Duration;
+use former_members::FormerMembers;
 use messages::api::{Event, Phase};
 use messages::compat::Level;
 use messages::message::{JoinGrant, JoinRefusal, Message, RingInfo};
@@ -113,6 +117,11 @@ pub(crate) struct Joining {
     keeps_ring: bool,
     /// What each join address has answered.
     seed_states: SeedStates,
+    former_members: FormerMembers,
+    /// The node that has admitted this one, and to which ring.
+    admitted_by: Option<(RingId, NodeRef)>,
+    /// When this node last admitted another while it was alone.
+    alone_at: Option<Time>,
     /// Whether some host name in `--join` does not resolve.
     pub(crate) has_unresolved_seeds: bool,
     /// Creates rings, and keeps the nodes that wait to become founders.
@@ -164,6 +173,7 @@ impl Joining {
         let may_bootstrap = seeds.is_empty() || seeds.contains(&ctx.me.addr);
         self.set_seeds(ctx, seeds);
         self.replication_factor = replication_factor;
+        self.former_members = FormerMembers::of(ctx);
         // This level and layout are for a ring that this node creates. Joining another ring replaces them.
         ctx.peers.feature_level = ctx.config.feature_level_max();
         let (founding_layout, latest_layout) = (ctx.default_layout(), ctx.default_layout());
@@ -229,6 +239,7 @@ impl Joining {
     pub(crate) fn become_member(&mut self, ctx: &mut Context, is_founder: bool) {
         // A node with a data directory stores its membership before it sends anything further.
         ctx.barrier();
+        self.former_members = FormerMembers::default();
         // After an upgrade, the ring's feature level may be below the one that this release takes for granted. The member
         // is then held: it does not serve until `membership::hold` has found that the members support that level.
         ctx.phase = if ctx.peers.feature_level.includes(Level::OLDEST) { Phase::Member } else { Phase::Held };
@@ -307,7 +318,7 @@ impl Joining {
         &mut self,
         ctx: &mut Context,
         replicas: &mut Replicas,
-        by: SocketAddr,
+        by: NodeRef,
         grant: JoinGrant,
         terms: JoinTerms,
     ) -> bool {
@@ -317,7 +328,7 @@ impl Joining {
             return false;
         }
         if self.bootstrap.was_founder_of(info.ring) {
-            self.on_accepted_as_former_founder(ctx, replicas, by, info.ring);
+            self.on_accepted_as_former_founder(ctx, replicas, by.addr, info.ring);
             return false;
         }
         // In any other phase than `Joining`, this node has to give up a ring of its own first (invariant 2).
@@ -337,6 +348,7 @@ impl Joining {
             ctx.halt(Event::FeatureLevelUnsupported { level: terms.feature_level });
             return false;
         }
+        self.admitted_by = Some((info.ring, by));
         self.enter_granted_ring(ctx, replicas, partitions, grant, terms);
         true
     }
@@ -419,6 +431,9 @@ impl Joining {
     pub(crate) fn on_join_denied(&mut self, ctx: &mut Context, from: NodeRef, refusal: JoinRefusal) {
         self.join_pending_until = ctx.now;
         self.record_refusal(ctx, from.addr, refusal);
+        if refusal == JoinRefusal::NotReady && self.former_members.contains(from) {
+            return self.forget_former_member(ctx, from.addr);
+        }
         // The sender is leaving a ring that may still have data, so this node must not start a second one yet.
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {
             self.defer_until = self.defer_until.max(ctx.now + probation_period(ctx));
@@ -496,8 +511,11 @@ impl Joining {
         match ctx.phase {
             Phase::Probation if probation_end <= now => self.end_probation(ctx, replicas),
             Phase::Joining | Phase::Probation => {
-                for addr in self.seeds.clone() {
-                    self.send_join(ctx, addr);
+                let prefers_former_members = self.former_members.probe(ctx);
+                if !prefers_former_members {
+                    for addr in self.seeds.clone() {
+                        self.send_join(ctx, addr);
+                    }
                 }
             }
             Phase::Held | Phase::Member => {

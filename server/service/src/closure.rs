@@ -14,17 +14,19 @@ pub(crate) fn cause(closure: Closure) -> String {
         Closure::Replaced { by } => {
             format!("ring {by} has continued from this ring's backups, and replaces it")
         }
+        Closure::Stopping => "its whole ring stops, and saves its last writes".to_owned(),
         Closure::Demoted => "its ring was demoted".to_owned(),
     }
 }
 
 /// What an administrator has to do.
-pub(crate) fn fix(closure: Closure) -> &'static str {
+pub fn fix(closure: Closure) -> &'static str {
     match closure {
         Closure::Yielded { .. } => {
             "save its keys with 'kvnode export' if they matter, and then run 'kvnode dissolve' at it, so that it joins the older ring"
         }
         Closure::Replaced { .. } => "make this site a standby of that ring, or stop its nodes",
+        Closure::Stopping => "restore the backups into a new ring once the nodes have exited",
         Closure::Demoted => "run 'kvnode promote' at the other site",
     }
 }
@@ -33,7 +35,7 @@ pub(crate) fn fix(closure: Closure) -> &'static str {
 pub(crate) fn refusal(closure: Closure) -> Diagnostic {
     Diagnostic::new(
         errors::NODE_NOT_READY,
-        "this node is closed to clients; nothing was applied",
+        formats::health::NODE_CLOSED,
         cause(closure),
         format!("use a node of the ring that serves; an administrator has to {}", fix(closure)),
     )

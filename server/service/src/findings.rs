@@ -6,7 +6,7 @@ use crate::finding_kind::{Finding, FindingKind};
 use crate::info::ServerInfo;
 use crate::{availability, closure, durability, memory};
 use errors::count_text;
-use messages::api::{Degradation, MemberView, NodeStatus, Phase};
+use messages::api::{Closure, Degradation, MemberView, NodeStatus, Phase};
 use runtime::peer::{PACKETS_FIX, PeerError};
 
 /// All findings, with the worst first. The caller supplies the one about quotas, because that can take a call to every member.
@@ -115,7 +115,9 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
             n.addr
         )),
     }));
-    if let Some(ring) = s.foreign_ring {
+    if let Some(ring) = s.foreign_ring
+        && s.availability.closure != Some(Closure::Yielded { to: ring })
+    {
         out.push(FindingKind::SplitBrain.with(format!("split brain: another ring, {ring}, answers at an address of this ring: the log names it; see 'kvnode dissolve --help'")));
     }
     out.extend(durability::findings(s));

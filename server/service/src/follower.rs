@@ -8,7 +8,7 @@
 //! Invariants:
 //! 1. The copy is the collection at one revision, and has every change that was acknowledged more than its age ago.
 //! 2. The copy that [`Follower::sync`] returns has every change that was acknowledged before the call (as with Raft's ReadIndex).
-//! 3. The copy is kept through any loss of the quorum. A node that has left its ring offers none.
+//! 3. The copy is kept through any loss of the quorum. A node that has left its ring, or is closed to the collection, offers none.
 
 use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
 use crate::error::collection_error;
@@ -194,7 +194,9 @@ impl<C: Contents> Follower<C> {
             };
             match confirmed {
                 Ok(Err(CollectionError::Closed(_))) => return,
-                Ok(Err(CollectionError::Failure(Failure::NotReady { phase: Phase::Left }))) => {
+                Ok(Err(CollectionError::Failure(
+                    Failure::NotReady { phase: Phase::Left } | Failure::Closed(_),
+                ))) => {
                     *self.freshness.lock() = Freshness::default();
                 }
                 Ok(_) | Err(_) => {}

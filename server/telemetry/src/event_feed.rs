@@ -59,6 +59,9 @@ impl EventFeed {
             Event::ForeignRing { by, ring } => {
                 ("bad", format!("{} belongs to another ring, {ring}", by.addr))
             }
+            Event::Yielded { to, member } => {
+                ("bad", format!("yielded to the older ring {to} at {}, and serves no client", member.addr))
+            }
             Event::RingDissolved { ring, other, at } => {
                 ("bad", format!("dissolved ring {ring} and discarded its data to join ring {other} at {at}"))
             }

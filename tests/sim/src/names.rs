@@ -70,7 +70,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::JoinAccepted(_) => 1,
         Message::JoinDenied(_) => 2,
         Message::RejoinProbe { .. } => 3,
-        Message::RejoinDenied(_) => 4,
+        Message::RejoinDenied(_) | Message::OlderRing { .. } => 4,
         Message::Dissolve { .. } => 5,
         Message::Gossip(_) => 6,
         Message::IdentityProbe { .. } => 7,

@@ -7,6 +7,8 @@ use ring::{NodeId, RingId};
 pub enum AddressReport {
     /// No node of this ring is there: no connection could be made, or something else has answered.
     Vacant,
+    /// Follows `Vacant` if the host is reachable, so that no node of this ring can be running there unseen.
+    Refused,
     /// A process accepts connections there. It may be a paused node of this ring.
     Occupied,
     /// The node there is starting, and still reads its data directory.

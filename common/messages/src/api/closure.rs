@@ -2,7 +2,8 @@
 
 use ring::RingId;
 
-/// Why a node serves no client, although its ring could. Backups, reports and administration still work.
+/// Why a node serves no client, although its ring could. Reports and administration still work, and so do
+/// backups, of which a node that has yielded takes only partial ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Closure {
     /// The node has created its ring by accident, and an older one has claimed it. The core decides this.
@@ -17,6 +18,8 @@ pub enum Closure {
     },
     /// An operator has demoted the ring.
     Demoted,
+    /// The whole ring stops, and its data ends with it. A later write would be missing from its last backup.
+    Stopping,
 }
 
 impl Closure {

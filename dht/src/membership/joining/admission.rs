@@ -9,7 +9,7 @@
 //! `may_abandon_ring` holds if this node is alone in a ring without data. A ring's *feature level* says which features all its
 //! members must support, and a *durable* node keeps its id and its data on disk.
 
-use super::{Joining, may_abandon_ring, probation_period};
+use super::{Joining, may_abandon_ring, probation_period, yielding};
 use crate::context::Context;
 use crate::membership::positions;
 use crate::replication::Replicas;
@@ -63,6 +63,9 @@ impl Joining {
         admits_while_leaving: bool,
     ) {
         let from = info.node;
+        if let Some(older) = ctx.yielded_to {
+            return yielding::redirect(ctx, from, older);
+        }
         // The id of a node that has left or was removed is refused for good, whatever the node's release.
         if ctx.peers.retired.contains(&from.id) {
             return ctx.send(from, Message::JoinDenied(JoinRefusal::IdTaken));
@@ -105,6 +108,7 @@ impl Joining {
         }
         // The flag covers only this admission. If the ring is later lone and empty again, a new bootstrap is tried first.
         self.keeps_ring = false;
+        self.note_if_alone(ctx);
         // Choose the node's position on the hash ring.
         let jitter = ctx.rng.next_u64();
         let position = positions::choose(ctx, ctx.hash_ring(), core::slice::from_ref(&info), from, jitter);

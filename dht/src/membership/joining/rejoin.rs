@@ -17,7 +17,7 @@
 //! | has no ring yet | asks to join, unless one of its own join addresses is in a ring |
 //! | is on probation | abandons its empty ring at once, and asks to join on the same condition |
 //! | serves an empty ring | asks to join, and keeps serving until it is admitted |
-//! | serves a ring with data | answers `RejoinDenied`, and both rings report the other as foreign |
+//! | serves a ring with data | answers `RejoinDenied`, both rings report the other as foreign, and it may have to yield (`yielding`) |
 //!
 //! Source: `docs/design/bootstrap.md`.
 
@@ -98,6 +98,12 @@ impl Joining {
         other: &RingInfo,
         members: u32,
     ) {
+        // Joining nodes are sent to a member that is still running, even if that one does not know the older ring's past.
+        if let Some(older) = &mut ctx.yielded_to
+            && older.ring == other.ring
+        {
+            older.member = from;
+        }
         // A ring without data can be created again under a new id, and the new ring lists those that it has replaced. If this
         // node's ring is among them, there is nothing to compare.
         if Bootstrap::is_replaced(ctx, replicas, other) {
@@ -180,21 +186,23 @@ impl Joining {
             return;
         }
         if may_abandon_ring(ctx, replicas) || should_switch_ring(ctx, replicas, info) {
-            self.request_ring_switch(ctx, from.addr);
-        } else if ctx.members.get(from.id).is_none() {
+            return self.request_ring_switch(ctx, from.addr);
+        }
+        if ctx.members.get(from.id).is_none() {
             self.report_foreign_ring(ctx, from, info.ring);
         }
+        self.ask_to_yield(ctx, from);
     }
 
     /// Asks to join a ring for which this node may abandon its own. Every probe from it repeats the request.
-    fn request_ring_switch(&mut self, ctx: &mut Context, addr: SocketAddr) {
+    pub(super) fn request_ring_switch(&mut self, ctx: &mut Context, addr: SocketAddr) {
         self.remember_seed(ctx, addr);
         self.join_pending_until = ctx.now + ctx.config.rejoin_probe_interval + ROUND_TRIP_ASSUMED;
         self.send_join(ctx, addr);
     }
 
     /// Remembers that a second ring exists which does not give way, and emits an event for the operator if that is news.
-    fn report_foreign_ring(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
+    pub(super) fn report_foreign_ring(&mut self, ctx: &mut Context, by: NodeRef, ring: RingId) {
         let before = self.foreign.replace(ForeignRing { ring, by, last_contact: ctx.now });
         if before.is_none_or(|f| f.ring != ring) {
             ctx.emit(Event::ForeignRing { by, ring });
@@ -210,6 +218,9 @@ impl Joining {
     /// Probes the addresses of lost members and join addresses without a member. Returns whether there are
     /// any.
     pub(super) fn send_rejoin_probes(&mut self, ctx: &mut Context, replicas: &Replicas) -> bool {
+        if ctx.yielded_to.is_some() {
+            return false;
+        }
         let Some(info) = self.bootstrap.ring_info(ctx) else { return false };
         let (live, silent): (Vec<_>, Vec<_>) =
             ctx.members.in_ring().partition(|m| ctx.member(m.node.id).is_responsive());
@@ -225,6 +236,14 @@ impl Joining {
         let has_left =
             |addr: &SocketAddr| ctx.members.iter().any(|m| !m.is_in_ring() && m.info.node.addr == *addr);
         addresses.extend(self.bootstrap.first_address().filter(has_left));
+        // While the ring has lost the members at all its join addresses, a node that has left and restarts cannot return through
+        // them, and would end up in a second ring there.
+        let is_lost = |addr: &SocketAddr| has_left(addr) && !live.contains(addr);
+        let configured = &self.seed_states.configured;
+        if !configured.is_empty() && configured.iter().all(is_lost) {
+            let left = ctx.members.iter().filter(|m| m.info.state == MemberState::Left);
+            addresses.extend(left.map(|m| m.info.node.addr));
+        }
         addresses.sort_unstable();
         addresses.dedup();
         addresses.retain(|a| !live.contains(a));

@@ -43,7 +43,7 @@ struct SeedState {
 #[derive(Debug, Default)]
 pub(super) struct SeedStates {
     /// The addresses from `--join`, without this node's own.
-    configured: Vec<SocketAddr>,
+    pub(super) configured: Vec<SocketAddr>,
     /// Whether the configuration allows this node to bootstrap a ring.
     may_bootstrap: bool,
     /// When the join addresses were first asked.
@@ -139,7 +139,7 @@ impl Joining {
         }
     }
 
-    /// Starts the probation over while a join address may be in a ring, and reports the awaited addresses to the operator.
+    /// Starts the probation over while a join address or a former member may be in a ring, and reports those addresses.
     pub(super) fn wait_for_seeds(&mut self, ctx: &mut Context) {
         let states = &mut self.seed_states;
         let is_durable = ctx.me.id.is_durable();
@@ -151,7 +151,10 @@ impl Joining {
             // Invariant 2. Only `NotReady` says that an address has no ring with data.
             must_answer && states.recent_refusal(ctx, *addr) != Some(JoinRefusal::NotReady)
         };
-        let awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
+        let mut awaited: Vec<SocketAddr> = self.seeds.iter().copied().filter(is_awaited).collect();
+        let former: Vec<SocketAddr> =
+            self.former_members.addresses().filter(|addr| !awaited.contains(addr)).collect();
+        awaited.extend(former);
         // A name that does not resolve yet may belong to a ring too.
         if awaited.is_empty() && !self.has_unresolved_seeds {
             return;

@@ -301,6 +301,16 @@ async fn connect_and_report(
     let is_occupied = result.as_ref().err().is_none_or(PeerError::may_hide_member);
     *has_stranger = !is_occupied && !matches!(result, Err(PeerError::Connect { .. }));
     report(if is_occupied { AddressReport::Occupied } else { AddressReport::Vacant });
+    // A proxy in front of a node that is cut off closes its connections, so `Closed` shows nothing.
+    if let Err(
+        PeerError::Connect { is_refused: true, .. }
+        | PeerError::NotKvnode { .. }
+        | PeerError::RingName { .. }
+        | PeerError::Itself { .. },
+    ) = result
+    {
+        report(AddressReport::Refused);
+    }
     if result.is_err() && peers.lockout().is_some() {
         report(AddressReport::LockedOut);
     }

@@ -1,0 +1,71 @@
+//! Leads a restarted memory-only node back to the members that its previous process knew.
+//!
+//! The node asks who listens at each former member's address. If that member still does, the node asks it to join. If the
+//! connection is refused, or another node answers, the member has ended. So a ring that has restarted as a whole forms again at
+//! once, and an unrelated ring at a reused address is never asked.
+//!
+//! Invariants:
+//! 1. A node creates no ring while a former member is silent, until `former_members_timeout`.
+//! 2. It asks its join addresses only when no former member is left, or after one probation. A second ring may be there.
+//!
+//! Source: `docs/design/bootstrap.md`, "Former members".
+
+use super::{Joining, probation_period};
+use crate::context::Context;
+use messages::message::Message;
+use ring::{NodeId, NodeRef};
+use std::net::SocketAddr;
+
+/// The former members that may still be in a ring. There are none once this node is in one.
+#[derive(Debug, Default)]
+pub(super) struct FormerMembers(Vec<NodeRef>);
+
+impl FormerMembers {
+    pub(super) fn of(ctx: &Context) -> FormerMembers {
+        if !ctx.config.waits_for_seeds {
+            return FormerMembers::default();
+        }
+        FormerMembers(ctx.config.former_members.iter().copied().filter(|m| m.addr != ctx.me.addr).collect())
+    }
+
+    pub(super) fn contains(&self, node: NodeRef) -> bool {
+        self.0.contains(&node)
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.0.iter().map(|member| member.addr)
+    }
+
+    /// Sends one round of probes. Returns whether the join addresses have to wait (invariant 2).
+    pub(super) fn probe(&mut self, ctx: &mut Context) -> bool {
+        if ctx.config.former_members_timeout.is_some_and(|timeout| ctx.uptime() >= timeout) {
+            self.0.clear();
+        }
+        for addr in self.addresses() {
+            let nonce = ctx.next_id();
+            ctx.send(NodeRef { id: NodeId::ANY, addr }, Message::IdentityProbe { nonce });
+        }
+        !self.0.is_empty() && ctx.uptime() < probation_period(ctx)
+    }
+}
+
+impl Joining {
+    /// Handles the answer of the node that listens at an address.
+    pub(crate) fn on_identity_reply(&mut self, ctx: &mut Context, from: NodeRef) {
+        if self.former_members.contains(from) {
+            self.send_join(ctx, from.addr);
+        } else {
+            self.forget_former_member(ctx, from.addr);
+        }
+    }
+
+    /// Stops waiting for the former member at an address.
+    pub(super) fn forget_former_member(&mut self, ctx: &Context, addr: SocketAddr) {
+        let members = &mut self.former_members.0;
+        let had_any = !members.is_empty();
+        members.retain(|member| member.addr != addr);
+        if had_any && members.is_empty() {
+            self.next_probe = Some(ctx.now);
+        }
+    }
+}
