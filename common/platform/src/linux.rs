@@ -77,6 +77,11 @@ pub fn boot_id() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
 }
 
+/// Tells this process's network namespace from the others that exist at the same time.
+pub fn network_namespace() -> Option<u64> {
+    Some(std::os::unix::fs::MetadataExt::ino(&fs::metadata("/proc/self/ns/net").ok()?))
+}
+
 /// Whether [`resident_bytes`] takes only microseconds.
 pub const IS_RESIDENT_SIZE_CHEAP: bool = true;
 

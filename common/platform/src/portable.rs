@@ -69,6 +69,11 @@ pub fn boot_id() -> Option<String> {
     None
 }
 
+/// Tells this process's network namespace from others. There are none here.
+pub fn network_namespace() -> Option<u64> {
+    None
+}
+
 /// Whether [`resident_bytes`] takes only microseconds.
 pub const IS_RESIDENT_SIZE_CHEAP: bool = false;
 
