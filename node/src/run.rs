@@ -149,6 +149,13 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
     }
     let sockets = Sockets::open(settings).await?;
     extend_probation(settings, sockets.addr);
+    settings.core.former_members.clear();
+    setup.members_file = setup.members_place.as_ref().map(|place| place.file(sockets.addr));
+    if let Some(file) = &setup.members_file
+        && !setup.is_changing_ring
+    {
+        file.load_into(&mut settings.core).await;
+    }
     setup.peers.secure = certificates::load(setup, &sockets)?;
     let loaded = load::load(dir.clone(), setup, &sockets).await?;
     // Earlier releases ignore the record only beside a log.
@@ -226,6 +233,7 @@ impl NodeProcess {
         tasks.spawn(service::users::follow(api.clone()));
         tasks.spawn(service::backup::schedule::run(api.clone()));
         tasks.spawn(standby_site::follow(api.clone(), dir.clone()));
+        tasks.extend(setup.members_file.clone().map(|file| file.follow(handle.clone(), feed.watch())));
         if let Some(dns) = dns {
             let api = api.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));
@@ -378,7 +386,11 @@ fn virtual_nodes(setup: &Setup, first: NodeRef, client: SocketAddr) -> Arc<Virtu
         kind: if setup.settings.data_dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
         overlay: first.addr,
         client,
-        core: dht::Config { process: Some(first.id), ..setup.settings.core.clone() },
+        core: dht::Config {
+            process: Some(first.id),
+            former_members: Vec::new(),
+            ..setup.settings.core.clone()
+        },
         peers: setup.peers.clone(),
     })
 }

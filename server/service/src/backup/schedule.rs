@@ -18,7 +18,7 @@ pub(super) mod record;
 pub(crate) mod report;
 mod request;
 mod sign_of_life;
-mod stop;
+pub mod stop;
 mod task;
 pub(super) mod worker;
 
