@@ -1,6 +1,7 @@
 //! The `kvnode` process: wires the settings, the event loop and the client protocols together, and supervises them.
 
 mod listen;
+mod members_file;
 mod notify;
 pub mod run;
 pub mod run_error;

@@ -1,5 +1,6 @@
 //! The server command: from checked settings to the running process.
 
+use crate::members_file::MembersPlace;
 use crate::run::{self, RunOutcome};
 use crate::run_error::RunError;
 use crate::setup::Setup;
@@ -83,7 +84,8 @@ pub fn serve(settings: Settings) -> Result<(), Diagnostic> {
         )
     })?;
     allocator::set_limit(settings.core.memory_bytes_max);
-    let mut setup = Setup { log, ..Setup::new(settings)? };
+    let members_place = MembersPlace::find(&settings);
+    let mut setup = Setup { log, members_place, ..Setup::new(settings)? };
     if let Some(partitions) = test_hooks::partitions() {
         setup.settings.core.partitions = partitions;
     }

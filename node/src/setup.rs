@@ -1,5 +1,6 @@
 //! What a node starts from: its settings, and the state that lasts when it starts over in the same process.
 
+use crate::members_file::{MembersFile, MembersPlace};
 use auth::AccessControl;
 use config::Settings;
 use config::erlang::{Cookie, ErlangSettings};
@@ -17,6 +18,12 @@ pub struct Setup {
     pub(crate) cookie: Option<Cookie>,
     pub(crate) peers: PeerOptions,
     pub(crate) log: LogTail,
+    /// Only the program sets this, so the nodes that a test embeds share no file.
+    pub(crate) members_place: Option<MembersPlace>,
+    /// The file in that place, once the node has its address.
+    pub(crate) members_file: Option<Arc<MembersFile>>,
+    /// Whether the node starts over in order to join another ring than that of its members file.
+    pub(crate) is_changing_ring: bool,
 }
 
 impl Setup {
@@ -34,6 +41,15 @@ impl Setup {
             operation_deadline: settings.core.operation_deadline,
             ..PeerOptions::default().for_memory_limit(settings.core.memory_bytes_max)
         };
-        Ok(Setup { settings, access, cookie, peers, log: LogTail::default() })
+        Ok(Setup {
+            settings,
+            access,
+            cookie,
+            peers,
+            log: LogTail::default(),
+            members_place: None,
+            members_file: None,
+            is_changing_ring: false,
+        })
     }
 }

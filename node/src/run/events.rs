@@ -6,7 +6,7 @@ use crate::run_error::RunError;
 use crate::seeds::StartMode;
 use crate::{notify, welcome};
 use errors::Diagnostic;
-use messages::api::Degradation;
+use messages::api::{Closure, Degradation};
 use messages::compat::Level;
 use messages::message::JoinRefusal;
 use messages::{Event, Reply, Request};
@@ -43,6 +43,11 @@ impl NodeProcess {
             Event::ForeignRing { by, ring } => {
                 let fix = "if it was meant to be part of this ring, see its log, decide which data to keep, and see `kvnode dissolve --help`";
                 warn!(by = %by, ring = %ring, fix, "split brain: another ring responds at a known address");
+            }
+            Event::Yielded { to, member } => {
+                let fix = service::closure::fix(Closure::Yielded { to });
+                tracing::error!(ring = %to, at = %member.addr, fix, "this node's ring was created by accident: yielding to an older one, and closed to clients");
+                self.tasks.extend(self.setup.members_file.clone().map(|file| file.yield_to(member)));
             }
             Event::MemberUp(node) => info!(member = %node, "member is up"),
             Event::MemberSuspected(node) => warn!(member = %node, "member is not responding"),
@@ -189,7 +194,7 @@ impl NodeProcess {
             .collect::<Vec<_>>()
             .join(", ");
         let fix = "start those nodes; for a new ring without them, start this node once with --create";
-        info!(silent, fix, "creating no ring before every join address has said that it has no data");
+        info!(silent, fix, "creating no ring while a join address or a former member may have data");
         self.denied = Some(format!("no ring is created while these may have data: {silent} ({fix})"));
     }
 
@@ -229,7 +234,7 @@ impl NodeProcess {
                 let why = if refusal == JoinRefusal::NotReady {
                     "it is not in a ring itself yet"
                 } else {
-                    "its ring is shutting down or may come back"
+                    "its ring is shutting down, may come back, or has yielded to an older one"
                 };
                 let text = format!("{by} answered that {why}");
                 if self.denied.as_ref() != Some(&text) {

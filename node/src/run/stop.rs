@@ -11,12 +11,15 @@ use crate::run_error::RunError;
 use core::future::pending;
 use core::time::Duration;
 use errors::Exit;
+use messages::api::NodeStatus;
 use messages::{Reply, Request};
+use report::Loss;
 use ring::members::MemberState;
 use runtime::handle::{HandleError, NodeHandle};
 use runtime::signals::{StopSignal, StopSignals};
+use service::backup::schedule::stop::LastWrites;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -28,6 +31,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(200);
 const LINGER: Duration = Duration::from_millis(250);
 /// A longer round trip is that of a member that was paused.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+/// How long the last write of the members file may take.
+const MEMBERS_FILE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the last messages to peers may take.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the handover before a restart may take.
@@ -92,6 +97,7 @@ impl NodeProcess {
                 }
             }
         }
+        self.setup.is_changing_ring = restart.join_at.is_some();
         let settings = &mut self.setup.settings;
         if let Some(at) = restart.join_at {
             settings.join = vec![at.into()];
@@ -119,10 +125,9 @@ impl NodeProcess {
         let _ = timeout(LEAVE_TIMEOUT, leaving).await;
     }
 
-    /// Whether this node is the ring's last member, as far as it knows.
-    async fn is_last(&self) -> bool {
-        let status = timeout(STATUS_TIMEOUT, self.handle.request(Request::Status)).await;
-        matches!(status, Ok(Ok(Reply::Status(s))) if s.members_alive <= 1 && s.members_lost == 0)
+    async fn status(&self) -> Option<Box<NodeStatus>> {
+        let reply = timeout(STATUS_TIMEOUT, self.handle.request(Request::Status)).await;
+        if let Ok(Ok(Reply::Status(status))) = reply { Some(status) } else { None }
     }
 
     /// The longest round trip to a live member.
@@ -148,17 +153,20 @@ impl NodeProcess {
         let (handle, clients, api) = (self.handle.clone(), self.drain.clone(), self.api.clone());
         let virtual_nodes = Arc::clone(&self.virtual_nodes);
         let (was_joined, is_durable) = (*self.joined.borrow(), self.node.id.is_durable());
-        let (is_last, round_trip) =
-            tokio::join!(async { self.dir.is_none() && self.is_last().await }, self.round_trip());
+        let (status, round_trip) = tokio::join!(self.status(), self.round_trip());
+        let is_last = self.dir.is_none()
+            && status.as_ref().is_some_and(|s| s.members_alive <= 1 && s.members_lost == 0);
         let what = match (is_durable, is_last) {
             (true, _) => "shutting down: handing over leadership",
             (false, true) => "shutting down",
             (false, false) => "leaving the ring: handing over replicas",
         };
         info!(?signal, "{what}; a second signal exits immediately");
+        let last_writes = OnceLock::new();
+        let is_handing_over = || last_writes.get() == Some(&LastWrites::Settled);
         let hand_over = async {
             // Draining ends every backup.
-            api.save_before_stop().await;
+            _ = last_writes.set(api.save_before_stop().await);
             clients.before_exit().await;
             handle.request(Request::Stop).await
         };
@@ -183,11 +191,15 @@ impl NodeProcess {
                 }
                 () = &mut overdue, if !is_overdue => {
                     is_overdue = true;
-                    info!("still handing over: a partition needs this node for its quorum or its last copy");
+                    if is_handing_over() {
+                        info!("still handing over: a partition needs this node for its quorum or its last copy");
+                    }
                 }
                 () = &mut expiry, if !has_expired && !is_durable => {
                     has_expired = true;
-                    report::log_overstay();
+                    if is_handing_over() {
+                        report::log_overstay();
+                    }
                 }
                 error = wal_failure(&mut self.wal_threads) => return Err(error),
                 Some(event) = self.events.recv() => {
@@ -197,7 +209,11 @@ impl NodeProcess {
                 }
             }
         };
-        let exit = if was_joined && !is_durable { report::memory_only_exit(&left) } else { Exit::Done };
+        let mut exit = Exit::Done;
+        if was_joined && !is_durable {
+            exit = report::memory_only_exit(&left, Loss::of(status.as_deref(), last_writes.get().copied()));
+            self.finish_members_file(&left).await;
+        }
         self.log_end(left, was_joined, is_last);
         // Reject requests that peers sent before they learned of the leave, so their outcome is not unknown.
         let end = if is_overdue { Instant::now() + LATE_EXIT } else { began + PROMPT_EXIT };
@@ -219,6 +235,13 @@ impl NodeProcess {
             second = signals.next() => return Ok(second.exit_code()),
         }
         Ok(exit.number())
+    }
+
+    async fn finish_members_file(&self, left: &StopOutcome) {
+        if let (Some(file), Ok(Ok(Reply::Stopped(left)))) = (&self.setup.members_file, left) {
+            // The file stays as it is if the disk hangs, which only makes the next start more careful.
+            _ = timeout(MEMBERS_FILE_TIMEOUT, file.finish(&self.handle, left.without_quorum == 0)).await;
+        }
     }
 
     /// Makes the process's nodes give up at once, so that their partitions need not wait for them.

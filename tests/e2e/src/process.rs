@@ -53,6 +53,8 @@ pub(crate) fn without_settings(mut command: Command) -> Command {
             command.env_remove(name);
         }
     }
+    // Tests reuse addresses, so their nodes must not find the members file of an earlier one.
+    command.env("XDG_STATE_HOME", "/dev/null");
     command
 }
 

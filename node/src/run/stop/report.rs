@@ -3,7 +3,9 @@
 use super::StopOutcome;
 use errors::Exit;
 use messages::Reply;
-use messages::api::{StopReason, StopReport};
+use messages::api::{NodeStatus, StopReason, StopReport};
+use ring::RingId;
+use service::backup::schedule::stop::LastWrites;
 use std::path::Path;
 use tracing::{error, info, warn};
 
@@ -69,12 +71,51 @@ pub(super) fn log_overstay() {
     );
 }
 
-/// The exit code of a node whose replicas end with it. A ring that stops as a whole is meant to lose its data.
-pub(super) fn memory_only_exit(left: &StopOutcome) -> Exit {
-    match left {
-        Ok(Ok(Reply::Stopped(left))) if left.without_quorum == 0 || left.members_staying == 0 => Exit::Done,
-        Ok(Ok(Reply::Stopped(_))) => Exit::Findings,
-        Ok(_) | Err(_) => Exit::Internal,
+/// Why it would be a loss if a memory-only ring ended with this node.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Loss {
+    /// Its backups lack writes.
+    Unsaved,
+    /// Another ring answers at its addresses, so restarted members may have gone there.
+    SplitFrom(RingId),
+}
+
+impl Loss {
+    /// `status` is the node's at its signal.
+    pub(super) fn of(status: Option<&NodeStatus>, last_writes: Option<LastWrites>) -> Option<Loss> {
+        if last_writes == Some(LastWrites::Unsaved) {
+            return Some(Loss::Unsaved);
+        }
+        status.filter(|s| s.keys > 0 && s.availability.closure.is_none())?.foreign_ring.map(Loss::SplitFrom)
+    }
+
+    fn log(self) {
+        match self {
+            Loss::Unsaved => {
+                let fix = "repair the destination; a restore brings back the writes up to saved_until, which an earlier line has";
+                error!(fix, "the ring has ended, and its last writes may be lost");
+            }
+            Loss::SplitFrom(ring) => {
+                let fix = "if that ring was created by accident, restore this ring's backups";
+                error!(other = %ring, fix, "the ring's data has ended during a split brain");
+            }
+        }
+    }
+}
+
+/// The exit code of a node whose replicas end with it. A ring that stops as a whole is meant to lose its data, except for a
+/// `loss`, which this logs.
+pub(super) fn memory_only_exit(left: &StopOutcome, loss: Option<Loss>) -> Exit {
+    match (left, loss) {
+        (Ok(Ok(Reply::Stopped(left))), Some(loss)) if left.members_staying == 0 && left.replicas > 0 => {
+            loss.log();
+            Exit::Findings
+        }
+        (Ok(Ok(Reply::Stopped(left))), _) if left.without_quorum == 0 || left.members_staying == 0 => {
+            Exit::Done
+        }
+        (Ok(Ok(Reply::Stopped(_))), _) => Exit::Findings,
+        (Ok(_) | Err(_), _) => Exit::Internal,
     }
 }
 
@@ -82,12 +123,20 @@ pub(super) fn memory_only_exit(left: &StopOutcome) -> Exit {
 mod tests {
     use super::*;
 
+    fn code(members_staying: usize, without_quorum: usize, loss: Option<Loss>) -> u8 {
+        let left = StopReport { members_staying, replicas: 9, without_quorum, ..StopReport::default() };
+        memory_only_exit(&Ok(Ok(Reply::Stopped(left))), loss).number()
+    }
+
     #[test]
     fn a_stop_that_leaves_the_other_members_without_a_quorum_does_not_exit_with_0() {
-        let code = |members_staying, without_quorum| {
-            let left = StopReport { members_staying, replicas: 9, without_quorum, ..StopReport::default() };
-            memory_only_exit(&Ok(Ok(Reply::Stopped(left)))).number()
-        };
-        assert_eq!([code(1, 1), code(1, 0), code(0, 9)], [8, 0, 0]);
+        assert_eq!([code(1, 1, None), code(1, 0, None), code(0, 9, None)], [8, 0, 0]);
+    }
+
+    #[test]
+    fn only_the_last_nodes_report_the_loss_of_a_ring() {
+        for loss in [Loss::Unsaved, Loss::SplitFrom(RingId(1))] {
+            assert_eq!([code(0, 9, Some(loss)), code(1, 0, Some(loss))], [8, 0]);
+        }
     }
 }

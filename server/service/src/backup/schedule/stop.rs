@@ -3,33 +3,79 @@
 //! A node cannot tell whether the others are about to stop too, and a cut needs them. So each stopping node writes a *request* to the
 //! ring, and stays until the holder of the turn for deltas has answered it.
 //!
+//! A memory-only node also writes a *mark*, which says that it stops. When all members have one, the ring's data is about to end.
+//! They then close to clients, and keep trying until `--stop-timeout`.
+//!
 //! Invariants:
 //! 1. An answer means that every write that was acknowledged before the request is saved.
-//! 2. A destination delays a stop only for a bounded time.
+//! 2. While a member stays, a destination delays a stop only for a few seconds.
+//! 3. Of the nodes that stop together, the last to write its mark sees all marks.
 
 use super::chain_record::ChainRecord;
 use super::claim::Claim;
 use super::record::ScheduleRecord;
 use crate::Api;
-use crate::ring_collection::{RecordWrite, RingRecords};
+use crate::ring_collection::{RecordWrite, RingRecord, RingRecords};
 use config::backup::BackupSettings;
 use core::time::Duration;
 use destination::save::Occasion;
 use jiff::Timestamp;
-use messages::api::{NodeStatus, Phase};
+use messages::api::{Closure, MemberView, NodeStatus, Phase};
+use messages::{Reply, Request};
 use proto::error::ApiError;
+use ring::members::Life;
+use ring::{NodeId, NodeKind};
 use store::Key;
 use telemetry::moment::Moment;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 /// Only its revision matters.
 pub(super) const REQUEST_KEY: &[u8] = b"backup/stop";
-/// How long saving may delay a stop. Docker allows ten seconds, of which a node with peers needs most for its handover.
+/// A mark's key ends with the id of its node. Its value is empty, or `CLOSED` once the node acknowledges no more writes.
+const MARK_PREFIX: &str = "backup/stopping/";
+const CLOSED: &[u8] = b"closed";
+/// How long saving may delay a stop that loses no data. Docker allows ten seconds, of which a node with peers needs most for its
+/// handover.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(4);
 const LONE_SAVE_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long the last nodes wait for those that stopped just before them, and still serve clients during their handover.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long they wait for a quorum that they lose meanwhile.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// After this long, the others take the turn over as they do from a node that has died.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a stop leaves of the ring's last writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastWrites {
+    /// They are saved, a disk or another member has them, or the ring takes no backups.
+    Settled,
+    /// The backups may lack them, so they are lost unless a member stays.
+    Unsaved,
+}
+
+/// How an attempt to save them has ended.
+#[derive(Debug)]
+enum Attempt {
+    /// All writes from before this moment are saved.
+    Saved(Moment),
+    /// The ring has never had any.
+    Needless,
+    LeftToOthers,
+    Failed(String),
+}
+
+fn mark_key(node: NodeId) -> Key {
+    Key::new(format!("{MARK_PREFIX}{node}").as_bytes())
+}
+
+/// Whether the ring's data would end with this node and others like it.
+fn is_volatile(status: &NodeStatus) -> bool {
+    !status.node.id.is_durable() && status.durability.partitions_volatile > 0
+}
 
 fn request_in(records: &RingRecords) -> Option<u64> {
     records.get(REQUEST_KEY).map(|record| record.revision)
@@ -59,49 +105,182 @@ fn has_new_backup(before: &ScheduleRecord, now: &ScheduleRecord) -> bool {
 
 impl Api {
     /// Has the ring save its writes, logs how far that got, and leaves the turn for deltas to the other nodes for good.
-    pub async fn save_before_stop(&self) {
-        let Some(settings) = &self.info.settings.backup else { return };
-        let view = &self.administration.backups;
+    pub async fn save_before_stop(&self) -> LastWrites {
+        let Some(settings) = &self.info.settings.backup else { return LastWrites::Settled };
+        let (view, mut last_writes) = (&self.administration.backups, LastWrites::Settled);
         if let Ok(Ok(status)) = timeout(RELEASE_TIMEOUT, self.node_status()).await
             && status.phase == Phase::Member
             && !status.availability.awaits_restore
+            && !matches!(status.availability.closure, Some(Closure::Yielded { .. }))
         {
-            self.save_and_log(settings, &status).await;
+            last_writes = self.save_and_log(settings, &status).await;
         }
         view.stopping.cancel();
         _ = timeout(RELEASE_TIMEOUT, view.is_holding.subscribe().wait_for(|is_holding| !is_holding)).await;
+        last_writes
     }
 
-    async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) {
-        let is_alone = status.members_alive <= 1;
-        let is_continuous = settings.is_continuous;
-        let limit = if is_alone { LONE_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
-        let began = Moment::now();
-        let cause = if status.partitions_without_quorum > 0 {
-            "the ring has no quorum".to_owned()
-        } else if !is_continuous && !is_alone {
-            // Otherwise a rolling restart would begin a full backup at every node.
-            return info!(saved_until = self.saved_until(), "the backups are left to the other nodes");
-        } else {
-            match timeout(
-                limit.min(self.info.settings.core.stop_timeout / 2),
-                self.save_writes(is_continuous),
-            )
-            .await
-            {
-                Ok(Ok(false)) => return,
-                Ok(Ok(true)) => {
-                    return info!(
-                        saved_until = time_text(began),
-                        "the backups have every write from before the stop"
-                    );
+    async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) -> LastWrites {
+        let (is_continuous, stop_timeout) = (settings.is_continuous, self.info.settings.core.stop_timeout);
+        let deadline = Instant::now() + stop_timeout;
+        // Whoever has closed the ring before has also decided what it saves.
+        let may_be_last = is_volatile(status) && status.availability.closure.is_none();
+        let limit = if status.members_alive <= 1 { LONE_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
+        let first =
+            timeout(limit.min(stop_timeout / 2), self.save_briefly(status, is_continuous, may_be_last));
+        let mut attempt = first.await.unwrap_or_else(|_| too_slow());
+        let is_last =
+            may_be_last && !matches!(attempt, Attempt::Needless) && self.is_last(status.node.id).await;
+        if is_last {
+            info!("no member stays: saving the last writes, until --stop-timeout at most");
+            attempt = tokio::select! {
+                biased;
+                ended = self.end_of_trying(status) => ended,
+                saved = timeout_at(deadline, self.save_finally(status.node.id, is_continuous)) => saved.unwrap_or_else(|_| too_slow()),
+            };
+        }
+        match attempt {
+            Attempt::Saved(at) => {
+                info!(saved_until = time_text(at), "the backups have every write from before the stop");
+            }
+            Attempt::Needless => {}
+            Attempt::LeftToOthers => {
+                info!(saved_until = self.saved_until(), "the backups are left to the other nodes")
+            }
+            Attempt::Failed(cause) => {
+                let fix = "before you stop all nodes, run 'kvnode backup --now'";
+                warn!(saved_until = self.saved_until(), fix, "the backups may lack the last writes: {cause}");
+                let has_data =
+                    status.keys > 0 || self.ring_collection.copy().is_some_and(|records| records.has_data());
+                if may_be_last && has_data {
+                    return LastWrites::Unsaved;
                 }
-                Ok(Err(error)) => error.diagnostic().message.clone(),
-                Err(_) => "saving them takes too long".to_owned(),
+            }
+        }
+        LastWrites::Settled
+    }
+
+    /// The attempt that every stopping node makes. It ends early if the node turns out to be among the last.
+    async fn save_briefly(&self, status: &NodeStatus, is_continuous: bool, may_be_last: bool) -> Attempt {
+        // A partition that only changes its leader must not keep a last node from writing its mark.
+        let lacking =
+            if may_be_last { status.partitions_without_voters() } else { status.partitions_without_quorum };
+        if lacking > 0 {
+            return no_quorum();
+        }
+        let own = status.node.id;
+        let attempt = async {
+            let records = self.ring_collection.sync().await?;
+            if !self.has_held_data(&records).await? && !self.has_contents().await {
+                return Ok(Attempt::Needless);
+            }
+            if may_be_last {
+                self.write_mark(own, b"").await?;
+            }
+            // Otherwise a rolling restart would begin a full backup at every node.
+            if !is_continuous && status.members_alive > 1 {
+                return Ok(Attempt::LeftToOthers);
+            }
+            let turns_out_last = async {
+                while !self.is_last(own).await {
+                    sleep(CHECK_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = turns_out_last, if may_be_last => Ok(Attempt::LeftToOthers),
+                saved = self.save_writes(is_continuous) => saved.map(Attempt::Saved),
             }
         };
-        let fix = "before you stop all nodes, run 'kvnode backup --now'";
-        warn!(saved_until = self.saved_until(), fix, "the backups may lack the last writes: {cause}");
+        attempt.await.unwrap_or_else(|error: ApiError| Attempt::Failed(error.diagnostic().message.clone()))
+    }
+
+    /// Closes this node, and returns when all writes that the ring has acknowledged are saved.
+    async fn save_finally(&self, own: NodeId, is_continuous: bool) -> Attempt {
+        let attempt = async || {
+            // A ring's first backup begins only while it is open.
+            if ScheduleRecord::read(&*self.ring_collection.sync().await?).success.is_none() {
+                self.save_writes(is_continuous).await?;
+            }
+            self.call_core(Request::SetClosure(Some(Closure::Stopping))).await?;
+            while self.node_status().await?.availability.is_closing {
+                sleep(CHECK_INTERVAL).await;
+            }
+            self.write_mark(own, CLOSED).await?;
+            let others = async {
+                while self.is_any_other(own, |_, mark| mark != Some(CLOSED)).await {
+                    sleep(CHECK_INTERVAL).await;
+                }
+            };
+            _ = timeout(OTHERS_TIMEOUT, others).await;
+            self.save_writes(is_continuous).await
+        };
+        loop {
+            if let Ok(at) = attempt().await {
+                return Attempt::Saved(at);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Completes when further attempts are in vain, or a node has joined that takes the data over.
+    async fn end_of_trying(&self, at_signal: &NodeStatus) -> Attempt {
+        if at_signal.partitions_without_voters() > 0 {
+            return no_quorum();
+        }
+        let mut had_quorum_at = Instant::now();
+        loop {
+            if self.node_status().await.is_ok_and(|status| status.partitions_without_voters() == 0) {
+                had_quorum_at = Instant::now();
+            }
+            if had_quorum_at.elapsed() > QUORUM_TIMEOUT {
+                return no_quorum();
+            } else if !self.is_last(at_signal.node.id).await {
+                return Attempt::LeftToOthers;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Writes this node's mark, deletes those of former members, and waits until this node's copy has both.
+    async fn write_mark(&self, own: NodeId, mark: &[u8]) -> Result<(), ApiError> {
+        let (records, views) = (self.ring_collection.sync().await?, self.member_views().await);
+        let is_current = |key: &Key| {
+            *key == mark_key(own)
+                || views.iter().any(|view| !view.condition.is_gone() && mark_key(view.info.node.id) == *key)
+        };
+        let former = records.with_prefix(MARK_PREFIX.as_bytes()).filter(|(key, _)| !is_current(key));
+        let mut writes: Vec<_> =
+            former.map(|(key, _)| RecordWrite { key: key.clone(), bytes: None }).collect();
+        writes.push(RecordWrite { key: mark_key(own), bytes: Some(mark.to_vec()) });
+        self.ring_collection.write(&self.collections, writes).await?;
+        self.ring_collection.sync().await.map(drop)
+    }
+
+    async fn member_views(&self) -> Vec<MemberView> {
+        if let Ok(Reply::Members(views)) = self.call_core(Request::Members).await {
+            views
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Whether the condition holds for another live member that can hold replicas, and its mark.
+    async fn is_any_other(&self, own: NodeId, condition: impl Fn(Life, Option<&[u8]>) -> bool) -> bool {
+        let (views, records) = (self.member_views().await, self.ring_collection.copy().unwrap_or_default());
+        views.iter().any(|view| {
+            let id = view.info.node.id;
+            let mark = records.get(mark_key(id).as_bytes()).map(RingRecord::bytes);
+            id != own
+                && id.kind() != NodeKind::Gateway
+                && view.condition.is_live()
+                && condition(view.condition.life, mark)
+        })
+    }
+
+    /// Whether no other member is known to stay.
+    async fn is_last(&self, own: NodeId) -> bool {
+        !self.is_any_other(own, |life, mark| life != Life::Leaving && mark.is_none()).await
     }
 
     /// The time up to which the destination has all writes.
@@ -110,15 +289,13 @@ impl Api {
         time_text(Moment::now().before(u64::try_from(unsaved.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// Returns when all earlier writes are saved, or `false` if there has never been one.
-    async fn save_writes(&self, is_continuous: bool) -> Result<bool, ApiError> {
-        let records = self.ring_collection.sync().await?;
-        if !self.has_held_data(&records).await? && !self.has_contents().await {
-            return Ok(false);
-        } else if !is_continuous {
+    /// Returns when all earlier writes are saved, with the moment at which it was called.
+    async fn save_writes(&self, is_continuous: bool) -> Result<Moment, ApiError> {
+        let (began, records) = (Moment::now(), self.ring_collection.sync().await?);
+        if !is_continuous {
             let answer = self.administration.backups.requests.add(Occasion::Request)?;
             answer.await.map_err(|_| super::claim::superseded())??;
-            return Ok(true);
+            return Ok(began);
         }
         let write = RecordWrite { key: Key::new(REQUEST_KEY), bytes: Some(Vec::new()) };
         let own = self.ring_collection.write(&self.collections, vec![write]).await?;
@@ -129,8 +306,16 @@ impl Api {
                 || has_new_backup(&before, &ScheduleRecord::read(records))
         })
         .await;
-        Ok(true)
+        Ok(began)
     }
+}
+
+fn too_slow() -> Attempt {
+    Attempt::Failed("saving them takes too long".to_owned())
+}
+
+fn no_quorum() -> Attempt {
+    Attempt::Failed("the ring has no quorum".to_owned())
 }
 
 fn time_text(moment: Moment) -> String {
