@@ -189,7 +189,7 @@ async fn environment_variables_are_trimmed_and_unquoted() {
     let r = kvnode(Some(&node), &[("KVNODE_TIMEOUT", "so\u{1b}on")], &["get", "k"], b"").await;
     assert!(r.code == 2 && r.err.contains("KVNODE_TIMEOUT") && !r.err.contains('\u{1b}'), "{}", r.err);
     let r = kvnode(None, &[("JOIN_IP", "")], &["config", "show"], b"").await;
-    assert!(r.code == 0 && r.err.contains("JOIN_IP is set but empty"), "{}", r.err);
+    assert!(r.code != 0 && r.err.contains("JOIN_IP is empty"), "{}", r.err);
 }
 
 #[tokio::test(flavor = "multi_thread")]

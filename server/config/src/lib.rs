@@ -662,13 +662,6 @@ impl Layers {
         }
         let mut layers = Layers { values, emptied, warnings: Vec::new() };
         derived::fit_failure_detector(&mut layers);
-        if let Some(by) = layers.emptied.get("join")
-            && boolean(layers.get("create").0) != Ok(true)
-        {
-            warnings.push(format!(
-                "{by} is set but empty, so this node bootstraps its own ring; list nodes of the ring to join, or unset it"
-            ));
-        }
         if *layers.get("listen").1 == Origin::Default
             && let Some(name) = ["LISTEN_ADDRESS", "KVNODE_LISTEN"].into_iter().find(|n| env.contains_key(*n))
         {
@@ -794,36 +787,8 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_join_list_produces_a_warning() {
-        let path = std::env::temp_dir().join(format!("kvnode-empty-{}.toml", std::process::id()));
-        std::fs::write(&path, "join = []").unwrap();
-        let none = BTreeMap::new();
-        let warnings_of = |flags: &BTreeMap<_, _>, e: &[(&str, &str)], path: Option<&Path>| {
-            Layers::resolve(flags, &env(e), path).expect("valid").warnings().join("; ")
-        };
-        for empty in ["", " ", "\"\"", ",", "\r"] {
-            let first_warning = warnings_of(&none, &[("JOIN_IP", empty)], None);
-            assert!(first_warning.contains("JOIN_IP is set but empty"), "{empty:?}: {first_warning}");
-        }
-        assert!(
-            warnings_of(&BTreeMap::from([("join", String::new())]), &[], None)
-                .contains("--join is set but empty")
-        );
-        assert!(warnings_of(&none, &[], Some(&path)).contains(":1 is set but empty"));
-        assert_eq!(warnings_of(&none, &[], None), "");
-        assert_eq!(
-            warnings_of(&none, &[("JOIN_IP", ""), ("KVNODE_JOIN", "10.2.1.3")], None),
-            "",
-            "the other variable supplies the hosts"
-        );
-        assert_eq!(
-            warnings_of(&none, &[("JOIN_IP", ""), ("KVNODE_CREATE", "true")], None),
-            "",
-            "bootstrapping was requested"
-        );
-        assert!(
-            warnings_of(&none, &[("LISTEN_ADDRESS", "")], None).contains("LISTEN_ADDRESS is set but empty")
-        );
-        std::fs::remove_file(&path).unwrap();
+    fn an_empty_listen_address_produces_a_warning() {
+        let layers = Layers::resolve(&BTreeMap::new(), &env(&[("LISTEN_ADDRESS", "")]), None).expect("valid");
+        assert!(layers.warnings().join("; ").contains("LISTEN_ADDRESS is set but empty"));
     }
 }

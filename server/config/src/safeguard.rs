@@ -1,9 +1,10 @@
-//! The ways in which a node's settings keep strangers out, and the refusal of an empty setting that leaves one of them off.
+//! The ways in which a node's settings keep strangers out, and the refusal of an empty setting that leaves one of them off,
+//! or leaves the node without its ring or its backups.
 //!
 //! A shell turns a missing file or variable into an empty value, so such a value is taken for a mistake.
 
-use crate::Layers;
 use crate::security::TlsMode;
+use crate::{Layers, parse};
 use errors::{Diagnostic, SETTING_INVALID};
 
 /// One kind of protection. A data directory remembers which of them its node had.
@@ -65,8 +66,8 @@ impl Safeguard {
     }
 }
 
-/// Fails if a node would lack a protection whose flag, variable or line is empty. This is apart from parsing the settings, which
-/// commands also do to find a node that is already running.
+/// Fails if a node would lack a protection, its ring or its backups because a flag, variable or line is empty. This is apart from
+/// parsing the settings, which commands also do to find a node that is already running.
 pub fn refuse_empty(layers: &Layers) -> Result<(), Diagnostic> {
     let is_set = |name: &&str| !layers.get(name).0.is_empty();
     let off = Safeguard::ALL.into_iter().filter(|safeguard| !safeguard.is_on(layers));
@@ -75,6 +76,18 @@ pub fn refuse_empty(layers: &Layers) -> Result<(), Diagnostic> {
     const COOKIE_SETTINGS: &[&str] = &["erlang-cookie", "erlang-cookie-file"];
     if is_set(&"erlang-listen") && !COOKIE_SETTINGS.iter().any(is_set) {
         missing.push(("an Erlang cookie of its own", COOKIE_SETTINGS));
+    }
+    missing
+        .extend([("following the source's backups", &["standby-of"][..]), ("backups", &["backup-to"][..])]);
+    if let Some(setting) = layers.emptied.get("join")
+        && parse::boolean(layers.get("create").0) != Ok(true)
+    {
+        let fix = format!(
+            "give {setting} the address of a member, and check the file or variable that it comes from; for a ring's first node, \
+             give its own address or remove {setting}"
+        );
+        let cause = "the node would create a new, empty ring";
+        return Err(Diagnostic::new(SETTING_INVALID, format!("{setting} is empty"), cause, fix));
     }
     for (what, settings) in missing {
         if let Some(setting) = settings.iter().find_map(|name| layers.emptied.get(name)) {
@@ -126,6 +139,18 @@ mod tests {
                 assert_eq!(refusal(&layers(&[], &[(variable, empty)])), Some(format!("{variable} is empty")));
             }
         }
+    }
+
+    #[test]
+    fn an_empty_setting_does_not_leave_a_node_without_its_ring_or_its_backups() {
+        for variable in ["JOIN_IP", "KVNODE_JOIN", "KVNODE_STANDBY_OF", "KVNODE_BACKUP_TO"] {
+            for empty in ["", " ", "\"\"", ",", "\r"] {
+                assert_eq!(refusal(&layers(&[], &[(variable, empty)])), Some(format!("{variable} is empty")));
+            }
+        }
+        assert_eq!(refusal(&layers(&[("join", "")], &[])).as_deref(), Some("--join is empty"));
+        assert_eq!(refusal(&layers(&[], &[("JOIN_IP", ""), ("KVNODE_JOIN", "10.2.1.3")])), None);
+        assert_eq!(refusal(&layers(&[], &[("JOIN_IP", ""), ("KVNODE_CREATE", "true")])), None);
     }
 
     #[test]

@@ -18,16 +18,16 @@ pub(crate) fn a_restarted_first_node() -> Res<()> {
     let mut node = Ring::single(first).flags(&["--join", &peer]).env(&create).start_node()?;
     let others = [Ring::single(loopback(3)).join(&[first])?, Ring::single(loopback(4)).join(&[first])?];
     until("a write", WITHIN, || cli::put(&node.endpoint(), "key", "kept"))?;
-    for (join, env) in [(peer.as_str(), &create[..]), ("", &create[..]), ("", &[][..])] {
+    for (flags, env) in [(&["--join", &peer][..], &create[..]), (&["--join", ""], &create), (&[], &[])] {
         for n in others.iter().chain([&node]) {
             n.wait_members(3, WITHIN)?;
             n.wait_fully_replicated()?;
         }
         node.kill()?;
-        node = Ring::single(first).flags(&["--join", join]).env(env).spawn_node(0)?;
+        node = Ring::single(first).flags(flags).env(env).spawn_node(0)?;
         let value = until("a read", WITHIN, || Grpc::new(&node.endpoint())?.value("key"))?;
         let is_own_ring = node.log().contains("creator");
-        ensure(value.is_some() && !is_own_ring, || format!("--join '{join}', {env:?}: {}", node.log()))?;
+        ensure(value.is_some() && !is_own_ring, || format!("{flags:?}, {env:?}: {}", node.log()))?;
     }
     Ok(())
 }
