@@ -1,0 +1,95 @@
+//! Exports the keys of a node that is closed to clients. Such a node still takes a partial backup, so they come from that.
+
+use super::Counts;
+use super::sink::Sink;
+use crate::backups::ttls::now_ms;
+use crate::client_error::diagnose;
+use crate::partial::Missing;
+use crate::transfer::Record;
+use backup::{FileError, Reader};
+use client::Client;
+use errors::Diagnostic;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufReader, Seek, Write};
+use std::time::Duration;
+use store::LeaseId;
+use store::backup::BackupEntry;
+
+fn unreadable(error: FileError) -> Diagnostic {
+    error.diagnose("the node's backup")
+}
+
+fn no_room(error: io::Error) -> Diagnostic {
+    let fix = "free some space in the directory for temporary files, or set TMPDIR";
+    Diagnostic::new(errors::BACKUP_UNWRITABLE, "cannot write a temporary file", error.to_string(), fix)
+}
+
+/// Passes each entry of a backup to `visit`, with its time of expiry. Returns what the backup lacks.
+fn read(
+    mut file: &File,
+    mut visit: impl FnMut(BackupEntry, Option<u64>) -> Result<(), Diagnostic>,
+) -> Result<Missing, Diagnostic> {
+    file.rewind().map_err(no_room)?;
+    let mut input = BufReader::new(file);
+    let mut reader = Reader::open(&mut input, "").map_err(unreadable)?;
+    while let Some(block) = reader.next_block().map_err(unreadable)? {
+        let entries = block.timed_entries().map_err(|error| error.diagnose("the node's backup"))?;
+        entries.into_iter().try_for_each(|(entry, expires_at_ms)| visit(entry, expires_at_ms))?;
+    }
+    Ok(Missing::of_backup(reader.header()))
+}
+
+/// Writes the keys with a prefix, of one collection or of all key spaces. `why` is the cause of the node's refusal.
+pub(super) async fn write(
+    client: &Client,
+    only: Option<&str>,
+    prefix: &str,
+    why: &str,
+    sink: &mut Sink,
+) -> Result<Counts, Diagnostic> {
+    let mut file = tempfile::tempfile().map_err(no_room)?;
+    let mut backup = client.backup_partial().await.map_err(diagnose)?;
+    while let Some(chunk) = backup.next().await.map_err(diagnose)? {
+        file.write_all(&chunk.data).map_err(no_room)?;
+    }
+    // A lease may follow its keys.
+    let mut leases = BTreeMap::new();
+    let missing = read(&file, |entry, _| {
+        if let BackupEntry::Lease { collection, lease, ttl_s } = entry {
+            leases.insert((collection, lease), Duration::from_secs(ttl_s));
+        }
+        Ok(())
+    })?;
+    let (mut counts, mut collections) = (Counts { missing, ..Counts::default() }, BTreeSet::new());
+    read(&file, |entry, expires_at_ms| {
+        let left = expires_at_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms())));
+        let (collection, key, value, ttl) = match entry {
+            BackupEntry::Key { key, value, ttl_ms, .. } => {
+                (None, key, Some(value), ttl_ms.map(Duration::from_millis))
+            }
+            BackupEntry::Item { collection, item } => {
+                let name = String::from_utf8_lossy(collection.as_bytes()).into_owned();
+                let granted = || leases.get(&(collection, item.lease)).copied().unwrap_or_default();
+                let ttl = (item.lease != LeaseId::NONE).then(granted);
+                (Some(name), item.key, item.value, ttl)
+            }
+            BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => {
+                return Ok(());
+            }
+        };
+        let is_selected = key.as_bytes().starts_with(prefix.as_bytes())
+            && only.is_none_or(|name| collection.as_deref() == Some(name));
+        let (Some(value), true) = (value, is_selected) else { return Ok(()) };
+        match &collection {
+            Some(name) => {
+                counts.collection_keys += 1;
+                counts.collections += u64::from(collections.insert(name.clone()));
+            }
+            None => counts.plain_keys += 1,
+        }
+        sink.write(Record { collection, key: key.as_bytes().to_vec(), value, ttl: left.or(ttl), flags: None })
+    })?;
+    counts.warnings.push(format!("these are the keys of a node that is closed to clients, because {why}"));
+    Ok(counts)
+}
