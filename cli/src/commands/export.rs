@@ -7,6 +7,7 @@
 //! 4. Without `--overwrite`, neither an empty export nor another ring's replaces a file with keys.
 //! 5. Unless a flag says otherwise, all keys are those of one instant, or the export fails.
 
+mod closed;
 mod plain_keys;
 mod replaced;
 mod sink;
@@ -129,7 +130,7 @@ impl Export {
         };
         let mut opened = None;
         let ended = tokio::select! {
-            written = self.write(&client, target, &mut opened, &mut sink) => Ok(written),
+            written = self.write_open_or_closed(&client, target, &mut opened, &mut sink) => Ok(written),
             signal = stopped => Err(signal),
         };
         snapshot::release(opened).await;
@@ -159,6 +160,26 @@ impl Export {
         }
         output.print_to_stderr(format);
         Ok(quietly(output.exit))
+    }
+
+    async fn write_open_or_closed(
+        &self,
+        client: &Client,
+        target: &ClientOptions,
+        opened: &mut Option<Snapshot>,
+        sink: &mut Sink,
+    ) -> Result<Counts, Diagnostic> {
+        let result = self.write(client, target, opened, sink).await;
+        // Among several endpoints, a closed node is not the one that was meant.
+        if let Err(refusal) = &result
+            && refusal.message == formats::health::NODE_CLOSED
+            && target.endpoints().len() == 1
+            && sink.restart()?
+        {
+            return closed::write(client, self.collection.as_deref(), &self.prefix, &refusal.cause, sink)
+                .await;
+        }
+        result
     }
 
     /// Writes the records, and begins again if their instant is lost before anyone has seen them.
