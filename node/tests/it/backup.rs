@@ -8,6 +8,7 @@ mod collection_faults;
 mod collection_restore;
 mod continuous;
 mod destinations;
+mod last_nodes;
 mod released;
 mod retention;
 mod scheduled;

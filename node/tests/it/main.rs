@@ -73,6 +73,7 @@ mod routing;
 mod scalaris;
 mod scalaris_bytes;
 mod scripts;
+mod second_ring;
 mod secret;
 mod shared_machine;
 mod shutdown;
