@@ -28,12 +28,12 @@ LABEL org.opencontainers.image.title="kvnode" \
 # Flags, regular variables and the configuration file take precedence over these defaults.
 ENV KVNODE_DEFAULT_LISTEN=auto \
     KVNODE_DEFAULT_HTTP_LISTEN=[::]:8000 \
-    KVNODE_DEFAULT_DATA_DIR=/data \
-    XDG_STATE_HOME=/state
+    KVNODE_DEFAULT_DATA_DIR=/data
 # The node stores its data here only if a volume is mounted. A new named volume inherits the owner of its mount point.
 COPY --from=empty --chown=65532:65532 /data /data
 # Without a volume, it remembers its ring's members here, which survives a restart of the container.
 COPY --from=empty --chown=65532:65532 /data /state
+ENV XDG_STATE_HOME=/state
 USER 65532:65532
 EXPOSE 8000 14195
 STOPSIGNAL SIGTERM

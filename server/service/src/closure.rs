@@ -23,7 +23,8 @@ pub(crate) fn cause(closure: Closure) -> String {
 pub fn fix(closure: Closure) -> &'static str {
     match closure {
         Closure::Yielded { .. } => {
-            "save its keys with 'kvnode export' if they matter, and then run 'kvnode dissolve' at it, so that it joins the older ring"
+            "save its keys with 'kvnode export FILE --endpoint HOST:PORT' if they matter, and then make it join the older ring \
+             with 'kvnode dissolve --endpoint HOST:PORT'"
         }
         Closure::Replaced { .. } => "make this site a standby of that ring, or stop its nodes",
         Closure::Stopping => "restore the backups into a new ring once the nodes have exited",
