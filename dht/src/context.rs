@@ -14,6 +14,7 @@
 
 pub(crate) mod boots;
 mod capabilities;
+mod closure;
 mod conditions;
 pub(crate) mod disk;
 pub(crate) mod journal;
@@ -37,7 +38,7 @@ use disk::DiskState;
 use journal::Journal;
 use links::Links;
 use memory::MemoryState;
-use messages::api::{Effect, Event, Phase, Reply, RequestId};
+use messages::api::{Closure, Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
 use messages::trace::Trace;
@@ -88,6 +89,8 @@ pub(crate) struct Context {
     pub(crate) ring: Option<RingId>,
     /// Whether the ring is closed to clients until a backup has been restored into it.
     pub(crate) restore_wait: RestoreWait,
+    /// Why the server process has closed this node to clients, if it has.
+    pub(crate) imposed_closure: Option<Closure>,
     /// The member table, which gossip and the failure detector maintain.
     pub(crate) members: Members,
     /// The number of replicas and the placement rule with which the ring was created.
@@ -170,6 +173,7 @@ impl Context {
             partitions,
             ring: None,
             restore_wait: RestoreWait::Open,
+            imposed_closure: None,
             members,
             founding_layout,
             placement: PlacementView::new(me, partitions, founding_layout, now),

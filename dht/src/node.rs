@@ -40,7 +40,6 @@ use crate::backup::Backups;
 use crate::config::{Config, REPLICATION_FACTOR_DEFAULT};
 use crate::context::Context;
 use crate::context::memory::MemoryUsage;
-use crate::context::restore_wait;
 use crate::cut::Cuts;
 use crate::durability::{self, WalWriter};
 use crate::find::Finds;
@@ -420,10 +419,7 @@ impl DhtNode {
     /// Handles a request from a client or from the server process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.begin_input(now);
-        // A new ring can be kept closed to clients until a backup has been restored into it.
-        if self.ctx.awaits_restore()
-            && let Some(refusal) = restore_wait::refusal(&self.ctx, &request)
-        {
+        if let Some(refusal) = self.ctx.refusal(&request) {
             self.ctx.reply(id, refusal);
         } else {
             self.route_request(id, request);
@@ -448,6 +444,10 @@ impl DhtNode {
             }
             Request::SeedsUnresolved(is_unresolved) => {
                 self.joining.has_unresolved_seeds = is_unresolved;
+                ctx.reply(id, Reply::Ok);
+            }
+            Request::SetClosure(closure) => {
+                ctx.imposed_closure = closure;
                 ctx.reply(id, Reply::Ok);
             }
 

@@ -3,6 +3,7 @@
 mod address;
 mod availability;
 pub mod backup;
+mod closure;
 pub mod layout;
 mod links;
 mod readiness;
@@ -14,6 +15,7 @@ mod tx_steps;
 
 pub use address::AddressReport;
 pub use availability::AvailabilityStatus;
+pub use closure::Closure;
 pub use links::{LinkStatus, TransferStatus};
 pub use ring::members::{Degradation, Impairment};
 pub use status::{
@@ -68,6 +70,9 @@ pub enum Request {
     /// Says whether some join name does not resolve. An empty durable node then creates no ring, because the node
     /// with that name may have data.
     SeedsUnresolved(bool),
+    /// Closes this node to clients, or with `None` opens it again, in any phase. It does not affect a node's own
+    /// [`Closure::Yielded`]. Operations that have begun go on, as [`AvailabilityStatus::is_closing`] shows.
+    SetClosure(Option<Closure>),
     /// A linearizable read.
     Get {
         /// The key.
@@ -212,7 +217,8 @@ pub enum Request {
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// To `Start`, `Seeds`, `SeedsUnresolved`, `SetIndexes`, `SetHistoryRules` and the release of a snapshot.
+    /// To `Start`, `Seeds`, `SeedsUnresolved`, `SetClosure`, `SetIndexes`, `SetHistoryRules` and the release
+    /// of a snapshot.
     Ok,
     /// To `Get`. Version 0 means that the key does not exist.
     Value {
@@ -354,6 +360,8 @@ pub enum Failure {
     AwaitingRestore,
     /// Not applied: the ring is a standby, and is closed until it is promoted.
     AwaitingPromotion,
+    /// Not applied: this node is closed to clients, because another ring serves in place of its own.
+    Closed(Closure),
     /// Not applied: the commit may have waited for this node during a long stall.
     Stalled,
     /// Not applied: no quorum of the key's partition responded in time.

@@ -1,7 +1,7 @@
 //! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`, or backups in `--backup-to`).
 //!
 //! The node that creates the ring marks the ring's id. So every member knows from its first moment, and nothing has to be
-//! written. Each node keeps a `RestoreWait`, and updates it from the partitions that it sees. While that is `Closed`, `refusal`
+//! written. Each node keeps a `RestoreWait`, and updates it from the partitions that it sees. While that is `Closed`, `closure`
 //! filters its requests. A restore closes all partitions, loads them, and opens them again. A *standby* is a ring that keeps
 //! applying another ring's backups, and stays closed until it is promoted.
 //!
@@ -10,10 +10,6 @@
 //! 2. A node that enters a ring with data refuses nothing, unless it finds a restore unfinished.
 //! 3. A node that has seen the ring open never closes it again.
 
-use super::Context;
-use messages::api::backup::{BackupError, BackupRequest};
-use messages::api::{Failure, Reply, Request};
-use messages::history::HistoryRead;
 use ring::RingId;
 use store::restore::RestoreState;
 
@@ -74,64 +70,4 @@ impl RestoreWait {
             }
         }
     }
-}
-
-/// The reply with which a closed ring refuses a request, or `None` if it serves the request.
-pub(crate) fn refusal(ctx: &Context, request: &Request) -> Option<Reply> {
-    let failure = if ctx.config.is_standby { Failure::AwaitingPromotion } else { Failure::AwaitingRestore };
-    let is_served = match request {
-        Request::Backup(step) => {
-            let is_restore = matches!(
-                **step,
-                BackupRequest::BeginRestore { .. }
-                    | BackupRequest::Load { .. }
-                    | BackupRequest::FinishRestore { .. }
-                    | BackupRequest::Standby(_)
-            );
-            let error = BackupError::Failed(failure);
-            return (!is_restore).then(|| Reply::Backup(Box::new(Err(error))));
-        }
-        // The ring's own collection has the users and settings. A write to it would give an empty ring data (invariant 1), so
-        // it is allowed only once a restore has begun, which counts as data.
-        Request::Query { collection, .. } => collection.is_ring_collection(),
-        Request::Edit { collection, .. } => collection.is_ring_collection() && ctx.members.has_data(),
-        Request::History(read) => matches!(**read, HistoryRead::Summary(_)),
-        Request::Get { .. }
-        | Request::Change { .. }
-        | Request::Keys(_)
-        | Request::Find(_)
-        | Request::Sweep(_)
-        | Request::LocalSweep(_)
-        | Request::ClientSnapshot(_)
-        | Request::WatchKeys(_)
-        | Request::ReadStale { .. }
-        | Request::Transact(_)
-        | Request::Point(_)
-        | Request::Scan { .. }
-        | Request::ListCollections => false,
-        Request::Start { .. }
-        | Request::Seeds(_)
-        | Request::SeedsUnresolved(_)
-        | Request::SetIndexes(_)
-        | Request::SetHistoryRules(_)
-        | Request::Status
-        | Request::Stats
-        | Request::Inspect { .. }
-        | Request::Verify { .. }
-        | Request::Differences
-        | Request::KeepReplica { .. }
-        | Request::LocalCollections
-        | Request::Members
-        | Request::Ring
-        | Request::Locate { .. }
-        | Request::LookUp(_)
-        | Request::ChangeLayout { .. }
-        | Request::ForceRecovery { .. }
-        | Request::Dissolve { .. }
-        | Request::Leave
-        | Request::Stop
-        | Request::Remove { .. }
-        | Request::FinishUpgrade { .. } => true,
-    };
-    (!is_served).then_some(Reply::Failed(failure))
 }

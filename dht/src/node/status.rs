@@ -266,6 +266,9 @@ impl DhtNode {
                 awaited_without_room: missing.awaited_without_room,
                 awaits_restore: ctx.awaits_restore(),
                 is_restore_begun: ctx.awaits_restore() && ctx.members.has_data(),
+                closure: ctx.closure(),
+                is_closing: ctx.closure().is_some()
+                    && (!self.tx.is_idle() || self.gateway.has_pending_writes()),
                 ..self.lasting_faults()
             },
             links: self.ctx.link_statuses(),

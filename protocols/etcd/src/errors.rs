@@ -91,6 +91,7 @@ fn failure_status(failure: &Failure) -> Status {
         Failure::NotReady { .. }
         | Failure::AwaitingRestore
         | Failure::AwaitingPromotion
+        | Failure::Closed(_)
         | Failure::Stalled => Status::unavailable(NOT_SERVING),
         Failure::Unavailable { .. }
         | Failure::TooStale { .. }

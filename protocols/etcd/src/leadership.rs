@@ -300,7 +300,10 @@ impl Leadership {
                     self.set(if left_ticks > LOST_TICKS { LeaderState::Left } else { LeaderState::Stopping });
                 }
                 Err(CollectionError::Failure(
-                    Failure::NotReady { .. } | Failure::AwaitingRestore | Failure::AwaitingPromotion,
+                    Failure::NotReady { .. }
+                    | Failure::AwaitingRestore
+                    | Failure::AwaitingPromotion
+                    | Failure::Closed(_),
                 )) => self.set(LeaderState::Unknown),
                 // A timeout has been counted in ticks, and a full queue says nothing about the leader.
                 Err(_) => {}

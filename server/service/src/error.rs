@@ -74,6 +74,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "it follows the backups of its source, and serves no client until it is promoted",
             "use a node of the source; if the source is lost, an administrator has to run 'kvnode promote'",
         ),
+        Failure::Closed(closure) => crate::closure::refusal(*closure),
         Failure::Stalled => Diagnostic::new(
             errors::NODE_NOT_READY,
             "this node has just resumed from a pause; this request has applied nothing",

@@ -39,6 +39,7 @@ kinds! {
     NotMember => "not_member", Critical;
     NoQuorum => "no_quorum", Critical;
     AwaitingRestore => "awaiting_restore", Critical;
+    Closed => "closed", Critical;
     LockedOut => "locked_out", Critical;
     SplitBrain => "split_brain", Critical;
     PartitionStuck => "partition_stuck", Critical;

@@ -4,7 +4,7 @@ use crate::Api;
 use crate::error::AWAITED_RESTORE_FIX;
 use crate::finding_kind::{Finding, FindingKind};
 use crate::info::ServerInfo;
-use crate::{availability, durability, memory};
+use crate::{availability, closure, durability, memory};
 use errors::count_text;
 use messages::api::{Degradation, MemberView, NodeStatus, Phase};
 use runtime::peer::{PACKETS_FIX, PeerError};
@@ -77,6 +77,10 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
             FindingKind::AwaitingRestore
                 .with(format!("the ring awaits a restore, and serves no client: {AWAITED_RESTORE_FIX}")),
         );
+    }
+    if let Some(why) = s.availability.closure {
+        let (cause, fix) = (closure::cause(why), closure::fix(why));
+        out.push(FindingKind::Closed.with(format!("this node serves no client, because {cause}: {fix}")));
     }
     // A dead member stays in the table for a while, but is no problem once its replicas are replaced.
     if s.members_suspected > 0 || s.members_lost > 0 && !s.is_fully_replicated {

@@ -8,6 +8,7 @@
 mod activity;
 mod availability;
 pub mod backup;
+mod closure;
 pub mod cluster;
 pub mod collections;
 pub mod commits;

@@ -11,7 +11,7 @@
 
 use crate::availability::{ROOM_FIX, missing_members, named};
 use crate::info::ServerInfo;
-use crate::probe_key;
+use crate::{closure, probe_key};
 use errors::count_text;
 use futures_util::future::select_ok;
 use messages::api::{AvailabilityStatus, NodeStatus, Phase};
@@ -61,6 +61,9 @@ fn serving_check(status: &NodeStatus) -> Check {
             "the node is in no ring yet".to_owned()
         }
         _ if status.phase == Phase::Held => "the node serves nothing while it is held".to_owned(),
+        _ if let Some(why) = status.availability.closure => {
+            format!("the node is closed to clients, because {}", closure::cause(why))
+        }
         _ if with_quorum == 0 => "no partition has a quorum".to_owned(),
         0 => format!(
             "{with_quorum} of {} partitions have a quorum, and the node serves them",
@@ -190,6 +193,7 @@ impl Readiness {
             Some(p) if p.at.elapsed() > (HEALTHY_INTERVALS + PROBE_INTERVALS) * self.info.probe_interval => {
                 (false, format!("the last successful read was {:?} ago", p.at.elapsed()))
             }
+            Some(_) if s.availability.closure.is_some() => (true, "a closed node reads nothing".to_owned()),
             Some(_) if s.availability.awaits_restore && self.info.settings.standby.is_some() => {
                 (true, "the ring is a standby".to_owned())
             }
@@ -250,6 +254,8 @@ impl Readiness {
             Ok(
                 Reply::Value { .. } | Reply::Failed(Failure::AwaitingRestore | Failure::AwaitingPromotion),
             ) => Ok(()),
+            // The check `serving` reports this.
+            Ok(Reply::Failed(Failure::Closed(_))) => Ok(()),
             Ok(Reply::Failed(f)) => Err(crate::error::failure(&f, "").diagnostic().cause.clone()),
             Ok(other) => Err(format!("{other:?}").chars().take(100).collect()),
             Err(closed) => Err(closed.to_string()),

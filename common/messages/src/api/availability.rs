@@ -1,5 +1,6 @@
 //! What stands between a ring and serving every request, as one node sees it.
 
+use super::Closure;
 use ring::members::Impairment;
 use ring::{NodeRef, PartitionId};
 
@@ -37,4 +38,8 @@ pub struct AvailabilityStatus {
     pub awaits_restore: bool,
     /// Whether the ring awaits a restore, and one has begun.
     pub is_restore_begun: bool,
+    /// Why this node is closed to clients, if it is.
+    pub closure: Option<Closure>,
+    /// Whether this node is closed, and still has a write or a transaction under way.
+    pub is_closing: bool,
 }

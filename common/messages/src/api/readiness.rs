@@ -11,6 +11,7 @@ impl NodeStatus {
     /// Whether this node serves some partition, and no other node serves more.
     pub fn is_serving(&self) -> bool {
         !matches!(self.phase, Phase::Idle | Phase::Joining | Phase::Probation | Phase::Held)
+            && self.availability.closure.is_none()
             && self.partitions_without_quorum < self.partitions
             && self.availability.partitions_unserved == 0
     }

@@ -123,6 +123,7 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         Request::Start { .. }
         | Request::Seeds(_)
         | Request::SeedsUnresolved(_)
+        | Request::SetClosure(_)
         | Request::SetIndexes(_)
         | Request::SetHistoryRules(_) => {
             return;

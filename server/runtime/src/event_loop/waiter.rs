@@ -167,6 +167,7 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         | Request::ForceRecovery { .. }
         | Request::Dissolve { .. }
         | Request::SeedsUnresolved(_)
+        | Request::SetClosure(_)
         | Request::SetIndexes(_)
         | Request::SetHistoryRules(_)
         | Request::History(_)

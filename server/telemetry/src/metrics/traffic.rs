@@ -119,6 +119,7 @@ fn failure_reason(f: &Failure) -> &'static str {
         Failure::NotReady { .. }
         | Failure::AwaitingRestore
         | Failure::AwaitingPromotion
+        | Failure::Closed(_)
         | Failure::Stalled
         | Failure::UpgradeNotFinished => "not_ready",
         Failure::Unavailable { .. } | Failure::TooStale { .. } => "unavailable",

@@ -84,6 +84,7 @@ fn outcome_of(r: &TxReport) -> (TransactionEnd, String) {
             Failure::NotReady { .. }
             | Failure::AwaitingRestore
             | Failure::AwaitingPromotion
+            | Failure::Closed(_)
             | Failure::Stalled
             | Failure::UpgradeNotFinished => not_done("the node is not ready"),
             Failure::Unavailable { .. } | Failure::TooStale { .. } => not_done("no quorum responded"),

@@ -1,0 +1,20 @@
+//! Why a node is closed to clients.
+
+use ring::RingId;
+
+/// Why a node serves no client, although its ring could. Backups, reports and administration still work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Closure {
+    /// The node has created its ring by accident, and an older one has claimed it. The core decides this.
+    Yielded {
+        /// The older ring.
+        to: RingId,
+    },
+    /// Another ring has continued from this ring's backups.
+    Replaced {
+        /// That ring.
+        by: RingId,
+    },
+    /// An operator has demoted the ring.
+    Demoted,
+}

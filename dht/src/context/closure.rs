@@ -1,0 +1,107 @@
+//! Refuses clients at a closed node, and in a ring that awaits a restore.
+//!
+//! Invariants:
+//! 1. A closed node begins no read or write of a client's data. What it has begun before goes on.
+//! 2. It still votes, takes backups and serves the ring's own collection, so logins and administration work.
+
+use super::Context;
+use messages::api::backup::{BackupError, BackupRequest};
+use messages::api::{Closure, Failure, Reply, Request};
+use messages::history::HistoryRead;
+
+impl Context {
+    /// Why this node is closed to clients, if it is.
+    #[inline]
+    pub(crate) fn closure(&self) -> Option<Closure> {
+        self.imposed_closure
+    }
+
+    /// The reply with which this node refuses a request, or `None` if it serves the request.
+    #[inline]
+    pub(crate) fn refusal(&self, request: &Request) -> Option<Reply> {
+        if let Some(closure) = self.closure()
+            && is_of_client(request)
+        {
+            return Some(failed(request, Failure::Closed(closure)));
+        }
+        if self.awaits_restore() && !is_served_before_restore(self, request) {
+            let is_standby = self.config.is_standby;
+            let failure = if is_standby { Failure::AwaitingPromotion } else { Failure::AwaitingRestore };
+            return Some(failed(request, failure));
+        }
+        None
+    }
+}
+
+fn failed(request: &Request, failure: Failure) -> Reply {
+    match request {
+        Request::Backup(_) => Reply::Backup(Box::new(Err(BackupError::Failed(failure)))),
+        _ => Reply::Failed(failure),
+    }
+}
+
+fn is_served_before_restore(ctx: &Context, request: &Request) -> bool {
+    match request {
+        Request::Backup(step) => matches!(
+            **step,
+            BackupRequest::BeginRestore { .. }
+                | BackupRequest::Load { .. }
+                | BackupRequest::FinishRestore { .. }
+                | BackupRequest::Standby(_)
+        ),
+        // A write to the ring's own collection would give an empty ring data, which keeps its nodes from switching to another
+        // ring. So it is allowed only once a restore has begun, which counts as data.
+        Request::Edit { .. } if !ctx.members.has_data() => false,
+        _ => !is_of_client(request),
+    }
+}
+
+/// Whether a request reads or writes clients' data, other than for a backup or a restore of the whole ring.
+fn is_of_client(request: &Request) -> bool {
+    match request {
+        Request::Backup(step) => {
+            matches!(**step, BackupRequest::RaiseRevision { .. } | BackupRequest::Administer { .. })
+        }
+        Request::Query { collection, .. } | Request::Edit { collection, .. } => {
+            !collection.is_ring_collection()
+        }
+        Request::History(read) => !matches!(**read, HistoryRead::Summary(_)),
+        Request::Get { .. }
+        | Request::Change { .. }
+        | Request::Keys(_)
+        | Request::Find(_)
+        | Request::Sweep(_)
+        | Request::LocalSweep(_)
+        | Request::ClientSnapshot(_)
+        | Request::WatchKeys(_)
+        | Request::ReadStale { .. }
+        | Request::Transact(_)
+        | Request::Point(_)
+        | Request::Scan { .. }
+        | Request::ListCollections => true,
+        Request::Start { .. }
+        | Request::Seeds(_)
+        | Request::SeedsUnresolved(_)
+        | Request::SetClosure(_)
+        | Request::SetIndexes(_)
+        | Request::SetHistoryRules(_)
+        | Request::Status
+        | Request::Stats
+        | Request::Inspect { .. }
+        | Request::Verify { .. }
+        | Request::Differences
+        | Request::KeepReplica { .. }
+        | Request::LocalCollections
+        | Request::Members
+        | Request::Ring
+        | Request::Locate { .. }
+        | Request::LookUp(_)
+        | Request::ChangeLayout { .. }
+        | Request::ForceRecovery { .. }
+        | Request::Dissolve { .. }
+        | Request::Leave
+        | Request::Stop
+        | Request::Remove { .. }
+        | Request::FinishUpgrade { .. } => false,
+    }
+}

@@ -1,0 +1,40 @@
+//! What a closed node says: in its errors, its readiness and its findings.
+
+use errors::Diagnostic;
+use messages::api::Closure;
+
+/// Why the node is closed.
+pub(crate) fn cause(closure: Closure) -> String {
+    match closure {
+        Closure::Yielded { to } => {
+            format!(
+                "it created a second ring while it could not reach the older ring {to}, which has since claimed it"
+            )
+        }
+        Closure::Replaced { by } => {
+            format!("ring {by} has continued from this ring's backups, and replaces it")
+        }
+        Closure::Demoted => "its ring was demoted".to_owned(),
+    }
+}
+
+/// What an administrator has to do.
+pub(crate) fn fix(closure: Closure) -> &'static str {
+    match closure {
+        Closure::Yielded { .. } => {
+            "save its keys with 'kvnode export' if they matter, and then run 'kvnode dissolve' at it, so that it joins the older ring"
+        }
+        Closure::Replaced { .. } => "make this site a standby of that ring, or stop its nodes",
+        Closure::Demoted => "run 'kvnode promote' at the other site",
+    }
+}
+
+/// The error for a client.
+pub(crate) fn refusal(closure: Closure) -> Diagnostic {
+    Diagnostic::new(
+        errors::NODE_NOT_READY,
+        "this node is closed to clients; nothing was applied",
+        cause(closure),
+        format!("use a node of the ring that serves; an administrator has to {}", fix(closure)),
+    )
+}
