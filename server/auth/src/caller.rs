@@ -384,6 +384,7 @@ impl Caller {
                     .iter()
                     .try_for_each(|prefix| self.authorize(Permission::Read(prefix.as_bytes())));
             }
+            Request::SetClosure(_) => Permission::Administer("demote"),
             Request::SetIndexes(_) => Permission::Administer("index"),
             Request::SetHistoryRules(_) => Permission::Administer("keep-history"),
             Request::History(read) => match &**read {
