@@ -7,6 +7,7 @@
 //! glossary.
 
 use core::time::Duration;
+use messages::api::Closure;
 use messages::compat::{Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
@@ -164,6 +165,8 @@ pub struct Config {
     /// Whether such a closed ring is a *standby*, which applies another ring's backups until it is promoted. Its error messages
     /// then ask for the promotion instead of a restore.
     pub is_standby: bool,
+    /// Why the node is closed to clients from its start, until `Request::SetClosure` changes that.
+    pub closure: Option<Closure>,
 
     // The disk, and the limits on messages and on work.
     /// Checkpoints (snapshots of replicas inside the WAL) start when the WAL exceeds 1.5 times the live data plus this.
@@ -328,6 +331,7 @@ impl Default for Config {
             waits_for_seeds: true,
             awaits_restore: false,
             is_standby: false,
+            closure: None,
             wal_slack_bytes: 32 << 20,
             disk_stall_after: Duration::from_secs(1),
             message_bytes_max: 63 << 20,

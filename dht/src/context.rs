@@ -165,6 +165,7 @@ impl Context {
         let founding_layout = Layout::founding(partitions.space(), PlacementRule::Successors);
         Context {
             me,
+            imposed_closure: config.closure,
             config,
             now,
             running_time: Time(0),
@@ -173,7 +174,6 @@ impl Context {
             partitions,
             ring: None,
             restore_wait: RestoreWait::Open,
-            imposed_closure: None,
             members,
             founding_layout,
             placement: PlacementView::new(me, partitions, founding_layout, now),

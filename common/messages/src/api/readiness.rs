@@ -1,6 +1,6 @@
 //! The conditions of readiness that follow from a node's status. The server and the simulator both judge by them.
 
-use super::{Impairment, NodeStatus, Phase};
+use super::{Closure, Impairment, NodeStatus, Phase};
 
 impl NodeStatus {
     /// What is wrong with this node's disk.
@@ -11,7 +11,7 @@ impl NodeStatus {
     /// Whether this node serves some partition, and no other node serves more.
     pub fn is_serving(&self) -> bool {
         !matches!(self.phase, Phase::Idle | Phase::Joining | Phase::Probation | Phase::Held)
-            && self.availability.closure.is_none()
+            && !self.availability.closure.is_some_and(Closure::makes_unready)
             && self.partitions_without_quorum < self.partitions
             && self.availability.partitions_unserved == 0
     }

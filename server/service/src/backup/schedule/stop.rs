@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 /// Only its revision matters.
-const REQUEST_KEY: &[u8] = b"backup/stop";
+pub(super) const REQUEST_KEY: &[u8] = b"backup/stop";
 /// How long saving may delay a stop. Docker allows ten seconds, of which a node with peers needs most for its handover.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(4);
 const LONE_SAVE_TIMEOUT: Duration = Duration::from_secs(8);
