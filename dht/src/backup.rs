@@ -217,13 +217,13 @@ impl Backups {
         // The pins of those backups expire by themselves.
         self.streams.expire(ctx);
         // A ring that awaits a restore has no data until that restore begins.
-        if ctx.awaits_restore() && ctx.members.has_data() {
+        if ctx.awaits_restore() && ctx.members.has_data() || ctx.restore_wait.is_demoted() {
             inspect_random_partition(ctx, gateway);
         }
     }
 }
 
-/// Asks a partition whether the awaited restore has finished. This node refuses clients until it knows that, and if it has no
+/// Asks a partition whether the ring has been opened. This node refuses clients until it knows that, and if it has no
 /// replicas, it sees it in no log.
 fn inspect_random_partition(ctx: &mut Context, gateway: &mut Gateway) {
     let partition = PartitionId(ctx.rng.next_u32() % ctx.partitions.count());

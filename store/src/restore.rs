@@ -19,6 +19,8 @@ pub const FIRST_VERSION_MAX: Index = 1 << 62;
 /// The highest first version of [`RestoreStep::BeginHigh`]. A ring that was raised to [`FIRST_VERSION_MAX`] goes on to issue
 /// versions above that, so a restore of its backups needs a higher cap.
 pub const RESTORED_VERSION_MAX: Index = 3 << 61;
+/// A standby with a stage in every second stays below this for a century.
+const STAGE_MAX: u64 = 1 << 32;
 
 /// Identifies one run of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,13 +48,48 @@ pub enum RestoreState {
     Finished(RestoreId),
     /// The partition belongs to a standby, and clients are refused. Needs feature level 7.
     Standby(StandbyState),
+    /// The ring was demoted. Clients are refused, but backups are not. Needs feature level 8.
+    Demoted {
+        /// The stage of the demotion.
+        stage: u64,
+        /// The restore that was finished before it, if any.
+        restored: Option<RestoreId>,
+    },
 }
 
 impl RestoreState {
-    /// Whether clients are refused.
+    /// Whether the partition is being loaded, so that both clients and backups are refused.
     #[inline]
     pub fn is_closed(&self) -> bool {
         matches!(self, RestoreState::Loading(_) | RestoreState::Standby(_))
+    }
+
+    /// The last stage that has closed the partition, completed a point in it or opened it, or 0. It never falls.
+    #[inline]
+    pub fn stage(&self) -> u64 {
+        match *self {
+            // `kvnode open` has no fingerprint either, but a random number.
+            RestoreState::Finished(RestoreId { backup: 0, run }) if run <= STAGE_MAX => run,
+            RestoreState::Standby(StandbyState { point: 0, stage, .. })
+            | RestoreState::Standby(StandbyState { point: stage, .. })
+            | RestoreState::Demoted { stage, .. } => stage,
+            RestoreState::None | RestoreState::Loading(_) | RestoreState::Finished(_) => 0,
+        }
+    }
+
+    /// The restore or the stage that has last opened the partition, unless it is being loaded.
+    pub(crate) fn last_restore(&self) -> Option<RestoreId> {
+        match *self {
+            RestoreState::Finished(id) => Some(id),
+            RestoreState::Demoted { restored, .. } => restored,
+            RestoreState::None | RestoreState::Loading(_) | RestoreState::Standby(_) => None,
+        }
+    }
+
+    /// The state as a chain of backups sees it, which a demotion does not end.
+    pub(crate) fn before_demotion(self) -> RestoreState {
+        let RestoreState::Demoted { restored, .. } = self else { return self };
+        restored.map_or(RestoreState::None, RestoreState::Finished)
     }
 
     /// Its kind and its content as numbers, for hashes.
@@ -69,6 +106,7 @@ impl RestoreState {
                 };
                 vec![3, point, stage, phase, recovery_id]
             }
+            RestoreState::Demoted { stage, .. } => [vec![4, stage], self.before_demotion().fields()].concat(),
         }
     }
 }
@@ -94,6 +132,10 @@ pub enum RestoreStep {
     },
     /// A step of a standby, whose partitions refuse all other steps. Needs feature level 7.
     Standby(StandbyStep),
+    /// Closes an open partition to clients, and keeps its data. Its id is a [`stage_id`]. Needs feature level 8.
+    Demote,
+    /// Undoes `Demote`, which has the same id. Needs feature level 8.
+    Reopen,
 }
 
 impl RestoreStep {
@@ -104,7 +146,9 @@ impl RestoreStep {
             RestoreStep::Begin { .. }
             | RestoreStep::BeginHigh { .. }
             | RestoreStep::Finish
-            | RestoreStep::Cancel => 0,
+            | RestoreStep::Cancel
+            | RestoreStep::Demote
+            | RestoreStep::Reopen => 0,
         }
     }
 
@@ -115,7 +159,9 @@ impl RestoreStep {
 
     /// Whether it may replace keys without reporting each of them to `Records::take_replaced`. Indexes must then be rebuilt.
     pub fn discards_keys(&self) -> bool {
-        let RestoreStep::Standby(step) = self else { return true };
+        let RestoreStep::Standby(step) = self else {
+            return !matches!(self, RestoreStep::Demote | RestoreStep::Reopen);
+        };
         // A standby applies its other steps key by key.
         matches!(step, StandbyStep::Reset { .. })
     }

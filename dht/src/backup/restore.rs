@@ -174,6 +174,7 @@ fn on_inspected(
             RestoreState::Loading(id) => loading.push((partition, id)),
             RestoreState::Finished(id) => finished.push(id),
             RestoreState::Standby(_) => return Err(BackupError::Standby),
+            RestoreState::Demoted { .. } => return Err(BackupError::NotEmpty),
         }
     }
     // A half-finished restore has loaded all its entries (invariant 1).

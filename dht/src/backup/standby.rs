@@ -17,12 +17,15 @@ use crate::gateway::GatewayOp;
 use messages::api::backup::{BackupError, BackupReply};
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use messages::backup::{BackupOp, BackupOpResult};
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::PartitionId;
 use std::collections::BTreeMap;
-use store::CommandResult;
+use store::key::RING_COLLECTION;
+use store::recovery::recovery_id;
 use store::restore::{RestoreStep, stage_id};
 use store::standby::{StagedChange, StandbyStep};
+use store::{CommandResult, Key};
 
 /// The request whose results are awaited.
 #[derive(Debug)]
@@ -31,6 +34,8 @@ pub(super) enum StandbyPhase {
     Inspect,
     /// Reads pages of the standby's data, to compare it with a backup.
     Read,
+    /// Reads where the partition of the ring's own collection stands.
+    RecoveryId,
     /// One step of a stage. `refused` are the partitions that have refused it in earlier rounds.
     Step { stage: u64, refused: Vec<PartitionId> },
 }
@@ -45,6 +50,12 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
             let read = |after| GatewayOp::Backup(at_leader, Box::new(BackupOp::StandbyPage(after)));
             (StandbyPhase::Read, known.map(|(id, after)| (id, read(after))).collect())
         }
+        StandbyRequest::RecoveryId => {
+            let progress = GatewayOp::Backup(None, Box::new(BackupOp::Progress));
+            (StandbyPhase::RecoveryId, vec![(ctx.partition(&Key::new(RING_COLLECTION)), progress)])
+        }
+        StandbyRequest::Demote(stage) => demotion_step(ctx, stage, &RestoreStep::Demote)?,
+        StandbyRequest::Reopen(stage) => demotion_step(ctx, stage, &RestoreStep::Reopen)?,
         StandbyRequest::Step { stage, step } => {
             let operations = if let StandbyStep::Stage(changes) = step {
                 stage_changes(ctx, stage, changes)?
@@ -55,6 +66,18 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
         }
     };
     Ok(Next::Run(Phase::Standby(phase), operations))
+}
+
+fn demotion_step(
+    ctx: &Context,
+    stage: u64,
+    step: &RestoreStep,
+) -> Result<(StandbyPhase, Operations), BackupError> {
+    if !ctx.ring_has(Capability::Demotion) {
+        return Err(BackupError::UpgradeNotFinished);
+    }
+    let operations = ctx.partitions.all().map(|id| (id, execute(stage_id(stage), step.clone())));
+    Ok((StandbyPhase::Step { stage, refused: Vec::new() }, operations.collect()))
 }
 
 /// The operation that logs a step in a partition. It is logged as a step of a restore, whose id carries the stage's number.
@@ -101,12 +124,21 @@ impl StandbyPhase {
             StandbyPhase::Inspect => {
                 let mut states = Vec::new();
                 for (_, result) in results {
-                    let BackupOpResult::Inspected { restore, .. } = backup_answer(result)? else {
+                    let BackupOpResult::Inspected { restore, is_in_use } = backup_answer(result)? else {
                         return Err(BackupError::Lost);
                     };
+                    // A node without replicas has no other way to learn of a demotion.
+                    ctx.restore_wait.observe(restore, || is_in_use);
                     states.push(restore);
                 }
                 StandbyReply::States { partitions: ctx.partitions, states }
+            }
+            StandbyPhase::RecoveryId => {
+                let (_, result) = results.into_iter().next().ok_or(BackupError::Lost)?;
+                let BackupOpResult::Progress { progress, .. } = backup_answer(result)? else {
+                    return Err(BackupError::Lost);
+                };
+                StandbyReply::RecoveryId(recovery_id(progress.mark.index))
             }
             StandbyPhase::Read => {
                 let mut pages = Vec::new();

@@ -1,4 +1,4 @@
-//! Pins the steps of a standby, their results, and snapshots with a stage and after a promotion.
+//! Pins the steps of a standby and of a demotion, their results, and snapshots with a stage and after a promotion.
 
 use super::line;
 use crate::backup::{BackupEntry, BackupPosition};
@@ -45,4 +45,21 @@ fn the_steps_of_a_standby_keep_their_bytes_and_effects() {
         }
     }
     assert!(text == include_str!("standby.txt"), "these differ from their golden bytes:\n{text}");
+}
+
+#[test]
+fn the_steps_of_a_demotion_keep_their_bytes_and_effects() {
+    let step = |stage, step| Action::Restore { id: stage_id(stage), step };
+    let (mut log, mut text) = (TestLog::new(), String::new());
+    for (label, action) in [
+        ("demote", step(1, RestoreStep::Demote)),
+        ("reopen", step(1, RestoreStep::Reopen)),
+        ("late", step(1, RestoreStep::Demote)),
+        ("again", step(2, RestoreStep::Demote)),
+        ("reset", step(3, RestoreStep::Standby(StandbyStep::Reset { first_version: 100 }))),
+    ] {
+        let command = log.command(action);
+        text += &line(label, &(&command, log.apply(&command), log.records.restore_state()));
+    }
+    assert!(text == include_str!("demotion.txt"), "these differ from their golden bytes:\n{text}");
 }

@@ -30,6 +30,7 @@ use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{FIRST_VERSION_MAX, RESTORED_VERSION_MAX, RestoreId, RestoreState, RestoreStep};
 use crate::snapshot_progress::SnapshotCursor;
+use crate::standby::StandbyStep;
 
 impl Records {
     /// The version that the log entry at `index` would write now.
@@ -105,7 +106,13 @@ impl Records {
         let is_loading_this = self.versioning.restore == RestoreState::Loading(id);
         let was_open = !self.is_restoring();
         match step {
+            // These two change no data, so the records of changes go on.
+            RestoreStep::Demote => return self.demote(version, id.run),
+            RestoreStep::Reopen => return self.reopen(version, id.run),
             RestoreStep::Standby(step) => {
+                if matches!(step, StandbyStep::Reset { .. }) {
+                    self.discard_if_demoted(version, id.run);
+                }
                 let result = self.step_standby(version, id.run, step);
                 // The step was refused, or has applied only a part of its changes so far.
                 let CommandResult::Done { version: raised, .. } = result else { return result };
@@ -120,7 +127,7 @@ impl Records {
             // The two steps differ only in their cap on `first_version`. `BeginHigh` is for the backup of a ring whose versions
             // have already passed the lower cap.
             RestoreStep::Begin { first_version } | RestoreStep::BeginHigh { first_version }
-                if !self.is_in_use() && self.standby_state().is_none() =>
+                if !self.is_in_use() && self.standby_state().is_none() && !self.is_demoted() =>
             {
                 let is_high = matches!(step, RestoreStep::BeginHigh { .. });
                 let version_max = if is_high { RESTORED_VERSION_MAX } else { FIRST_VERSION_MAX };

@@ -1,4 +1,4 @@
-//! A standby: the requests to the node that coordinates a step, and its replies. All need feature level 7.
+//! A standby or a demoted ring: the requests to the node that coordinates a step, and its replies. All need feature level 7.
 
 use ring::{PartitionId, Partitions};
 use store::backup::{BackupPage, BackupPosition};
@@ -20,6 +20,12 @@ pub enum StandbyRequest {
     },
     /// Reads a page of each of these partitions, after a position. The reply is [`StandbyReply::Pages`].
     Read(Vec<(PartitionId, Option<BackupPosition>)>),
+    /// Closes every partition of an open ring to clients, at this stage. The reply is as for `Step`. Needs feature level 8.
+    Demote(u64),
+    /// Undoes the demotion at this stage. The reply is as for `Step`. Needs feature level 8.
+    Reopen(u64),
+    /// Asks which salvage has last set the ring's own collection back. The reply is [`StandbyReply::RecoveryId`].
+    RecoveryId,
 }
 
 /// The result of a [`StandbyRequest`].
@@ -38,4 +44,6 @@ pub enum StandbyReply {
     Done,
     /// The state of these partitions does not allow the step. All others have taken it.
     Refused(Vec<PartitionId>),
+    /// The [`recovery_id`](store::recovery::recovery_id) of that collection's partition.
+    RecoveryId(u64),
 }

@@ -97,7 +97,7 @@ impl Records {
             mark: PartitionMark { index, version, watermark },
             changed: self.change_log.last_change(),
             entries: ring::to_u64(self.len() + self.collections.lease_count()),
-            restore: self.restore_state(),
+            restore: self.restore_state().before_demotion(),
         }
     }
 

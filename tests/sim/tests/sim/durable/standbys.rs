@@ -2,9 +2,10 @@
 
 use super::support::{ALL, FIRST_VERSION, back_up, backup_step, begin_restore, empty_ring};
 use core::time::Duration;
+use messages::api::Closure;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::standby::{StandbyReply, StandbyRequest};
-use messages::{Message, Reply, Request};
+use messages::{Failure, Message, Reply, Request};
 use sim::hosts::{Hosts, get};
 use store::backup::BackupEntry;
 use store::collection::CollectionItem;
@@ -139,4 +140,30 @@ fn a_standby_refuses_clients_backups_and_restores_through_a_restart() {
     assert_eq!(begin_restore(&mut h, 2, 1), Err(BackupError::Standby));
     steps()[5..].iter().for_each(|step| take(&mut h, 4, step));
     assert_eq!(back_up(&mut h, 4), Ok(point(2)));
+}
+
+#[test]
+fn a_demoted_ring_refuses_clients_through_a_restart_and_is_promoted_again_as_a_standby() {
+    let mut h = empty_ring(1, 3, 3);
+    steps().iter().for_each(|step| take(&mut h, 1, step));
+    let demoted = backup_step(&mut h, 1, BackupRequest::Standby(StandbyRequest::Demote(4)));
+    assert_eq!(demoted, Ok(BackupReply::Standby(StandbyReply::Done)));
+    h.cut_all_power();
+    h.restart(&ALL);
+    h.start_durable(4, &[1]);
+    h.until("the new node has its replicas", |h| h.is_fully_replicated(4));
+    for host in 1..=4 {
+        assert_eq!(h.call(host, get("key 020")), Reply::Failed(Failure::Closed(Closure::Demoted)));
+    }
+    assert_eq!(back_up(&mut h, 4), Ok(point(2)));
+
+    let puts = StandbyStep::Stage(point(3).into_iter().map(StagedChange::Put).collect());
+    let promote = StandbyStep::Promote { first_version: FIRST_VERSION, now_ms: 0 };
+    for step in [StandbyStep::Reset { first_version: 10 }, puts, StandbyStep::Apply, promote] {
+        assert!(matches!(h.call(2, get("key 030")), Reply::Failed(_)));
+        take(&mut h, 1, &(5, step));
+    }
+    h.advance_ms(1000);
+    assert_eq!(back_up(&mut h, 4), Ok(point(3)));
+    (1..=4).for_each(|host| assert!(matches!(h.call(host, get("key 030")), Reply::Value { .. })));
 }
