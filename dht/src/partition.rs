@@ -466,7 +466,13 @@ impl Partition {
         // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
         let is_full =
             self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
-        awaits_restore || is_full
+        awaits_restore || is_full || self.records.is_demoted() && !self.is_served_when_demoted(op)
+    }
+
+    /// A demoted partition still lets the transactions end that have begun.
+    fn is_served_when_demoted(&self, op: &PartitionOp) -> bool {
+        let is_unfenced = matches!(op, PartitionOp::Execute(_, action) if !self.records.is_fenced(action));
+        is_unfenced || is_served_during_restore(op) || matches!(op, PartitionOp::TxStatus(_))
     }
 
     /// Passes an admitted attempt to the handler of its operation.
@@ -824,7 +830,9 @@ fn is_served_during_restore(op: &PartitionOp) -> bool {
     } else if let PartitionOp::History(op) = op {
         matches!(**op, HistoryOp::Read(HistoryRead::Summary(_)))
     } else {
+        // A transaction from before a demotion may end only when its ring has become a standby.
         matches!(op, PartitionOp::Backup(_) | PartitionOp::OpenSession(_) | PartitionOp::OpenNamedSession(_))
+            || matches!(op, PartitionOp::FinishTx(..))
     }
 }
 

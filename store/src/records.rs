@@ -28,6 +28,7 @@
 mod admin;
 mod backup;
 mod commit;
+mod demotion;
 mod forgetting;
 mod history;
 mod locks;
@@ -414,6 +415,10 @@ impl Records {
             {
                 return CommandResult::Aborted;
             }
+            // No client can renew anything in a demoted ring, whose last backup must still have all locks and sessions.
+            Command::Expire { .. } | Command::ExpireLease { .. } if self.is_demoted() => {
+                return CommandResult::Aborted;
+            }
             Command::Execute { seq, action } => return self.apply_once(version, seq, action),
             Command::OpenSession { gateway, nonce } => {
                 let session = self.sessions.open(version, *gateway, *nonce);
@@ -516,6 +521,7 @@ impl Records {
             // The action was proposed before the restore closed the partition, and the gateway retries it in a new session. The
             // ring's own collection, which has its users and settings, is not restored and stays open.
             _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
+            _ if self.is_fenced(action) => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(version, collection, *above),
             Action::Administer { collection, step } => self.administer(version, collection, step),
             Action::Change { key, change, value_bytes_max } => {

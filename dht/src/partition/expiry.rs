@@ -345,6 +345,9 @@ impl Partition {
             // A partition that is being restored is closed to clients, and has no timers. `start_timers` starts them when it
             // opens.
             self.expiry = Expiry::default();
+        } else if matches!(action, Action::Restore { step: store::restore::RestoreStep::Reopen, .. }) {
+            // The demotion has refused the expiries that were due, so their timers have to start again.
+            self.expiry = Expiry::default();
         }
         if let Some(collection) = action.collection() {
             self.track_history(ctx, index, collection);

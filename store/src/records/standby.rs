@@ -128,6 +128,7 @@ impl Records {
             {
                 return done(version);
             }
+            (RestoreState::Demoted { .. }, _) => return CommandResult::Aborted,
             (RestoreState::None | RestoreState::Loading(_) | RestoreState::Finished(_), _) => {
                 return CommandResult::Aborted;
             }
