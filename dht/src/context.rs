@@ -173,7 +173,7 @@ impl Context {
             phase: Phase::Idle,
             partitions,
             ring: None,
-            restore_wait: RestoreWait::Open,
+            restore_wait: RestoreWait::OPEN,
             members,
             founding_layout,
             placement: PlacementView::new(me, partitions, founding_layout, now),

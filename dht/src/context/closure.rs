@@ -13,7 +13,7 @@ impl Context {
     /// Why this node is closed to clients, if it is.
     #[inline]
     pub(crate) fn closure(&self) -> Option<Closure> {
-        self.imposed_closure
+        self.imposed_closure.or(self.restore_wait.is_demoted().then_some(Closure::Demoted))
     }
 
     /// The reply with which this node refuses a request, or `None` if it serves the request.

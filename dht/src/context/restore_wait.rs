@@ -8,7 +8,8 @@
 //! Invariants:
 //! 1. A waiting ring has no data before a restore begins, so its nodes can still switch to another ring that has data.
 //! 2. A node that enters a ring with data refuses nothing, unless it finds a restore unfinished.
-//! 3. A node that has seen the ring open never closes it again.
+//! 3. A node that has seen the ring open closes it again only for a later stage, which a demotion begins. So a replica that
+//!    lags behind changes nothing.
 
 use ring::RingId;
 use store::restore::RestoreState;
@@ -33,41 +34,69 @@ pub(crate) fn ring_id(random: u64, awaits_restore: bool) -> RingId {
     if is_marked_for_restore(id) { RingId(id.0 ^ 1) } else { id }
 }
 
-/// Whether this node's ring awaits a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RestoreWait {
-    Closed,
-    /// The ring is marked and has data, and this node has yet to see a partition that was restored.
-    PresumedOpen,
+enum State {
     Open,
+    /// The ring awaits a restore, or is a standby.
+    Closed,
+    Demoted,
+}
+
+/// Whether this node's ring awaits a restore, or was demoted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RestoreWait {
+    state: State,
+    /// The last stage at which a partition was seen open. `None` in a marked ring, until this node has seen one.
+    opened: Option<u64>,
+    /// The last stage at which one was seen closed.
+    closed: u64,
 }
 
 impl RestoreWait {
+    pub(crate) const OPEN: RestoreWait = RestoreWait { state: State::Open, opened: Some(0), closed: 0 };
+
     /// The state of a node that enters this ring.
     pub(crate) fn on_entering(ring: RingId, has_data: bool) -> RestoreWait {
         match (is_marked_for_restore(ring), has_data) {
-            (false, _) => RestoreWait::Open,
-            (true, true) => RestoreWait::PresumedOpen,
-            (true, false) => RestoreWait::Closed,
+            (false, _) => RestoreWait::OPEN,
+            (true, true) => RestoreWait { opened: None, ..RestoreWait::OPEN },
+            (true, false) => RestoreWait { state: State::Closed, opened: None, closed: 0 },
         }
     }
 
     #[inline]
     pub(crate) fn is_closed(self) -> bool {
-        self == RestoreWait::Closed
+        self.state == State::Closed
+    }
+
+    #[inline]
+    pub(crate) fn is_demoted(self) -> bool {
+        self.state == State::Demoted
     }
 
     /// Updates the state from one partition's. One is enough, because a restore opens no partition before all are loaded.
     /// `is_in_use` says whether the partition has a client's key, lease or lock.
     #[inline]
     pub(crate) fn observe(&mut self, restore: RestoreState, is_in_use: impl FnOnce() -> bool) {
-        if *self != RestoreWait::Open {
-            match restore {
-                RestoreState::Loading(_) | RestoreState::Standby(_) => *self = RestoreWait::Closed,
-                // An empty partition that no restore has touched shows nothing. One that is in use shows that the ring is open.
-                RestoreState::None if !is_in_use() => {}
-                RestoreState::None | RestoreState::Finished(_) => *self = RestoreWait::Open,
+        let stage = restore.stage();
+        if Some(stage) <= self.opened {
+            return;
+        }
+        match restore {
+            RestoreState::Loading(_) | RestoreState::Standby(_) => self.close(State::Closed, stage),
+            RestoreState::Demoted { .. } => self.close(State::Demoted, stage),
+            RestoreState::None | RestoreState::Finished(_) if self.is_demoted() && stage < self.closed => {}
+            // An empty partition that no restore has touched shows nothing. One that is in use shows that the ring is open.
+            RestoreState::None if !is_in_use() => {}
+            RestoreState::None | RestoreState::Finished(_) => {
+                *self = RestoreWait { state: State::Open, opened: Some(stage), closed: stage };
             }
+        }
+    }
+
+    fn close(&mut self, state: State, stage: u64) {
+        if stage >= self.closed {
+            (self.state, self.closed) = (state, stage);
         }
     }
 }

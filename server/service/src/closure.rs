@@ -15,6 +15,9 @@ pub(crate) fn cause(closure: Closure) -> String {
             format!("ring {by} has continued from this ring's backups, and replaces it")
         }
         Closure::Demoted => "its ring was demoted".to_owned(),
+        Closure::Unconfirmed => {
+            "--standby-of has not shown yet that no other ring has replaced its own".to_owned()
+        }
     }
 }
 
@@ -24,8 +27,11 @@ pub(crate) fn fix(closure: Closure) -> &'static str {
         Closure::Yielded { .. } => {
             "save its keys with 'kvnode export' if they matter, and then run 'kvnode dissolve' at it, so that it joins the older ring"
         }
-        Closure::Replaced { .. } => "make this site a standby of that ring, or stop its nodes",
-        Closure::Demoted => "run 'kvnode promote' at the other site",
+        Closure::Replaced { .. } => "run 'kvnode demote', which makes this site a standby of that ring",
+        Closure::Demoted => {
+            "run 'kvnode promote' at the other site, or if the move is called off, 'kvnode demote --undo' here"
+        }
+        Closure::Unconfirmed => "see what 'kvnode status' reports about that destination, if this lasts",
     }
 }
 

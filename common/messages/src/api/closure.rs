@@ -17,6 +17,8 @@ pub enum Closure {
     },
     /// An operator has demoted the ring.
     Demoted,
+    /// The node has yet to make sure that its ring was not replaced while it was down.
+    Unconfirmed,
 }
 
 impl Closure {
