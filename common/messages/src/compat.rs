@@ -16,7 +16,10 @@ use serde::{Deserialize, Serialize};
 
 /// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// A ring can be demoted, which fences its partitions.
+    Demotion,
+}
 
 /// What a capability depends on.
 #[allow(dead_code, reason = "a release may add only one kind of capability")]
@@ -29,7 +32,9 @@ enum Need {
 
 impl Capability {
     const fn need(self) -> Need {
-        match self {}
+        match self {
+            Self::Demotion => Need::Level(Level::L8),
+        }
     }
 
     /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.

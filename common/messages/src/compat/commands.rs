@@ -5,7 +5,7 @@
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
 
-use super::Level;
+use super::{Capability, Level};
 use store::admin::AdminStep;
 use store::backup::BackupEntry;
 use store::collection::{Op, Txn};
@@ -47,6 +47,9 @@ impl LevelMin for Action {
             }
             Self::Administer { step, .. } => step.level_min(),
             Self::Restore { step: RestoreStep::Load(entries), .. } => entries.level_min(),
+            Self::Restore { step: RestoreStep::Demote | RestoreStep::Reopen, .. } => {
+                Capability::Demotion.level()
+            }
             _ => Level::OLDEST,
         }
     }

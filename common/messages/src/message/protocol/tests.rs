@@ -161,8 +161,8 @@ fn every_new_variant_of_a_command_or_its_result_is_classified() {
     check::<store::collection::TxnOpResult>(5, &[]);
     check::<store::patch::Patch>(2, &[]);
     check::<store::patch::PatchReason>(14, &[]);
-    check::<store::restore::RestoreState>(4, &[]);
-    check::<store::restore::RestoreStep>(6, &[]);
+    check::<store::restore::RestoreState>(4, &["Demoted"]);
+    check::<store::restore::RestoreStep>(6, &["Demote", "Reopen"]);
     check::<store::transaction::access::Access>(5, &[]);
     check::<store::transaction::access::Evaluation>(3, &[]);
     check::<store::transaction::once::CollectionDenial>(4, &[]);
