@@ -379,6 +379,8 @@ catalogue! {
     RING_IS_STANDBY = "KV-BAK-017", FailedPrecondition, 409, Condition, NotDone;
     /// The ring is not a standby, or does not hold a whole point of its source.
     NOT_PROMOTABLE = "KV-BAK-018", FailedPrecondition, 409, Condition, NotDone;
+    /// The ring cannot be demoted, or its demotion cannot be undone.
+    NOT_DEMOTABLE = "KV-BAK-019", FailedPrecondition, 409, Condition, NotDone;
     /// The bucket or directory of the backups cannot be used.
     DESTINATION_UNUSABLE = "KV-BAK-020", Internal, 500, Storage, NotDone;
     /// The backup is encrypted, and its key was not given.
@@ -393,6 +395,8 @@ catalogue! {
     EXPORT_INCOMPLETE = "KV-BAK-025", InvalidArgument, 400, Storage, NotDone;
     /// The export would replace another ring's export, or a file with keys by one without any.
     EXPORT_WOULD_REPLACE = "KV-BAK-026", FailedPrecondition, 409, Condition, NotDone;
+    /// A promotion or a demotion takes longer than one call, and goes on. Repeat the call to wait for it.
+    ROLE_CHANGE_PENDING = "KV-BAK-027", FailedPrecondition, 409, Condition, Unknown;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.

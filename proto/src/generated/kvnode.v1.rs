@@ -776,6 +776,13 @@ pub struct BeginRestoreRequest {
     /// The same for the largest value.
     #[prost(uint64, tag = "4")]
     pub value_bytes_max: u64,
+    /// The ring in the file's header, which the restored ring then replaces. 0 if
+    /// the data is of no ring.
+    #[prost(fixed64, tag = "5")]
+    pub source_ring: u64,
+    /// The Unix time in that header.
+    #[prost(uint64, tag = "6")]
+    pub source_time_ms: u64,
 }
 /// The response of BeginRestore.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -965,8 +972,13 @@ pub struct SaveBackupResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The request of Promote.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PromoteRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteRequest {
+    /// The name of a file in the destination. The ring opens at its point instead
+    /// of the newest. After a fork, this selects a branch.
+    #[prost(string, tag = "1")]
+    pub at: ::prost::alloc::string::String,
+}
 /// The response of Promote.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PromoteResponse {
@@ -982,6 +994,34 @@ pub struct PromoteResponse {
     /// The Unix time of that file's instant, by the source's clock.
     #[prost(uint64, tag = "4")]
     pub point_time_ms: u64,
+    /// The source was demoted, and that file has its last writes.
+    #[prost(bool, tag = "5")]
+    pub is_complete: bool,
+    /// Why the destination may have had a newer point; empty if it had none.
+    #[prost(string, tag = "6")]
+    pub shortfall: ::prost::alloc::string::String,
+}
+/// The request of Demote.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DemoteRequest {
+    /// Opens a demoted or replaced ring again, with the data that it has.
+    #[prost(bool, tag = "1")]
+    pub undo: bool,
+    /// With undo, the id of the ring that has replaced this one, if there is any.
+    /// That ring then counts as replaced in turn.
+    #[prost(string, tag = "2")]
+    pub instead_of: ::prost::alloc::string::String,
+}
+/// The response of Demote.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DemoteResponse {
+    /// The ring was in the wanted state before this call.
+    #[prost(bool, tag = "1")]
+    pub is_unchanged: bool,
+    /// The name of the file that has the ring's last writes; empty if it has saved
+    /// none.
+    #[prost(string, tag = "2")]
+    pub point: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod backups_client {
@@ -1398,9 +1438,11 @@ pub mod backups_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Save"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Opens a standby at the last whole point that it holds. Nothing stops its
-        /// source, so make sure that no client writes there any more. Idempotent.
-        /// FAILED_PRECONDITION if the ring is no standby, or holds no whole point.
+        /// Loads the newest point of a standby's source, if the destination answers,
+        /// and opens the standby. Demote the source first, or make sure that no client
+        /// writes there any more. Idempotent. FAILED_PRECONDITION if the ring is no
+        /// standby, holds no whole point, or follows a fork. With the code KV-BAK-027,
+        /// the promotion goes on, and a repeated call waits for it.
         pub async fn promote(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteRequest>,
@@ -1422,6 +1464,26 @@ pub mod backups_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Promote"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Closes the ring to clients, saves its last writes, and marks that end in its
+        /// --backup-to. Idempotent. It may fail with KV-BAK-027 as Promote does.
+        pub async fn demote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DemoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::DemoteResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Backups/Demote");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Demote"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
@@ -1568,13 +1630,21 @@ pub mod backups_server {
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>;
-        /// Opens a standby at the last whole point that it holds. Nothing stops its
-        /// source, so make sure that no client writes there any more. Idempotent.
-        /// FAILED_PRECONDITION if the ring is no standby, or holds no whole point.
+        /// Loads the newest point of a standby's source, if the destination answers,
+        /// and opens the standby. Demote the source first, or make sure that no client
+        /// writes there any more. Idempotent. FAILED_PRECONDITION if the ring is no
+        /// standby, holds no whole point, or follows a fork. With the code KV-BAK-027,
+        /// the promotion goes on, and a repeated call waits for it.
         async fn promote(
             &self,
             request: tonic::Request<super::PromoteRequest>,
         ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status>;
+        /// Closes the ring to clients, saves its last writes, and marks that end in its
+        /// --backup-to. Idempotent. It may fail with KV-BAK-027 as Promote does.
+        async fn demote(
+            &self,
+            request: tonic::Request<super::DemoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::DemoteResponse>, tonic::Status>;
     }
     /// Backup and restore of a whole ring, or of one collection. Every call needs
     /// the administer permission, and access to all keys of the ring or of that
@@ -2276,6 +2346,49 @@ pub mod backups_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PromoteSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Backups/Demote" => {
+                    #[allow(non_camel_case_types)]
+                    struct DemoteSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::DemoteRequest>
+                    for DemoteSvc<T> {
+                        type Response = super::DemoteResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DemoteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::demote(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DemoteSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

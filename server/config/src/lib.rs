@@ -143,7 +143,7 @@ pub const SETTINGS: &[Setting] = &[
         "DESTINATION",
         "",
         "Make a new ring a standby, which follows the backups in another ring's --backup-to and serves no client until \
-         'kvnode promote' has run",
+         'kvnode promote' has run. An open ring closes when that ring replaces it, and follows it after 'kvnode demote'",
     ),
     setting(
         "standby-ring",
