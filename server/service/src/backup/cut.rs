@@ -9,12 +9,10 @@ use backup::{ExpiryTimes, Header, LinkCut};
 use bytes::Bytes;
 use messages::api::NodeStatus;
 use messages::api::backup::{BackupReply, BackupRequest, CutPosition};
-use messages::chain::ChainPosition;
 use proto::error::ApiError;
 use runtime::task;
 use std::collections::BTreeMap;
 use store::Key;
-use store::recovery::recovery_epoch;
 use telemetry::moment::Moment;
 
 /// How often a cut is taken if users or indexes change during each. The last one gets the records from just after it.
@@ -81,13 +79,6 @@ impl Api {
             replicas: status.replication_factor.into(),
             ..Header::default()
         }
-    }
-
-    /// Whether any partition was ever salvaged. This takes a cut, because a node's status covers only its own replicas.
-    pub(super) async fn was_salvaged(&self) -> Result<bool, ApiError> {
-        let (_cut, _, link) = self.begin_link(None).await?;
-        let position = ChainPosition::decode(&link.position);
-        Ok(position.is_some_and(|position| position.marks.iter().any(|mark| recovery_epoch(mark.index) > 0)))
     }
 
     /// Pins the instant of a base, or of the delta from a position. The header is that of a full backup.

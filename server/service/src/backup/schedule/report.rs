@@ -45,6 +45,9 @@ impl Observed {
 
     fn findings(&self, interval: Duration) -> Vec<String> {
         let (record, waited) = (&self.record, age(self.succeeded_at));
+        if record.is_paused {
+            return Vec::new();
+        }
         let failed = record.failure.as_ref().filter(|_| record.failures > 0);
         let failed = failed.map(|last| format!("the last backup failed at {}: {}", last.node, last.error));
         let usual = Duration::from_millis(record.success.as_ref().map_or(0, |last| last.duration_ms));
@@ -86,7 +89,11 @@ impl ScheduleView {
         let (written_at, succeeded_at) = match &*observed {
             Some(before) => (
                 if before.revision == revision { before.written_at } else { now },
-                if before.record.success == record.success { before.succeeded_at } else { now },
+                if before.record.success == record.success && !before.record.is_paused {
+                    before.succeeded_at
+                } else {
+                    now
+                },
             ),
             None => (
                 if record.is_running || revision == 0 { now } else { at(record.time_s) },
@@ -120,7 +127,10 @@ impl ScheduleView {
     fn unsaved_or_waited(&self) -> Option<Duration> {
         self.unsaved().or_else(|| {
             let observed = self.observed.lock();
-            observed.as_ref().filter(|observed| observed.record.sequence > 0).map(|o| age(o.succeeded_at))
+            observed
+                .as_ref()
+                .filter(|o| o.record.sequence > 0 && !o.record.is_paused)
+                .map(|o| age(o.succeeded_at))
         })
     }
 

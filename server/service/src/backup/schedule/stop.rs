@@ -64,7 +64,7 @@ impl Api {
         let view = &self.administration.backups;
         if let Ok(Ok(status)) = timeout(RELEASE_TIMEOUT, self.node_status()).await
             && status.phase == Phase::Member
-            && !status.availability.awaits_restore
+            && crate::backup::standby::is_saving(&status, &self.ring_collection.copy().unwrap_or_default())
         {
             self.save_and_log(settings, &status).await;
         }
