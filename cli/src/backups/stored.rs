@@ -5,6 +5,7 @@ use crate::input::usage;
 use backup::FileError;
 use clap::Args;
 use config::backup::Location;
+use destination::line::{Lines, active_ms};
 use destination::listing::{Listing, StoredBackup};
 use destination::name::is_delta;
 use destination::points::{Points, Reach, StoredLink};
@@ -118,7 +119,9 @@ fn named_links(storage: &dyn Storage, name: &str) -> Result<Option<Vec<StoredLin
 pub(super) fn at_text(point: &StoredBackup, all: &[StoredBackup], location: &Location) -> String {
     let unix_ms = point.time_s.saturating_add(1).saturating_mul(1000);
     let by_time = BackupChoice { at: Some(At::Time { unix_ms }), ring: Some(point.ring) };
-    let is_selected = by_time.select(all, location).is_ok_and(|selected| selected == point);
+    let is_selected = by_time
+        .select(&by_time.heads(all, &Lines::default(), |_| 0), all, location)
+        .is_ok_and(|selected| selected == point);
     if is_selected { point_time_text(point.time_s) } else { point.name.clone() }
 }
 
@@ -199,9 +202,27 @@ impl BackupChoice {
             return Ok(Some(Found { storage, links, history: Vec::new() }));
         }
         let (points, listing) = Points::for_restore(&*storage, self.ring, self.at_ms())?;
+        let lines = listing.lines();
+        let heads = self.heads(points.all(), &lines, |point| active_ms(&*storage, point));
         let chosen = self
-            .select(points.all(), &location)
+            .select(&heads, points.all(), &location)
             .map_err(|report| with_unconfirmed(report, &listing, &location))?;
+        if self.is_empty()
+            && let Some(later) = lines.continued_elsewhere(chosen, points.all())
+        {
+            return Err(Diagnostic::new(
+                errors::BACKUP_AMBIGUOUS,
+                format!("the backups in {location} are outdated"),
+                format!(
+                    "{} has served since, and {} has saved nothing after it",
+                    later.predecessor, later.ring
+                ),
+                format!(
+                    "pass the destination of {}; for the older data here, add --ring {}",
+                    later.predecessor, chosen.ring
+                ),
+            ));
+        }
         let of_ring = points.all().iter().filter(|backup| backup.ring == chosen.ring);
         let history = of_ring.take_while(|backup| *backup != chosen).chain([chosen]).cloned().collect();
         Ok(Some(Found { storage, links: points.links_of(chosen), history }))
@@ -219,15 +240,22 @@ impl BackupChoice {
         ))
     }
 
+    /// The last admitted point of each ring that no other has replaced.
+    fn heads<'a>(
+        &self,
+        all: &'a [StoredBackup],
+        lines: &Lines,
+        active_ms: impl Fn(&StoredBackup) -> u64,
+    ) -> Vec<&'a StoredBackup> {
+        lines.heads(all.iter().filter(|backup| self.admits(backup)), active_ms)
+    }
+
     fn select<'a>(
         &self,
+        last: &[&'a StoredBackup],
         all: &'a [StoredBackup],
         location: &Location,
     ) -> Result<&'a StoredBackup, Diagnostic> {
-        let rings = all.chunk_by(|a, b| a.ring == b.ring);
-        let mut last: Vec<_> =
-            rings.filter_map(|of_ring| of_ring.iter().rfind(|backup| self.admits(backup))).collect();
-        last.sort_by_key(|backup| core::cmp::Reverse(backup.time_s));
         match last[..] {
             [only] if only.is_forked => Err(Diagnostic::new(
                 errors::BACKUP_AMBIGUOUS,

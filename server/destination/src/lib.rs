@@ -19,6 +19,7 @@ mod deltas;
 mod directory;
 pub mod encryption;
 mod fork;
+pub mod line;
 pub mod listing;
 pub mod manual;
 pub mod name;

@@ -1,5 +1,6 @@
 //! The backups in a destination.
 
+use crate::line::Lines;
 use crate::name::{BackupName, ForkMark, LossMark, ManualName, PREFIX, marker, ring_prefix};
 use crate::storage::{PARTIAL_SUFFIX, RECEIPT_SUFFIX, Storage, partial, receipt};
 use backup::Reader;
@@ -66,6 +67,11 @@ impl Listing {
 
     pub(crate) fn contains(&self, name: &str) -> bool {
         self.files.contains_key(name)
+    }
+
+    /// The marks of tenures, if it lists all rings.
+    pub fn lines(&self) -> Lines {
+        Lines::of(self.files.keys())
     }
 
     /// Whether it has a ring's [`marker`].

@@ -57,6 +57,8 @@ impl Job<'_> {
             first_version,
             key_bytes_max,
             value_bytes_max,
+            source_ring: self.summary.header.as_ref().map_or(0, |header| header.ring),
+            source_time_ms: self.summary.header.as_ref().map_or(0, |header| header.time_ms),
         };
         Ok(Begun {
             response: retried(self.format, || self.client.begin_restore(begin))
