@@ -11,6 +11,7 @@ mod completions;
 mod config;
 mod copy;
 mod data;
+mod demote;
 mod dev;
 mod dissolve;
 mod export;
@@ -139,7 +140,9 @@ pub(super) enum Command {
     Restore(restore::Restore),
     #[command(about = "Open a ring that awaits a restore, without any data")]
     Open(restore::open::Open),
-    #[command(about = "Open a standby, after its source was lost or stopped")]
+    #[command(about = "Close the ring and save its last writes, so that its standby can take over")]
+    Demote(demote::Demote),
+    #[command(about = "Open a standby, after its source was demoted or lost")]
     Promote(promote::Promote),
     #[command(about = "Move a collection to a higher revision, after a migration")]
     RaiseRevision(restore::RaiseRevision),
@@ -276,6 +279,7 @@ impl Command {
             Command::Backup(c) => return c.run(target, format),
             Command::Restore(c) => return block_on(true, c.run(target, format, serve))?,
             Command::Open(c) => block_on(false, c.run(target, format))??,
+            Command::Demote(c) => block_on(false, c.run(target, format))??,
             Command::Promote(c) => block_on(false, c.run(target, format))??,
             Command::RaiseRevision(c) => block_on(false, c.run(target))??,
             Command::Data(c) => c.run()?,

@@ -53,7 +53,7 @@ pub(super) const TASKS: &[Task] = &[
         title: "Backups and moving data",
         lines: &[
             ("backup, restore, open", "Save the data, load it, or go on without it"),
-            ("promote", "Open a standby at a second site"),
+            ("demote, promote", "Move to a standby at a second site"),
             ("export, import", "Write keys to a file, or read them from one"),
             ("copy, raise-revision", "Move in from another ring or from etcd"),
         ],

@@ -106,9 +106,36 @@ impl Client {
         self.repeatable(request, |mut c, r| async move { c.finish_restore(r).await }).await.map(drop)
     }
 
-    /// Opens a standby at the last whole point that it holds. Nothing stops its source.
+    /// Opens a standby at the newest point that it can load. Nothing stops its source.
     pub async fn promote(&self) -> Result<v1::PromoteResponse, Error> {
-        self.repeatable(v1::PromoteRequest {}, |mut c, r| async move { c.promote(r).await }).await
+        self.promote_with(v1::PromoteRequest::default()).await
+    }
+
+    /// Like [`Client::promote`], with a choice of the point. The deadline does not apply to loading that point.
+    pub async fn promote_with(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, Error> {
+        self.change_role(request, |mut c, r| async move { c.promote(r).await }).await
+    }
+
+    /// Closes the ring to clients and saves its last writes, or undoes that. The deadline does not apply to saving them.
+    pub async fn demote(&self, request: v1::DemoteRequest) -> Result<v1::DemoteResponse, Error> {
+        self.change_role(request, |mut c, r| async move { c.demote(r).await }).await
+    }
+
+    /// Repeats a call for as long as the node answers that it is still working on it.
+    async fn change_role<R: Clone, T, A>(
+        &self,
+        request: R,
+        call: impl Fn(BackupsClient<Channel>, R) -> A,
+    ) -> Result<T, Error>
+    where
+        A: Future<Output = Result<Response<T>, Status>>,
+    {
+        loop {
+            match self.repeatable(request.clone(), &call).await {
+                Err(error) if error.detail().is_some_and(|d| d.code == errors::ROLE_CHANGE_PENDING.code) => {}
+                result => return result,
+            }
+        }
     }
 
     /// Creates the staged copy for the restore of one collection, and returns the restore's id.

@@ -150,10 +150,13 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
     let sockets = Sockets::open(settings).await?;
     extend_probation(settings, sockets.addr);
     setup.peers.secure = certificates::load(setup, &sockets)?;
+    setup.settings.core.closure = standby_site::first_closure(dir.as_ref(), &setup.settings);
     let loaded = load::load(dir.clone(), setup, &sockets).await?;
     // Earlier releases ignore the record only beside a log.
     if let Some(dir) = dir.as_ref().filter(|_| loaded.wal.is_some()) {
-        standby_site::check(dir, &setup.settings, loaded.is_restored)?;
+        if !loaded.is_restored {
+            standby_site::note_new_node(dir, &setup.settings)?;
+        }
         safeguards::remember(dir, &setup.settings);
     }
     if let Some(repair) = &loaded.repair {
@@ -225,7 +228,7 @@ impl NodeProcess {
         let mut tasks = JoinSet::new();
         tasks.spawn(service::users::follow(api.clone()));
         tasks.spawn(service::backup::schedule::run(api.clone()));
-        tasks.spawn(standby_site::follow(api.clone(), dir.clone()));
+        tasks.spawn(standby_site::follow(api.clone(), dir.clone(), is_restored, settings)?);
         if let Some(dns) = dns {
             let api = api.clone();
             tasks.spawn(opened.cancelled_owned().then(|()| dns::serve(dns, api)));
@@ -378,7 +381,7 @@ fn virtual_nodes(setup: &Setup, first: NodeRef, client: SocketAddr) -> Arc<Virtu
         kind: if setup.settings.data_dir.is_some() { NodeKind::Gateway } else { NodeKind::Memory },
         overlay: first.addr,
         client,
-        core: dht::Config { process: Some(first.id), ..setup.settings.core.clone() },
+        core: dht::Config { process: Some(first.id), closure: None, ..setup.settings.core.clone() },
         peers: setup.peers.clone(),
     })
 }

@@ -1,58 +1,59 @@
 //! Keeps an old site from serving its old data when it is restarted with `--standby-of`.
 //!
-//! The ring knows whether it is a standby only once it has a quorum, and then it already serves. So the data directory remembers.
-//!
-//! Invariant: a member starts with `--standby-of` only if it has always had that setting, and with the same value since a promotion.
+//! A member starts closed, and opens when that destination shows no successor of its ring. It also opens if the destination cannot
+//! be read, but only with a value that has fitted its ring before. The data directory remembers those values.
 
 use crate::run_error::RunError;
 use config::Settings;
-use config::backup::Location;
-use errors::text::shell_path;
-use errors::{Diagnostic, SETTING_INVALID};
-use std::sync::Arc;
-use storage::{DataDir, OsDisk};
+use messages::api::Closure;
+use storage::DataDir;
+use tokio::sync::oneshot;
 use tracing::warn;
 
-/// The node has had `--standby-of` at every start.
+/// Without this record, a member that is rolled back to release 0.9 refuses to start with `--standby-of`.
 const STANDBY: &str = "standby";
-const PROMOTED: &str = "standby-promoted";
 
-/// The node has started as a standby of this destination. A promoted ring may keep that setting.
-fn standby_of(location: &Location) -> String {
-    format!("standby-of-{:08x}", crc32fast::hash(location.to_string().as_bytes()))
+/// The record of the present value, if there is one.
+fn record_name(settings: &Settings) -> Option<String> {
+    let location = settings.standby.as_ref()?.location.to_string();
+    Some(format!("standby-of-{:08x}", crc32fast::hash(location.as_bytes())))
 }
 
-/// Fails if the node would serve although its settings ask for a standby. Otherwise it records these settings.
-pub(super) fn check(dir: &DataDir, settings: &Settings, is_member: bool) -> Result<(), RunError> {
-    let forget =
-        |name| DataDir::remove_safeguard(Arc::new(OsDisk::for_directory(dir.path())), dir.path(), name);
-    let Some(location) = settings.standby.as_ref().map(|standby| &standby.location) else {
-        forget(STANDBY)?;
-        return Ok(());
-    };
-    let is_repointed = dir.has_safeguard(PROMOTED)? && !dir.has_safeguard(&standby_of(location))?;
-    if !is_member {
-        forget(PROMOTED)?;
-    } else if is_repointed || !dir.has_safeguard(STANDBY)? {
-        let path = shell_path(dir.path());
-        let cause =
-            format!("{path} belongs to a ring that is no standby of {location}, and would serve its data");
-        let fix = format!(
-            "to make this site a standby, move {path} away at each of its nodes; to serve that data, remove --standby-of"
-        );
-        return Err(Diagnostic::new(SETTING_INVALID, "this node cannot become a standby", cause, fix).into());
-    }
+fn remember(dir: &DataDir, name: &str) -> Result<(), storage::Error> {
     dir.add_safeguard(STANDBY)?;
-    Ok(dir.add_safeguard(&standby_of(location))?)
+    dir.add_safeguard(name)
 }
 
-/// Takes this node's part in a standby, and records the promotion.
-pub(super) async fn follow(api: service::Api, dir: Option<DataDir>) {
-    let is_promoted = service::backup::standby::run(api).await;
-    if is_promoted && let Some(dir) = dir {
-        let recorded = tokio::task::spawn_blocking(move || dir.add_safeguard(PROMOTED)).await;
-        if let Ok(Err(error)) = recorded {
-            warn!(%error, "cannot record the promotion in the data directory");
+/// Why the node is closed from its start.
+pub(super) fn first_closure(dir: Option<&DataDir>, settings: &Settings) -> Option<Closure> {
+    let has_log = dir.is_some_and(|dir| !matches!(dir.node_id(), Ok(None)));
+    (has_log && settings.standby.is_some()).then_some(Closure::Unconfirmed)
+}
+
+/// Records the setting of a node that is in no ring yet, and so has no data to withhold.
+pub(super) fn note_new_node(dir: &DataDir, settings: &Settings) -> Result<(), RunError> {
+    Ok(record_name(settings).map_or(Ok(()), |name| remember(dir, &name))?)
+}
+
+/// Takes this node's part in a standby or a demotion.
+pub(super) fn follow(
+    api: service::Api,
+    dir: Option<DataDir>,
+    is_member: bool,
+    settings: &Settings,
+) -> Result<impl Future<Output = ()> + use<>, RunError> {
+    let new = match dir.zip(record_name(settings)) {
+        Some((dir, name)) if is_member && !dir.has_safeguard(&name)? => Some((dir, name)),
+        Some(_) | None => None,
+    };
+    let (confirm, confirmed) = oneshot::channel();
+    let run = service::backup::standby::run(api, new.is_some().then_some(confirm));
+    let record = async move {
+        if let (Some((dir, name)), Ok(())) = (new, confirmed.await)
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || remember(&dir, &name)).await
+        {
+            warn!(%error, "cannot record --standby-of in the data directory");
         }
-    }
+    };
+    Ok(async move { _ = tokio::join!(run, record) })
 }

@@ -59,8 +59,12 @@ impl Backups for GrpcApi {
         Ok(Response::new(v1::FinishRestoreResponse {}))
     }
 
-    async fn promote(&self, _: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
-        Ok(Response::new(self.0.promote().await?))
+    async fn promote(&self, r: Request<v1::PromoteRequest>) -> RpcResult<v1::PromoteResponse> {
+        Ok(Response::new(self.0.promote(r.into_inner()).await?))
+    }
+
+    async fn demote(&self, r: Request<v1::DemoteRequest>) -> RpcResult<v1::DemoteResponse> {
+        Ok(Response::new(self.0.demote(r.into_inner()).await?))
     }
 
     async fn load_ring_records(

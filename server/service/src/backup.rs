@@ -11,6 +11,7 @@ mod ring_records;
 pub mod schedule;
 pub mod standby;
 mod stream;
+mod tenure;
 
 pub use collection::summary_to_wire;
 pub use pinned::PinnedCollection;
@@ -21,11 +22,13 @@ use crate::error::{failure, unexpected, value_too_long};
 use auth::Caller;
 use backup::{Block, ENTRIES_MAX};
 use bytes::Bytes;
+use destination::line::Tenure;
 use errors::Diagnostic;
 use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use proto::v1;
+use ring::RingId;
 use runtime::budget::{Account, Class};
 use runtime::offload;
 use store::Key;
@@ -139,6 +142,11 @@ fn backup_error_of(collection: &str, error: &BackupError) -> ApiError {
     Diagnostic::new(code, message, cause, fix).into()
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+fn diagnostic(error: ApiError) -> Diagnostic {
+    error.diagnostic().clone()
+}
+
 fn backup_result(reply: Reply) -> Result<BackupReply, ApiError> {
     let Reply::Backup(result) = reply else { return Err(unexpected(&reply)) };
     result.map_err(|error| backup_error(&error))
@@ -174,6 +182,11 @@ impl Api {
         backup_result(self.call_core(Request::Backup(Box::new(step))).await?)
     }
 
+    async fn ring_id(&self) -> Result<RingId, Diagnostic> {
+        let status = self.node_status().await.map_err(diagnostic)?;
+        status.ring.ok_or_else(|| diagnostic(failure(&Failure::NotReady { phase: status.phase }, "")))
+    }
+
     /// Checks the caller's permissions for a step, without taking it.
     fn authorize_step(&self, step: BackupRequest) -> Result<(), Diagnostic> {
         self.handle.caller().authorize_request(&Request::Backup(Box::new(step)))
@@ -198,12 +211,22 @@ impl Api {
         &self,
         r: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, ApiError> {
-        // The core refuses a standby only once that has found backups to follow.
         let node = self.on_behalf_of(Caller::default());
-        if self.info.settings.standby.is_some() && node.standby_status(&node.node_status().await?).is_some() {
-            return Err(backup_error(&BackupError::Standby));
-        }
         self.check_sizes(r.key_bytes_max, r.value_bytes_max)?;
+        self.authorize_step(BackupRequest::BeginRestore {
+            backup: r.fingerprint,
+            first_version: r.first_version,
+        })?;
+        // The restored ring would replace that one, which would then close itself.
+        if r.source_ring != 0
+            && let Some(later) = node.successor_elsewhere(Tenure::first(RingId(r.source_ring))).await
+        {
+            let cause =
+                format!("its --standby-of shows that {} has replaced the ring of this backup", later.ring);
+            let fix = "let this site follow that ring; to restore the older data anyway, remove --standby-of";
+            let message = "the ring is a standby; nothing was changed";
+            return Err(Diagnostic::new(errors::RING_IS_STANDBY, message, cause, fix).into());
+        }
         let begin = BackupRequest::BeginRestore { backup: r.fingerprint, first_version: r.first_version };
         let reply = match self.backup_step(begin).await {
             Err(error) if error.diagnostic().code == errors::RING_NOT_EMPTY => {
@@ -213,6 +236,8 @@ impl Api {
         };
         let BackupReply::RestoreBegun { restore, is_loaded } = reply else { return Err(mismatch(reply)) };
         let restore = Some(v1::RestoreRun { fingerprint: restore.backup, run: restore.run });
+        let source = (r.source_ring != 0).then_some((RingId(r.source_ring), r.source_time_ms));
+        node.begin_restored_tenure(node.ring_id().await?, source).await?;
         let is_awaited = node.node_status().await?.availability.awaits_restore;
         Ok(v1::BeginRestoreResponse { restore, is_loaded, is_awaited })
     }

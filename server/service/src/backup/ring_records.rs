@@ -36,6 +36,10 @@ pub(super) fn last_backup_write(time_s: u64) -> RecordWrite {
     RecordWrite { key: Key::new(LAST_BACKUP_KEY), bytes: Some(time_s.to_string().into()) }
 }
 
+pub(super) fn last_backup_deletion() -> RecordWrite {
+    RecordWrite { key: Key::new(LAST_BACKUP_KEY), bytes: None }
+}
+
 fn malformed(cause: &str) -> Diagnostic {
     let fix = "pass the field 'ring_records' of a backup's header unchanged";
     Diagnostic::new(errors::REQUEST_MALFORMED, "the records are not valid; nothing was changed", cause, fix)

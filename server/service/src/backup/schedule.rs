@@ -12,6 +12,7 @@ pub(super) mod claim;
 mod deltas;
 pub mod former;
 pub mod inventory;
+pub(super) mod last_save;
 mod open_chain;
 mod proof;
 pub(super) mod record;
@@ -23,12 +24,15 @@ mod task;
 pub(super) mod worker;
 
 use super::ring_records::last_backup_write;
+use super::standby::is_saving;
+use super::tenure;
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingRecords};
 use chain_record::{ChainRecord, FullBackup};
 use claim::{Claim, Vacancy, superseded};
 use config::backup::BackupSettings;
 use core::time::Duration;
+use destination::line::Tenure;
 use destination::pace::Supervision;
 use destination::save::{AttemptEnd, Occasion};
 use errors::Diagnostic;
@@ -39,7 +43,7 @@ use record::{ScheduleRecord, sentence};
 use ring::RingId;
 use std::sync::Arc;
 use task::{Attempted, Task};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use worker::Worker;
 
@@ -64,7 +68,12 @@ pub async fn run(api: Api) {
                 );
             }
         };
-        tokio::join!(schedule.check_periodically(), schedule.save_periodically(), deltas);
+        tokio::join!(
+            schedule.check_periodically(),
+            schedule.save_periodically(),
+            schedule.mark_tenures(),
+            deltas
+        );
     };
     let both = async { tokio::join!(follow(&api), take_part) };
     api.info.shutdown.run_until_cancelled(both).await;
@@ -87,6 +96,16 @@ async fn follow(api: &Api) {
     }
 }
 
+/// The sequence number of the ring's next full backup.
+pub(super) fn next_sequence(records: &RingRecords) -> u64 {
+    ScheduleRecord::read(records).sequence.saturating_add(1)
+}
+
+/// The destination of the ring's last full backup.
+pub(super) fn saved_location(records: &RingRecords) -> Option<String> {
+    ScheduleRecord::read(records).success.map(|last| last.location)
+}
+
 struct Schedule<'a> {
     api: &'a Api,
     settings: &'a BackupSettings,
@@ -106,8 +125,34 @@ impl Schedule<'_> {
         }
     }
 
-    fn task(&self, ring: RingId, record: ScheduleRecord) -> Task {
-        Task { api: self.api.clone(), location: self.settings.location.clone(), ring, record }
+    fn task(&self, tenure: Tenure, record: ScheduleRecord) -> Task {
+        Task {
+            api: self.api.clone(),
+            location: self.settings.location.clone(),
+            ring: tenure.ring,
+            tenure,
+            record,
+        }
+    }
+
+    /// Marks each tenure as soon as the ring is open. An old site waits for that mark, and a first backup may take long.
+    async fn mark_tenures(&self) {
+        let (mut worker, mut marked) = (Worker::default(), None);
+        let mut changes = self.api.ring_collection.subscribe(tenure::KEY);
+        loop {
+            let (status, ring, records) = self.next_poll().await;
+            let tenure = tenure::of(ring, &records);
+            if tenure == Tenure::first(ring) || marked == Some(tenure) {
+                // A promotion by a node of release 0.9 does not write that record.
+                _ = timeout(RECHECK_INTERVAL, changes.next()).await;
+            } else if is_saving(&status, &records) {
+                match self.api.mark_tenure(&mut worker, tenure, None).await {
+                    Ok(()) => marked = Some(tenure),
+                    // The next backup fails for the same reason, and reports it.
+                    Err(_) => sleep(self.settings.delta_interval()).await,
+                }
+            }
+        }
     }
 
     /// Finds a wrong key or a missing mount before it is this node's turn, and also in an empty ring. It only reads.
@@ -120,7 +165,7 @@ impl Schedule<'_> {
             if Instant::now() < next && location == checked_location {
                 continue;
             }
-            let task = self.task(ring, record);
+            let task = self.task(tenure::of(ring, &records), record);
             let problem = worker.run(&self.settings.location, move |_| task.check()).await.err();
             let pause = if problem.is_some() { RECHECK_INTERVAL } else { CHECK_INTERVAL };
             (next, checked_location) = (Instant::now() + pause.min(self.settings.interval), location);
@@ -134,7 +179,7 @@ impl Schedule<'_> {
         loop {
             let (status, ring, records) = self.next_poll().await;
             let is_requested = view.requests.is_any_waiting();
-            if status.availability.awaits_restore
+            if !is_saving(&status, &records)
                 || !(is_requested || self.api.has_held_data(&records).await.unwrap_or(false))
             {
                 continue;
@@ -155,14 +200,16 @@ impl Schedule<'_> {
                 continue;
             }
             // After a restart, the status does not show an unfinished restore at once. A listing fails until its end.
-            if seen.record.success.is_none() && self.api.list_keys("", None, 1, None).await.is_err() {
+            let is_in_doubt = seen.record.success.is_none() && status.availability.closure.is_none();
+            if is_in_doubt && self.api.list_keys("", None, 1, None).await.is_err() {
                 continue;
             }
             let claim = seen.record.claimed(node, auth::now_s());
             if claim::take(self.api, &records, &claim).await {
                 // The backup's instant comes after these requests. Later ones wait for the next attempt.
                 let requests = view.requests.take();
-                let result = self.attempt(&mut worker, ring, claim, kind, requests.occasion()).await;
+                let tenure = tenure::of(ring, &records);
+                let result = self.attempt(&mut worker, tenure, claim, kind, requests.occasion()).await;
                 view.inventory.outdate();
                 requests.answer(&result);
             }
@@ -172,13 +219,13 @@ impl Schedule<'_> {
     async fn attempt(
         &self,
         worker: &mut Worker,
-        ring: RingId,
+        tenure: Tenure,
         claim: ScheduleRecord,
         kind: FullBackup,
         occasion: Occasion,
     ) -> Result<SaveBackupResponse, Diagnostic> {
         let (began, runtime) = (Instant::now(), tokio::runtime::Handle::current());
-        let (bytes_estimate, task) = (self.ring_bytes().await.unwrap_or(0), self.task(ring, claim.clone()));
+        let (bytes_estimate, task) = (self.ring_bytes().await.unwrap_or(0), self.task(tenure, claim.clone()));
         let save =
             move |supervision: &Supervision| task.save(&runtime, kind, occasion, bytes_estimate, supervision);
         let result = tokio::select! {
@@ -219,11 +266,12 @@ impl Schedule<'_> {
         let (now_s, location, mut writes) = (auth::now_s(), &self.settings.location, Vec::new());
         (record.is_running, record.time_s) = (false, now_s);
         match result {
-            Ok(Attempted::BaseIntact) => {
+            Ok(Attempted::BaseIntact { recovery_id }) => {
+                record.recovery_id = Some(recovery_id);
                 record.confirm_base();
                 writes.push(last_backup_write(now_s));
             }
-            Ok(Attempted::Saved(end, base)) => {
+            Ok(Attempted::Saved { end, base, recovery_id }) => {
                 let AttemptEnd { saved, untidy } = *end;
                 if !saved.is_unchanged {
                     info!(
@@ -234,6 +282,7 @@ impl Schedule<'_> {
                     );
                 }
                 record.succeed(location, saved, base, duration, untidy.as_ref().map(sentence));
+                record.recovery_id = Some(recovery_id);
                 writes.push(last_backup_write(now_s));
             }
             Err(error) if error.code == errors::RESTORE_UNFINISHED => {

@@ -1,4 +1,4 @@
-//! A standby: a closed ring that follows the backups of another one, until it is promoted.
+//! A standby: a closed ring that follows the backups of another one, until it is promoted. A demotion makes it one again.
 //!
 //! One node has the turn to follow. It stages each link in the partitions, commits it with one record of the ring's own collection, and
 //! has the partitions apply it.
@@ -6,39 +6,48 @@
 //! Invariants:
 //! 1. Only that record decides which point the standby holds. The turn merely keeps two nodes from doing the same work.
 //! 2. A stage begins only when the point before it is applied in every partition.
-//! 3. Nothing is written to the destination.
+//! 3. Nothing is written to the source's destination.
 //!
 //! Source: `docs/design/standby.md`.
 
+mod catch_up;
+mod demotion;
+mod errand;
 mod fingerprints;
 mod follower;
+mod own_backups;
 mod plan;
 mod promotion;
 mod record;
 pub(crate) mod report;
 mod source;
 mod stage;
+mod succession;
 
-use super::mismatch;
+use super::ring_records::last_backup_deletion;
 use super::schedule::claim::{self, Claim, RENEW_INTERVAL};
 use super::schedule::worker::Worker;
+use super::{diagnostic, mismatch, tenure};
 use crate::Api;
 use crate::ring_collection::RingRecords;
 use config::backup::StandbySettings;
 use core::time::Duration;
+use destination::line::Tenure;
 use destination::pace::Supervision;
 use errors::{Code, Diagnostic};
 use follower::Follower;
 use messages::api::backup::{BackupReply, BackupRequest};
 use messages::api::standby::{StandbyReply, StandbyRequest};
-use messages::api::{NodeStatus, Phase};
+use messages::api::{Closure, NodeStatus, Phase};
 use proto::error::ApiError;
-use record::{Progress, Promotion, StandbyRecord, Turn};
+use record::{DemotionStep, Progress, Promotion, StandbyRecord, Turn};
 use report::sentence;
-use source::Source;
+use ring::RingId;
+use source::{Choice, Source};
 use store::standby::StandbyStep;
 use telemetry::moment::Moment;
 use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
@@ -62,7 +71,11 @@ fn now_ms() -> u64 {
 impl RingRecords {
     /// Refuses a change of users, indexes or history rules in a standby, whose promotion must give exactly a saved point.
     pub(crate) fn check_not_following(&self) -> Result<(), ApiError> {
-        match StandbyRecord::stored(self).map(|record| record.promotion) {
+        let record = StandbyRecord::stored(self);
+        if record.as_ref().is_some_and(|record| record.demotion.is_some()) {
+            return Err(crate::closure::refusal(Closure::Demoted).into());
+        }
+        match record.map(|record| record.promotion) {
             Some(Promotion::NotAsked | Promotion::Stopping) => Err(Diagnostic::new(
                 errors::RING_IS_STANDBY,
                 "the ring is a standby; nothing was changed",
@@ -75,6 +88,27 @@ impl RingRecords {
     }
 }
 
+/// Whether the ring takes backups. A ring that is being demoted takes its last one, although it is closed.
+pub(in crate::backup) fn is_saving(status: &NodeStatus, records: &RingRecords) -> bool {
+    let record = StandbyRecord::stored(records);
+    if let Some(demotion) = record.as_ref().and_then(|record| record.demotion.as_ref()) {
+        return demotion.step == DemotionStep::Saving
+            || demotion.step == DemotionStep::Closing && demotion.successor.is_none();
+    }
+    let closure = status.availability.closure;
+    record.is_none_or(|record| record.promotion == Promotion::Done)
+        && !status.availability.awaits_restore
+        && !matches!(closure, Some(Closure::Replaced { .. } | Closure::Unconfirmed | Closure::Yielded { .. }))
+}
+
+/// The tenure of a ring that release 0.9 has promoted, which records none.
+pub(in crate::backup) fn promoted_tenure(ring: RingId, records: &RingRecords) -> Option<Tenure> {
+    let record = StandbyRecord::stored(records)?;
+    let is_promoted = matches!(record.promotion, Promotion::Opening | Promotion::Done);
+    let (true, Some(source), Some(point)) = (is_promoted, record.source, record.point) else { return None };
+    Some(Tenure::first(RingId(source)).next(ring, point.time_ms.saturating_add(1), 0))
+}
+
 /// Since when this node has seen the same revision of a record.
 struct Unchanged {
     revision: Option<u64>,
@@ -82,6 +116,10 @@ struct Unchanged {
 }
 
 impl Unchanged {
+    fn new() -> Unchanged {
+        Unchanged { revision: None, since: Instant::now() }
+    }
+
     fn age(&mut self, records: &RingRecords, key: &[u8]) -> Duration {
         let revision = records.get(key).map(|record| record.revision);
         if revision != self.revision {
@@ -91,11 +129,22 @@ impl Unchanged {
     }
 }
 
-/// Runs until the ring is promoted or the node stops, and returns whether it was promoted. Without `--standby-of`, it returns at once.
-pub async fn run(api: Api) -> bool {
-    let Some(settings) = &api.info.settings.standby else { return false };
-    let node = StandbyNode { api: &api, settings, worker: Worker::default(), verifier: Worker::default() };
-    api.info.shutdown.run_until_cancelled(node.take_part()).await.is_some()
+/// Takes this node's part in a standby, a promotion or a demotion, until the node stops.
+///
+/// A member whose `--standby-of` is new to it passes `new_setting`, and is told when that value has proved to fit its ring.
+pub async fn run(api: Api, new_setting: Option<oneshot::Sender<()>>) {
+    let settings = &api.info.settings;
+    if settings.standby.is_none() && settings.backup.is_none() {
+        return;
+    }
+    let follow = async {
+        let Some(settings) = &settings.standby else { return };
+        let node =
+            StandbyNode { api: &api, settings, worker: Worker::default(), verifier: Worker::default() };
+        tokio::join!(node.take_part(), succession::watch(&api, settings, new_setting));
+    };
+    let both = async { tokio::join!(follow, demotion::finish_abandoned(&api)) };
+    api.info.shutdown.run_until_cancelled(both).await;
 }
 
 struct StandbyNode<'a> {
@@ -107,34 +156,47 @@ struct StandbyNode<'a> {
 
 impl StandbyNode<'_> {
     async fn take_part(mut self) {
-        let [mut turn_seen, mut record_seen] =
-            [(); 2].map(|()| Unchanged { revision: None, since: Instant::now() });
-        let mut open_polls: u64 = 0;
+        let (mut turn_seen, mut record_seen) = (Unchanged::new(), Unchanged::new());
+        let (mut open_polls, mut was_promoted) = (0_u64, false);
         loop {
             sleep(POLL_INTERVAL).await;
-            let Ok(status) = self.api.node_status().await else { continue };
-            if status.phase != Phase::Member {
+            let Some((records, _)) = self.api.ring_collection.last_known() else { continue };
+            let record = StandbyRecord::stored(&records);
+            let is_promoted = record.as_ref().is_some_and(|record| record.promotion == Promotion::Done);
+            if !core::mem::replace(&mut was_promoted, is_promoted) && is_promoted {
+                self.api.administration.standby.update(|progress| *progress = Progress::default());
+                if record.as_ref().is_some_and(|record| record.demotion.is_none()) {
+                    info!(
+                        "the ring was promoted, so --standby-of now only shows whether another ring replaces it"
+                    );
+                }
+            }
+            let step = record.as_ref().and_then(|record| Some(record.demotion.as_ref()?.step));
+            if is_promoted && step != Some(DemotionStep::Done) {
                 continue;
             }
-            let Some((records, _)) = self.api.ring_collection.last_known() else { continue };
-            let result = match StandbyRecord::stored(&records).map(|record| record.promotion) {
-                Some(Promotion::Done) => {
-                    return info!("the ring was promoted, so --standby-of has no effect, and can be removed");
-                }
+            let Ok(status) = self.api.node_status().await else { continue };
+            let (Phase::Member, Some(ring)) = (status.phase, status.ring) else { continue };
+            let result = match record.as_ref().map(|record| record.promotion) {
+                Some(Promotion::Done) => self.follow_successor(ring, &records).await,
                 Some(Promotion::Stopping | Promotion::Opening) => {
                     if record_seen.age(&records, StandbyRecord::KEY) < PROMOTION_TAKEOVER_AFTER {
                         continue;
                     }
-                    self.api.complete_promotion(false).await.map(drop)
+                    self.api.complete_promotion(None).await.map(drop)
                 }
                 None if !status.availability.awaits_restore => {
-                    open_polls += 1;
-                    if open_polls == OPEN_POLLS_BEFORE_WARNING {
-                        warn!("{}", report::NOT_A_STANDBY);
+                    if self.api.has_joined_by_mistake(&status, &records) {
+                        open_polls += 1;
+                        if open_polls == OPEN_POLLS_BEFORE_WARNING {
+                            warn!("{}", report::NOT_A_STANDBY);
+                        }
                     }
                     continue;
                 }
                 None if !status.availability.is_restore_begun => self.close_partitions().await,
+                // An operator is restoring the ring.
+                None if tenure::of(ring, &records) != Tenure::first(ring) => continue,
                 None | Some(Promotion::NotAsked) => self.try_turn(&status, &records, &mut turn_seen).await,
             };
             if let Err(error) = result {
@@ -144,15 +206,47 @@ impl StandbyNode<'_> {
         }
     }
 
+    /// The ring that this site is to follow, once that has a backup which this node can read. `own` is the tenure of a demoted ring.
+    async fn find_source(&mut self, own: Option<Tenure>) -> Result<RingId, Diagnostic> {
+        let (api, settings) = (self.api.clone(), self.settings.clone());
+        let look = move |_: &Supervision| {
+            let source = Source::open(&api, &settings)?;
+            let newest = match source.list(&Choice::of(&settings, own.map(|own| own.ring))) {
+                Err(error) if error.code == errors::BACKUP_NOT_FOUND && own.is_some() => {
+                    source.list(&Choice::of(&settings, None))?
+                }
+                Err(error) if own.is_none() => return Err(own_backups::mention(&api, error)),
+                listed => listed?,
+            };
+            newest.fork.clone().map_or(Ok(()), Err)?;
+            own_backups::check(&api, &settings, (&source, &newest), own)?;
+            source.header(&newest.links[0].name).map(|_| newest.ring)
+        };
+        self.worker.run(&self.settings.location, look).await
+    }
+
     /// Makes a new ring a standby. It then counts as one with data, so this waits until there is something to follow.
     async fn close_partitions(&mut self) -> Result<(), Diagnostic> {
-        let (api, settings) = (self.api.clone(), self.settings.clone());
-        let look = move |_: &Supervision| -> Result<(), Diagnostic> {
-            let source = Source::open(&api, &settings)?;
-            source.header(&source.list(settings.ring)?.links.swap_remove(0).name).map(drop)
-        };
-        self.worker.run(&self.settings.location, look).await?;
-        self.api.take_standby_step(0, StandbyStep::Reset { first_version: 0 }).await?;
+        self.find_source(None).await?;
+        // An operator may have begun a restore meanwhile.
+        let availability = self.api.node_status().await.map_err(diagnostic)?.availability;
+        if availability.awaits_restore && !availability.is_restore_begun {
+            self.api.take_standby_step(0, StandbyStep::Reset { first_version: 0 }).await?;
+        }
+        self.api.administration.standby.set_problem(None);
+        Ok(())
+    }
+
+    /// Makes a demoted ring a standby without a point. Its first stage then discards the ring's data.
+    async fn follow_successor(&mut self, ring: RingId, read: &RingRecords) -> Result<(), Diagnostic> {
+        let source = self.find_source(Some(tenure::of(ring, read))).await?;
+        let stage = StandbyRecord::stored(read).unwrap_or_default().stage;
+        let record = StandbyRecord { source: Some(source.0), stage, ..StandbyRecord::default() };
+        let destination = self.settings.location.to_string();
+        let turn = Turn { term: Turn::read(read).term.saturating_add(1), destination, ..Turn::default() };
+        if record.replace(self.api, read, vec![turn.to_write(), last_backup_deletion()]).await? {
+            info!(%source, "the demoted ring has become a standby");
+        }
         self.api.administration.standby.set_problem(None);
         Ok(())
     }
@@ -251,6 +345,12 @@ impl Api {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// It changes whenever a salvage may have set the ring's own collection back.
+    pub(in crate::backup) async fn recovery_id(&self) -> Result<u64, Diagnostic> {
+        let reply = self.ask_standby(StandbyRequest::RecoveryId).await?;
+        if let StandbyReply::RecoveryId(id) = reply { Ok(id) } else { Err(unexpected_reply(reply)) }
     }
 
     /// Returns the number of partitions that have refused the step.

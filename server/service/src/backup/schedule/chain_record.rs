@@ -143,6 +143,11 @@ impl ChainRecord {
         ChainRecord { term, node, is_held: true, location, ..kept }
     }
 
+    /// The record of a ring that was demoted, which has neither a holder nor a chain.
+    pub(super) fn paused(&self) -> ChainRecord {
+        ChainRecord { term: self.term.saturating_add(1), ..ChainRecord::default() }
+    }
+
     pub(super) fn succeed(&mut self, link: LinkId, base_need: BaseNeed, saved_time_ms: u64, fork: String) {
         (self.link, self.base_need) = (link.to_string(), base_need);
         (self.saved_time_ms, self.fork) = (saved_time_ms, fork);

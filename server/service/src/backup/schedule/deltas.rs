@@ -12,13 +12,15 @@ use super::open_chain::{ChainTask, Discontinued, OpenChain};
 use super::record::{ScheduleRecord, sentence};
 use super::worker::{ChunkReader, Worker};
 use super::{Schedule, stop};
-use crate::backup::CHAIN_ENDED;
 use crate::backup::delta::Delta;
+use crate::backup::standby::is_saving;
+use crate::backup::{CHAIN_ENDED, backup_error, diagnostic};
 use core::time::Duration;
 use destination::chain::LinkId;
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use errors::Diagnostic;
+use messages::api::backup::BackupError;
 use proto::error::ApiError;
 use ring::RingId;
 use telemetry::moment::Moment;
@@ -35,7 +37,7 @@ const INTERVALS_PER_DOUBTFUL_OPENING: u32 = 3;
 
 /// Why a delta was not saved.
 enum Unsaved {
-    /// The ring waits for a base.
+    /// The ring waits for a base, or has been closed.
     NoChain,
     /// This node is about to exit, and leaves the turn to the others.
     Stopping,
@@ -63,6 +65,7 @@ impl Schedule<'_> {
             let (status, ring, records) = self.next_poll().await;
             let (node, record) = (status.node.addr.to_string(), ChainRecord::read(&records));
             let is_free = !view.stopping.is_cancelled()
+                && is_saving(&status, &records)
                 && record.link_to_continue(&ScheduleRecord::read(&records), location).is_some()
                 && view.chain.record_age() >= record.wait(&node, self.settings, view.has_problem());
             if !vacancy.may_claim(is_free, view.has_problem(), Instant::now()) {
@@ -134,7 +137,11 @@ impl Holder<'_> {
     #[expect(clippy::result_large_err, reason = "it returns once for each delta")]
     async fn save(&mut self, record: &mut ChainRecord) -> Result<Moment, Unsaved> {
         let Schedule { api, settings } = *self.schedule;
-        let schedule = ScheduleRecord::read(&*api.ring_collection.sync().await?);
+        let records = api.ring_collection.sync().await?;
+        if !is_saving(&api.node_status().await?, &records) {
+            return Err(Unsaved::NoChain);
+        }
+        let schedule = ScheduleRecord::read(&records);
         let link = record.link_to_continue(&schedule, &settings.location).ok_or(Unsaved::NoChain)?;
         let proof = &api.administration.backups.proof;
         if let Some(why) = proof.damage(link) {
@@ -156,6 +163,11 @@ impl Holder<'_> {
         let chain = match self.chain.take() {
             Some(chain) if chain.tip.id == link && chain.opened_at.elapsed() < open_for => chain,
             before => {
+                // The deltas after the link may then be this ring's own, so they must not count as a fork.
+                if schedule.is_from_before_salvage(api.recovery_id().await?) {
+                    let why = diagnostic(backup_error(&BackupError::PositionInvalid));
+                    return Err(Unsaved::Broken(link, Discontinued::Ended(why)));
+                }
                 let open = move |supervision: &Supervision| opening.open(link, supervision);
                 let opened = self.worker.run(&settings.location, open).await?;
                 let mut chain = opened.map_err(|why| Unsaved::Broken(link, why))?;

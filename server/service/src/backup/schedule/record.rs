@@ -37,6 +37,12 @@ pub(super) struct ScheduleRecord {
     pub(super) failures: u32,
     pub(super) success: Option<LastSuccess>,
     pub(super) failure: Option<LastFailure>,
+    /// The recovery id of this record's partition at the last success. Release 0.9 drops it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) recovery_id: Option<u64>,
+    /// Whether the ring was demoted, and has made no attempt since.
+    #[serde(skip_serializing_if = "core::ops::Not::not")]
+    pub(super) is_paused: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +108,7 @@ impl ScheduleRecord {
     ) -> Duration {
         let was_last = self.node == node;
         let (pause, is_preferred) = match &self.success {
-            _ if self.sequence == 0 => (Duration::ZERO, true),
+            _ if self.sequence == 0 || self.is_paused => (Duration::ZERO, true),
             _ if self.is_running => (if was_last { Duration::ZERO } else { CLAIM_TTL }, true),
             // A node that was given another destination uses it soon.
             Some(last)
@@ -123,7 +129,28 @@ impl ScheduleRecord {
         if self.is_running {
             self.fail("the node stopped or was cut off during it; the next attempt has begun".to_owned());
         }
-        ScheduleRecord { sequence: self.sequence.saturating_add(1), node, is_running: true, ..self }
+        ScheduleRecord {
+            sequence: self.sequence.saturating_add(1),
+            node,
+            is_running: true,
+            is_paused: false,
+            ..self
+        }
+    }
+
+    /// The record of a ring that was demoted.
+    pub(super) fn paused(self) -> ScheduleRecord {
+        ScheduleRecord {
+            sequence: self.sequence,
+            recovery_id: self.recovery_id,
+            is_paused: true,
+            ..ScheduleRecord::default()
+        }
+    }
+
+    /// Whether a salvage may have set the records of the backups back, given the present recovery id of their partition.
+    pub(super) fn is_from_before_salvage(&self, recovery_id: u64) -> bool {
+        self.recovery_id.map_or(self.success.is_none() && recovery_id > 0, |known| known != recovery_id)
     }
 
     pub(super) fn fail(&mut self, error: String) {

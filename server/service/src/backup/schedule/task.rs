@@ -8,6 +8,7 @@ use crate::Api;
 use config::backup::Location;
 use destination::chain::{ChainJob, LinkId};
 use destination::encryption::BackupKeys;
+use destination::line::Tenure;
 use destination::name::marker;
 use destination::pace::Supervision;
 use destination::save::{AttemptEnd, Occasion, SaveJob, SavedRing, last_sequence, memory_bytes};
@@ -22,9 +23,16 @@ use tracing::{info, warn};
 
 /// The result of an attempt that succeeded.
 pub(super) enum Attempted {
-    /// It has saved the ring, with the id if that backup is a base.
-    Saved(Box<AttemptEnd>, Option<LinkId>),
-    BaseIntact,
+    Saved {
+        end: Box<AttemptEnd>,
+        /// The backup's id, if it is a base.
+        base: Option<LinkId>,
+        /// That of the ring's own collection, from before the backup.
+        recovery_id: u64,
+    },
+    BaseIntact {
+        recovery_id: u64,
+    },
 }
 
 /// What a thread needs to use the destination.
@@ -32,6 +40,7 @@ pub(super) struct Task {
     pub(super) api: Api,
     pub(super) location: Location,
     pub(super) ring: RingId,
+    pub(super) tenure: Tenure,
     pub(super) record: ScheduleRecord,
 }
 
@@ -56,22 +65,20 @@ impl Task {
         Err(unusable("recognise", &self.location, cause, fix))
     }
 
-    /// The number of this attempt. A ring whose record was lost in a salvage goes on after the numbers in the destination.
-    ///
-    /// It would otherwise take its own backups for those of a copy. A real copy is still found, when it next saves.
-    fn sequence(&self, storage: &dyn Storage, runtime: &Handle) -> Result<u64, Diagnostic> {
-        let claimed = self.record.sequence;
-        if self.record.success.is_some() {
-            return Ok(claimed);
-        }
-        let last = last_sequence(storage, self.ring)?;
-        if last < claimed {
-            return Ok(claimed);
-        }
+    fn recovery_id(&self, runtime: &Handle) -> Result<u64, Diagnostic> {
         // A timer that is polled on this thread would panic if the runtime shut down meanwhile.
         let api = self.api.clone();
-        let asked = runtime.block_on(runtime.spawn(async move { api.was_salvaged().await }));
-        if !asked.map_err(|_| claim::superseded())?.map_err(|e| e.diagnostic().clone())? {
+        runtime
+            .block_on(runtime.spawn(async move { api.recovery_id().await }))
+            .map_err(|_| claim::superseded())?
+    }
+
+    /// The number of the first attempt after a salvage, which goes on after the numbers in the destination.
+    ///
+    /// The ring would otherwise take its own backups for those of a copy. A real copy is still found, when it next saves.
+    fn sequence_after_salvage(&self, storage: &dyn Storage, runtime: &Handle) -> Result<u64, Diagnostic> {
+        let (claimed, last) = (self.record.sequence, last_sequence(storage, self.ring)?);
+        if last < claimed {
             return Ok(claimed);
         }
         // A superseded attempt must not be numbered after its successor.
@@ -94,19 +101,30 @@ impl Task {
         let _memory = self.api.account().force(Class::Backups, memory_bytes(&self.location, bytes_estimate));
         let (storage, keys) = (self.open()?, BackupKeys::parse(self.api.info.backup_keys())?);
         let transfer = Transfer { storage: &*storage, keys: &keys, supervision };
+        let recovery_id = self.recovery_id(runtime)?;
+        let is_salvaged = self.record.is_from_before_salvage(recovery_id);
+        self.tenure.mark_beginning(&*storage)?;
         // An interrupted attempt may still publish its file, which would then look foreign unless a later one is recorded.
-        if let (FullBackup::CheckBase(base), Occasion::Schedule, 0) = (kind, occasion, self.record.failures) {
+        if let (FullBackup::CheckBase(base), Occasion::Schedule, 0) = (kind, occasion, self.record.failures)
+            && !is_salvaged
+        {
             let job = ChainJob { transfer, ring: self.ring, term: 0, sequence: self.record.sequence };
-            let Some(damage) = job.find_damage(base)? else { return Ok(Attempted::BaseIntact) };
+            let Some(damage) = job.find_damage(base)? else {
+                return Ok(Attempted::BaseIntact { recovery_id });
+            };
             warn!(code = damage.code.code, "replacing the last backup: {}: {}", damage.message, damage.cause);
         }
         let previous = self.record.saved_at(&self.location);
         let job = SaveJob {
             transfer,
             ring: self.ring,
-            sequence: self.sequence(&*storage, runtime)?,
+            sequence: if is_salvaged {
+                self.sequence_after_salvage(&*storage, runtime)?
+            } else {
+                self.record.sequence
+            },
             failures: self.record.failures,
-            previous: previous.as_ref(),
+            previous: if is_salvaged { None } else { previous.as_ref() },
             occasion,
             bytes_estimate,
         };
@@ -121,7 +139,7 @@ impl Task {
         {
             storage.touch(&marker(self.ring))?;
         }
-        Ok(Attempted::Saved(Box::new(end), base))
+        Ok(Attempted::Saved { end: Box::new(end), base, recovery_id })
     }
 }
 

@@ -1,11 +1,12 @@
 //! The thread of the node that has the turn. It takes the standby from point to point. All calls block.
 
 use super::plan::{self, Plan};
-use super::record::{Point, Progress, Promotion, StandbyRecord};
-use super::source::{Newest, PointFiles, Source, whole_header};
+use super::record::{Point, Progress, Promotion, StandbyRecord, Wanted};
+use super::source::{Choice, Newest, PointFiles, Source, silence_max, whole_header};
 use super::stage::{RingAccess, Stage, superseded};
-use super::unexpected_reply;
+use super::{Unchanged, unexpected_reply};
 use crate::Api;
+use crate::backup::diagnostic;
 use crate::ring_collection::{HISTORY_PREFIX, INDEX_PREFIX, RecordWrite, RingRecords};
 use auth::name_prefixes::BACKUP_MARK;
 use auth::ring_users;
@@ -15,7 +16,7 @@ use bytes::Bytes;
 use config::backup::StandbySettings;
 use core::time::Duration;
 use destination::pace::Supervision;
-use destination::sign_of_life::{INTERVALS_PER_RENEWAL, SignOfLife};
+use destination::sign_of_life::SignOfLife;
 use errors::Diagnostic;
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use ring::{Partitions, RingId};
@@ -36,6 +37,10 @@ const REPLACED_PREFIXES: [&[u8]; 3] = [ring_users::PREFIX.as_bytes(), INDEX_PREF
 const POLLS_PER_INTERVAL: u32 = 2;
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(4);
 const SLEEP_SLICE: Duration = Duration::from_millis(100);
+/// The longest pause while a promotion waits.
+const URGENT_PAUSE: Duration = Duration::from_millis(500);
+/// A promotion that has not renewed its request for this long has ended.
+const WANTED_TTL: Duration = Duration::from_secs(10);
 /// While the sign of life shows nothing new, the destination is listed this rarely. A listing costs as much as a dozen reads.
 const LISTING_INTERVAL: Duration = Duration::from_secs(3600);
 /// How often an idle standby checks that no partition was lost.
@@ -82,6 +87,11 @@ pub(super) struct Follower<'a> {
     sign: Option<(SignOfLife, Instant)>,
     /// The newest link when the standby last had nothing to do, and when that was listed.
     settled: Option<(String, Instant)>,
+    /// The request of a promotion that waits.
+    wanted: Option<Wanted>,
+    wanted_seen: Unchanged,
+    /// The source's tenure at the point that is being loaded.
+    tenure: String,
 }
 
 impl<'a> Follower<'a> {
@@ -92,7 +102,18 @@ impl<'a> Follower<'a> {
         supervision: &'a Supervision,
     ) -> Follower<'a> {
         let ring = RingAccess { api, runtime, supervision };
-        Follower { ring, settings, source: None, checked: None, header: None, sign: None, settled: None }
+        Follower {
+            ring,
+            settings,
+            source: None,
+            checked: None,
+            header: None,
+            sign: None,
+            settled: None,
+            wanted: None,
+            wanted_seen: Unchanged::new(),
+            tenure: String::new(),
+        }
     }
 
     /// Follows the source until a promotion begins, or until it has failed too often.
@@ -131,8 +152,14 @@ impl<'a> Follower<'a> {
     }
 
     fn sleep(&self, pause: Duration) -> Result<(), Diagnostic> {
-        let end = Instant::now() + pause;
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
+        let end = Instant::now() + if self.wanted.is_some() { pause.min(URGENT_PAUSE) } else { pause };
+        let is_asked = || {
+            let copy = self.ring.api.ring_collection.copy();
+            copy.and_then(|records| Wanted::stored(&records)).is_some_and(|new| Some(new) != self.wanted)
+        };
+        while let Some(left) = end.checked_duration_since(Instant::now())
+            && !is_asked()
+        {
             std::thread::sleep(left.min(SLEEP_SLICE));
             self.ring.supervision.step()?;
         }
@@ -151,6 +178,7 @@ impl<'a> Follower<'a> {
         if record.promotion != Promotion::NotAsked {
             return Ok(None);
         }
+        self.note_wanted(&records)?;
         let round = self.check_partitions(record, records)?;
         if round.held.is_none() && round.record.point.is_some() {
             // The status must not show a point that is lost, even if the destination is gone too. The next may be older.
@@ -165,19 +193,27 @@ impl<'a> Follower<'a> {
             Some(_) | None => (Rc::new(Source::open(&self.ring.api, &self.settings)?), Instant::now()),
         };
         self.source = Some((Rc::clone(&source), opened));
-        let wanted = self.settings.ring.or(round.record.source.map(RingId));
-        if let Some(ring) = wanted {
+        let choice = Choice {
+            file: self.wanted.as_ref().and_then(|wanted| wanted.file.clone()),
+            is_urgent: self.wanted.is_some(),
+            ..Choice::of(&self.settings, round.record.source.map(RingId))
+        };
+        if let Some(ring) = choice.ring.or(choice.line) {
             self.read_sign(&source, ring);
         }
         if round.held.is_none() || self.is_listing_due() {
-            let newest = source.list(wanted)?;
+            let newest = source.list(&choice)?;
             let last = newest.links.last().map(|link| (link.name.clone(), link.time_s.unwrap_or(0)));
             let (last, time_s) = last.unwrap_or_default();
             self.note(|progress| progress.alive_ms = progress.alive_ms.max(time_s.saturating_mul(1000)));
             self.settled = None;
+            self.stop_at_fork(&source, &newest, &round)?;
             let reached = self.advance(&source, &newest, &round)?;
             if reached.as_ref().is_some_and(|file| *file != last) {
                 return Ok(Some(Duration::ZERO));
+            }
+            if let Some(wanted) = &self.wanted {
+                self.note(|progress| progress.answered_ms = wanted.asked_ms);
             }
             if let (None, None, false, Some(other)) =
                 (&reached, self.settings.ring, self.is_alive(), newest.newer_ring)
@@ -194,6 +230,43 @@ impl<'a> Follower<'a> {
         Ok(Some(self.poll_pause()))
     }
 
+    /// Takes up a promotion's request, and deletes one that was abandoned.
+    fn note_wanted(&mut self, records: &RingRecords) -> Result<(), Diagnostic> {
+        let mut wanted = Wanted::stored(records);
+        if self.wanted_seen.age(records, Wanted::KEY) > WANTED_TTL && wanted.take().is_some() {
+            self.ring.call(|api| async move {
+                api.ring_collection
+                    .write(&api.collections, vec![Wanted::deletion()])
+                    .await
+                    .map_err(diagnostic)
+            })?;
+        }
+        if wanted != self.wanted {
+            // The promotion must not take an earlier problem for the answer.
+            self.note(|progress| progress.problem.clear());
+            (self.wanted, self.settled) = (wanted, None);
+        }
+        Ok(())
+    }
+
+    fn is_named(&self) -> bool {
+        self.wanted.as_ref().is_some_and(|wanted| wanted.file.is_some())
+    }
+
+    /// Fails during a fork, and until a new base has ended it. The record remembers it for a promotion without the destination.
+    fn stop_at_fork(&self, source: &Source, newest: &Newest, round: &Round) -> Result<(), Diagnostic> {
+        let base = &newest.links[0].name;
+        let Some(held) = &round.held else { return newest.fork.clone().map_or(Ok(()), Err) };
+        if held.fork.as_ref() == Some(base) && !self.is_named() {
+            return Err(newest.fork.clone().unwrap_or_else(|| source.fork(newest.ring, &held.file)));
+        }
+        let Some(fork) = &newest.fork else { return Ok(()) };
+        let point = Some(Point { fork: Some(base.clone()), ..held.clone() });
+        let (record, read) = (StandbyRecord { point, ..round.record.clone() }, Arc::clone(&round.records));
+        self.ring.call(move |api| async move { record.replace(&api, &read, Vec::new()).await })?;
+        Err(fork.clone())
+    }
+
     fn note(&self, change: impl FnOnce(&mut Progress)) {
         self.ring.api.administration.standby.update(change);
     }
@@ -208,9 +281,8 @@ impl<'a> Follower<'a> {
 
     /// Whether the sign of life is being renewed.
     fn is_alive(&self) -> bool {
-        let is_fresh = |(sign, seen): &(SignOfLife, Instant)| {
-            seen.elapsed() < sign.interval.saturating_mul(INTERVALS_PER_RENEWAL + 2).min(LISTING_INTERVAL)
-        };
+        let is_fresh =
+            |(sign, seen): &(SignOfLife, Instant)| seen.elapsed() < silence_max(sign).min(LISTING_INTERVAL);
         self.sign.as_ref().is_some_and(is_fresh)
     }
 
@@ -245,7 +317,7 @@ impl<'a> Follower<'a> {
                     stage_max = stage_max.max(state.stage);
                     is_whole &= Some(state.point) == stage;
                 }
-                RestoreState::None => is_whole = false,
+                RestoreState::None | RestoreState::Demoted { .. } => is_whole = false,
                 RestoreState::Loading(_) | RestoreState::Finished(_) => return Err(not_a_standby()),
             }
         }
@@ -281,7 +353,14 @@ impl<'a> Follower<'a> {
     ) -> Result<Option<String>, Diagnostic> {
         let header = round.held.as_ref().and_then(|point| self.held_header(source, point));
         let held = round.held.as_ref().map(|point| (point, header.as_ref()));
-        let plan = plan::choose(&newest.links, held, |name| source.header(name))?;
+        let last = newest.links.len() - 1;
+        let plan = match &round.held {
+            Some(point) if self.is_named() && point.file == newest.links[last].name => Plan::Stay,
+            // The standby may hold another branch, to which no delta fits.
+            Some(point) if self.is_named() || point.fork.is_some() => Plan::Full(last),
+            Some(_) | None => plan::choose(&newest.links, held, |name| source.header(name))?,
+        };
+        self.tenure = newest.tenure.to_string();
         let _memory = self.ring.api.account().force(Class::Backups, BUFFER_BYTES);
         let last = match (&plan, &header) {
             (Plan::Stay, _) => return Ok(None),
@@ -312,7 +391,7 @@ impl<'a> Follower<'a> {
             let mut whole_links = last;
             let Err(error) = self.load(source, newest, &round, last, &mut whole_links) else { break };
             let broken = BrokenLink { number: 0, error };
-            let is_lasting = broken.is_lasting();
+            let is_lasting = broken.is_lasting() && !self.is_named();
             first_error.get_or_insert(broken.error);
             let Some(earlier) = whole_links.min(last).checked_sub(1).filter(|_| is_lasting) else { break };
             last = earlier;
@@ -346,7 +425,9 @@ impl<'a> Follower<'a> {
         let mut content = chain.read().map_err(unreadable)?;
         let mut reader = Reader::open(&mut content, "").map_err(unreadable)?;
         let header = whole_header(&reader).map_err(unreadable)?;
-        if round.held.as_ref().is_some_and(|point| header.time_ms < point.time_ms || point.file == name) {
+        let is_older =
+            |point: &Point| header.time_ms < point.time_ms && point.fork.is_none() && !self.is_named();
+        if round.held.as_ref().is_some_and(|point| is_older(point) || point.file == name) {
             return Err(plan::older_than_held());
         }
         let is_compared = round.held.is_some();
@@ -457,7 +538,9 @@ impl<'a> Follower<'a> {
             None => (Vec::new(), record.point.as_ref().is_some_and(|point| point.has_former_prefixes)),
         };
         let (time_ms, version_max) = (header.time_ms, header.version_max);
-        let point = Point { stage, file: file.to_owned(), sha256, time_ms, version_max, has_former_prefixes };
+        let (file, tenure) = (file.to_owned(), self.tenure.clone());
+        let point =
+            Point { stage, file, sha256, time_ms, version_max, has_former_prefixes, tenure, fork: None };
         let record = StandbyRecord { point: Some(point), ..record };
         if !self.ring.call(move |api| async move { record.replace(&api, &read, writes).await })? {
             return Err(superseded());

@@ -1,13 +1,20 @@
-//! Opens a standby at the last point that it has committed. It needs neither the source nor the destination.
+//! Opens a standby at the last point that it has committed, after it has caught up. It can do without the destination.
 //!
 //! Each step is recorded before the next begins, so any node can finish a promotion that was interrupted.
 //!
-//! Invariant: no partition is opened before all hold the same point.
+//! Invariants:
+//! 1. No partition is opened before all hold the same point.
+//! 2. A point that may be of another copy of the source is opened only if the operator has named it.
 
-use super::record::{Point, Promotion, StandbyRecord};
+use super::catch_up::{CaughtUp, undecided};
+use super::record::{Point, Promotion, StandbyRecord, Wanted};
 use super::{now_ms, unexpected_reply};
 use crate::Api;
-use auth::{Caller, Permission};
+use crate::backup::schedule::worker::Worker;
+use crate::backup::tenure;
+use auth::Permission;
+use core::time::Duration;
+use destination::line::Tenure;
 use errors::{Diagnostic, count_text};
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use proto::error::ApiError;
@@ -16,61 +23,112 @@ use ring::RingId;
 use store::first_version::first_version;
 use store::restore::RestoreState;
 use store::standby::StandbyStep;
+use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 /// A step is repeated if the follower or another promotion has changed the record first.
 const STEPS_MAX: u32 = 20;
+/// How long the mark of the new tenure may delay the result. The schedule repeats it.
+const MARK_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn refusal(cause: impl Into<String>, fix: &str) -> Diagnostic {
+pub(super) fn refusal(cause: impl Into<String>, fix: &str) -> Diagnostic {
     Diagnostic::new(errors::NOT_PROMOTABLE, "the ring was not promoted", cause, fix)
+}
+
+/// Fails unless the standby may be opened at the point that it holds now.
+fn check_point(point: &Point, caught_up: &CaughtUp, at: &str) -> Result<(), Diagnostic> {
+    if let Some(required) = caught_up.required.as_ref().filter(|file| **file != point.file) {
+        return Err(refusal(format!("it has moved on from {required} meanwhile"), "repeat the command"));
+    } else if point.fork.is_some() && point.file != at {
+        return Err(undecided("two copies of its source have saved to the destination".to_owned(), point));
+    }
+    Ok(())
 }
 
 impl Api {
     /// Opens a standby. It may be repeated.
-    pub async fn promote(&self) -> Result<v1::PromoteResponse, ApiError> {
+    pub async fn promote(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, ApiError> {
         self.handle.caller().authorize(Permission::Write(&[]))?;
         self.handle.caller().authorize(Permission::Administer("promote"))?;
-        Ok(self.on_behalf_of(Caller::default()).complete_promotion(true).await?)
+        let (node, at) = (self.for_errand(), request.at.clone());
+        let work = async move { node.run_promotion(&at).await };
+        let (errand, patience) =
+            (&self.administration.standby.promotion, self.info.settings.core.operation_deadline);
+        Ok(errand.attend("promotion", request.at, patience, work).await?)
     }
 
-    /// Unless it `may_begin` a promotion, it only finishes one that has begun.
+    async fn run_promotion(&self, at: &str) -> Result<v1::PromoteResponse, Diagnostic> {
+        let record = StandbyRecord::sync(self).await?.0.unwrap_or_default();
+        let caught_up = match &record.point {
+            Some(held) if record.is_following() => self.catch_up(&record, held, at).await?,
+            Some(_) | None => CaughtUp::default(),
+        };
+        let done = self.complete_promotion(Some((&caught_up, at))).await?;
+        Ok(v1::PromoteResponse { shortfall: caught_up.shortfall, ..done })
+    }
+
+    /// Without `asked`, it only finishes a promotion that has begun. That also has the point which the operator has named.
     pub(super) async fn complete_promotion(
         &self,
-        may_begin: bool,
+        asked: Option<(&CaughtUp, &str)>,
     ) -> Result<v1::PromoteResponse, Diagnostic> {
         let mut was_open = true;
         for _ in 0..STEPS_MAX {
             let (record, read) = StandbyRecord::sync(self).await?;
-            let record = record.unwrap_or_default();
+            let mut record = record.unwrap_or_default();
+            if record.demotion.is_some() {
+                let fix = "wait until 'kvnode status' shows that it follows the other site; 'kvnode demote --undo' opens it \
+                           with its own data";
+                return Err(refusal(
+                    "it was demoted or replaced, and holds no point of another ring yet",
+                    fix,
+                ));
+            }
             let Some(point) = record.point.clone() else { return Err(self.without_point().await) };
             debug!(step = ?record.promotion, "the standby is being promoted");
             if let Some(pause) = self.info.settings.standby.as_ref().and_then(|settings| settings.step_pause)
             {
                 tokio::time::sleep(pause).await;
             }
-            let (promotion, lost) = match record.promotion {
-                Promotion::NotAsked if may_begin => (Promotion::Stopping, 0),
-                Promotion::Stopping => match self.take_standby_step(point.stage, StandbyStep::Apply).await? {
-                    0 => (Promotion::Opening, 0),
-                    lost => (Promotion::NotAsked, lost),
-                },
-                Promotion::Opening => {
-                    self.open_partitions(&point).await?;
+            let (ring, mut writes) = (self.ring_id().await?, Vec::new());
+            let (promotion, lost) = match (record.promotion, asked) {
+                (Promotion::NotAsked, Some((caught_up, at))) => {
+                    check_point(&point, caught_up, at)?;
+                    record.is_complete = caught_up.is_complete;
+                    writes.push(Wanted::deletion());
+                    (Promotion::Stopping, 0)
+                }
+                (Promotion::Stopping, _) => {
+                    match self.take_standby_step(point.stage, StandbyStep::Apply).await? {
+                        0 => {
+                            let source =
+                                point.tenure().unwrap_or(Tenure::first(RingId(record.source.unwrap_or(0))));
+                            writes.push(tenure::begin(ring, &read, source, point.time_ms));
+                            (Promotion::Opening, 0)
+                        }
+                        lost => (Promotion::NotAsked, lost),
+                    }
+                }
+                (Promotion::Opening, _) => {
+                    // The old site closes itself when it finds this mark.
+                    let mut worker = Worker::default();
+                    let mark = self.mark_tenure(&mut worker, tenure::of(ring, &read), None);
+                    tokio::join!(self.open_partitions(&point), timeout(MARK_TIMEOUT, mark)).0?;
                     (Promotion::Done, 0)
                 }
-                Promotion::NotAsked | Promotion::Done => {
-                    let source_ring = record.source.map(|id| RingId(id).to_string()).unwrap_or_default();
-                    let Point { file, time_ms, .. } = point;
+                (Promotion::NotAsked | Promotion::Done, _) => {
                     return Ok(v1::PromoteResponse {
                         was_open,
-                        source_ring,
-                        point: file,
-                        point_time_ms: time_ms,
+                        source_ring: record.source.map(|id| RingId(id).to_string()).unwrap_or_default(),
+                        point: point.file,
+                        point_time_ms: point.time_ms,
+                        is_complete: record.is_complete,
+                        shortfall: String::new(),
                     });
                 }
             };
             was_open = false;
-            let is_written = StandbyRecord { promotion, ..record }.replace(self, &read, Vec::new()).await?;
+            let is_written = StandbyRecord { promotion, ..record }.replace(self, &read, writes).await?;
             if is_written && lost > 0 {
                 let cause = format!("{} lost their part of its point", count_text(lost, "partition"));
                 return Err(refusal(cause, "wait until 'kvnode status' shows that it is loaded again"));

@@ -1,11 +1,14 @@
 //! How far a standby lags, and why: its status, findings and metrics.
 
+use super::errand::Errand;
 use super::now_ms;
-use super::record::{Progress, Promotion, StandbyRecord, Turn};
+use super::record::{DemotionStep, Progress, Promotion, StandbyRecord, Turn};
 use crate::Api;
 use crate::backup::schedule::claim::Claim;
 pub(super) use crate::backup::schedule::record::sentence;
+use crate::backup::schedule::saved_location;
 use crate::finding_kind::{Finding, FindingKind};
+use crate::ring_collection::RingRecords;
 use errors::Diagnostic;
 use formats::health::age_text;
 use messages::api::NodeStatus;
@@ -27,6 +30,11 @@ pub(crate) struct StandbyView {
     progress: Mutex<Progress>,
     /// The links that the standby did not need, and that are yet to be verified.
     skipped: Mutex<Vec<String>>,
+    /// Why this node cannot make sure that its ring was not replaced, while that keeps it closed.
+    doubt: Mutex<Option<String>>,
+    /// The calls that it is working on.
+    pub(super) promotion: Errand<String, v1::PromoteResponse>,
+    pub(super) demotion: Errand<v1::DemoteRequest, v1::DemoteResponse>,
 }
 
 impl StandbyView {
@@ -46,6 +54,12 @@ impl StandbyView {
         match error {
             Some(error) => warn!(code = error.code.code, "the standby cannot move on: {problem}"),
             None => info!("the standby follows its source again"),
+        }
+    }
+
+    pub(super) fn set_doubt(&self, doubt: Option<String>) {
+        if let (None, Some(doubt)) = (core::mem::replace(&mut *self.doubt.lock(), doubt.clone()), doubt) {
+            warn!("--standby-of is new to this node, which stays closed: {doubt}");
         }
     }
 
@@ -116,7 +130,8 @@ impl Api {
             turn.destination = own.map(|settings| settings.location.to_string()).unwrap_or_default();
             turn.progress = self.administration.standby.progress();
         }
-        let (now_ms, Progress { current_ms, alive_ms, reading, problem, damage }) = (now_ms(), turn.progress);
+        let (now_ms, Progress { current_ms, alive_ms, reading, problem, damage, .. }) =
+            (now_ms(), turn.progress);
         let point_time_ms = record.point.as_ref().map(|point| point.time_ms);
         let alive_ms = alive_ms.max(point_time_ms.unwrap_or(0));
         Some(v1::Standby {
@@ -134,13 +149,39 @@ impl Api {
         })
     }
 
-    /// The finding of a node that was meant for a standby, but has joined an ordinary ring.
+    /// Whether this node was meant for a standby, but has joined an ordinary ring. That may have `--standby-of` too, but
+    /// only for the day when a ring at another destination follows it.
+    pub(super) fn has_joined_by_mistake(&self, status: &NodeStatus, records: &RingRecords) -> bool {
+        let settings = &self.info.settings;
+        let Some(standby) = &settings.standby else { return false };
+        let is_source = saved_location(records) == Some(standby.location.to_string());
+        let has_other_site =
+            settings.backup.as_ref().is_some_and(|own| !is_source || own.location == standby.location);
+        !status.availability.awaits_restore && StandbyRecord::stored(records).is_none() && !has_other_site
+    }
+
+    /// The finding of a ring that is no standby, but may have to become one.
     pub(crate) fn not_a_standby_finding(&self, status: &NodeStatus) -> Option<Finding> {
-        if self.info.settings.standby.is_none() || status.availability.awaits_restore {
-            return None;
+        let view = &self.administration.standby;
+        if let Some(doubt) = &*view.doubt.lock() {
+            return Some(FindingKind::Standby.with(format!("--standby-of is new to this node: {doubt}")));
         }
         let records = self.ring_collection.copy()?;
-        StandbyRecord::stored(&records).is_none().then(|| FindingKind::Standby.with(NOT_A_STANDBY.to_owned()))
+        let text = match StandbyRecord::stored(&records).and_then(|record| record.demotion) {
+            None if self.has_joined_by_mistake(status, &records) => NOT_A_STANDBY.to_owned(),
+            None => return None,
+            Some(demotion) => match (demotion.step, view.progress().problem) {
+                (DemotionStep::Closing | DemotionStep::Saving | DemotionStep::Marking, _) => {
+                    "the demotion has not ended, so a promotion could lose writes: 'kvnode demote' waits for it".to_owned()
+                }
+                (DemotionStep::Undoing, _) => "the ring is being opened: 'kvnode demote --undo' waits for that".to_owned(),
+                (DemotionStep::Done, problem) if !problem.is_empty() => {
+                    format!("the demoted ring is no standby yet: {problem}")
+                }
+                (DemotionStep::Done | DemotionStep::Replaced, _) => return None,
+            },
+        };
+        Some(FindingKind::Standby.with(text))
     }
 
     pub(crate) fn scrape_standby(&self, status: &NodeStatus, page: &mut Exposition) {

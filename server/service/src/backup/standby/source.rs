@@ -1,17 +1,21 @@
 //! The destination as a standby reads it. All calls block.
 
+use super::now_ms;
 use crate::Api;
 use backup::chain::ChainFiles;
 use backup::{FileError, Header, Reader};
 use config::backup::StandbySettings;
 use core::cell::{Cell, RefCell};
+use core::time::Duration;
 use destination::decryption::Decryption;
 use destination::encryption::BackupKeys;
-use destination::listing::StoredBackup;
+use destination::line::{Lines, Tenure, active_ms};
+use destination::listing::{Listing, StoredBackup};
 use destination::name::{BackupName, is_delta};
 use destination::pace::Supervision;
-use destination::points::{Points, StoredLink};
+use destination::points::{Points, Reach, StoredLink};
 use destination::read_ahead::ReadAhead;
+use destination::sign_of_life::{INTERVALS_PER_RENEWAL, SignOfLife};
 use destination::storage::Storage;
 use destination::transfer::Transfer;
 use errors::Diagnostic;
@@ -29,7 +33,26 @@ pub(super) struct Source {
     decryption: Decryption,
 }
 
-/// The newest point of one ring.
+/// Which point of a destination is meant.
+#[derive(Clone, Debug)]
+pub(super) struct Choice {
+    /// The newest of this ring.
+    pub(super) ring: Option<RingId>,
+    /// Otherwise the newest of this ring's line, or of the only line there.
+    pub(super) line: Option<RingId>,
+    /// The one with this name, whatever the other fields say.
+    pub(super) file: Option<String>,
+    /// Whether a successor counts at once. Otherwise `line` is left only when that ring has been silent for a while.
+    pub(super) is_urgent: bool,
+}
+
+impl Choice {
+    pub(super) fn of(settings: &StandbySettings, line: Option<RingId>) -> Choice {
+        Choice { ring: settings.ring, line, file: None, is_urgent: false }
+    }
+}
+
+/// The point that a standby is to reach.
 pub(super) struct Newest {
     pub(super) ring: RingId,
     /// The files that it needs, of which there is at least one. The base comes first.
@@ -38,6 +61,50 @@ pub(super) struct Newest {
     history: Vec<StoredBackup>,
     /// Another ring whose backups here are newer.
     pub(super) newer_ring: Option<RingId>,
+    pub(super) lines: Lines,
+    pub(super) tenure: Tenure,
+    /// Whether it has the last writes of a ring that was demoted, and has not been opened since.
+    pub(super) is_end: bool,
+    /// Why it may be of another copy of the ring.
+    pub(super) fork: Option<Diagnostic>,
+}
+
+impl Newest {
+    fn new(points: &Points, lines: Lines, of_ring: &[&StoredBackup], last: &StoredBackup) -> Newest {
+        let earlier = of_ring.iter().copied().take_while(|point| *point != last);
+        let tenure = lines.tenure_of(last);
+        Newest {
+            ring: last.ring,
+            links: points.links_of(last),
+            history: earlier.chain([last]).cloned().collect(),
+            newer_ring: None,
+            tenure: Tenure { origin: lines.origin(last.ring), ..tenure },
+            is_end: lines.ends_with(last) && lines.latest(last.ring) == tenure,
+            lines,
+            fork: None,
+        }
+    }
+}
+
+/// The longest pause between two signs of life of a ring that runs.
+pub(super) fn silence_max(sign: &SignOfLife) -> Duration {
+    sign.interval.saturating_mul(INTERVALS_PER_RENEWAL + 2)
+}
+
+/// The points that a standby follows. The deltas never follow a manual backup, so one would only cost two comparisons of all data.
+fn followed(points: &Points) -> Vec<&StoredBackup> {
+    let is_scheduled =
+        |point: &StoredBackup| is_delta(&point.name) || BackupName::parse(&point.name).is_some();
+    let rings = points.all().chunk_by(|a, b| a.ring == b.ring);
+    let kept = rings.flat_map(|of_ring| {
+        let has_schedule = of_ring.iter().any(is_scheduled);
+        of_ring.iter().filter(move |point| !has_schedule || is_scheduled(point))
+    });
+    kept.collect()
+}
+
+fn of_ring<'a>(points: &[&'a StoredBackup], ring: RingId) -> Vec<&'a StoredBackup> {
+    points.iter().copied().filter(|point| point.ring == ring).collect()
 }
 
 impl Source {
@@ -55,54 +122,148 @@ impl Source {
         self.storage.location().file(name)
     }
 
-    /// Finds the newest point of a ring, or of the only one that has saved here.
-    pub(super) fn list(&self, ring: Option<RingId>) -> Result<Newest, Diagnostic> {
-        let ((points, _), location) =
-            (Points::for_restore(&*self.storage, ring, None)?, self.storage.location());
-        let mut rings: Vec<_> = points.all().chunk_by(|a, b| a.ring == b.ring).collect();
-        rings.sort_by_key(|of_ring| core::cmp::Reverse(of_ring.last().map(|point| point.time_s)));
-        let ids: Vec<RingId> = rings.iter().filter_map(|of_ring| Some(of_ring.first()?.ring)).collect();
-        if ring.is_none() && ids.len() > 1 {
-            let names: Vec<String> = ids.iter().take(RINGS_SHOWN).map(RingId::to_string).collect();
+    /// Finds the point that a standby is to reach.
+    pub(super) fn list(&self, choice: &Choice) -> Result<Newest, Diagnostic> {
+        if let Some(file) = &choice.file {
+            return self.named(file);
+        }
+        let (mut points, listing) = Points::for_restore(&*self.storage, choice.ring.or(choice.line), None)?;
+        let lines = listing.lines();
+        if choice.ring.is_none() && choice.line.is_some_and(|ring| lines.successor(ring).is_some()) {
+            (points, _) = Points::for_restore(&*self.storage, None, None)?;
+        }
+        let all = followed(&points);
+        let last = self.select(choice, &lines, &all)?;
+        let later = lines.continued_elsewhere(last, points.all());
+        if let Some(later) = later.filter(|later| choice.ring.is_none_or(|ring| ring == later.ring)) {
             return Err(Diagnostic::new(
                 errors::BACKUP_AMBIGUOUS,
-                format!("{location} has backups of {} rings", ids.len()),
-                format!("the most recent are of {}", names.join(", ")),
-                "select one with --standby-ring ID",
+                format!("the backups in {} are outdated", self.storage.location()),
+                format!(
+                    "{} has served since, and {} has saved nothing after it",
+                    later.predecessor, later.ring
+                ),
+                "wait for its first full backup",
             ));
         }
-        let ring = ring.or(ids.first().copied());
-        let mut history: Vec<_> =
-            points.all().iter().filter(|point| Some(point.ring) == ring).cloned().collect();
-        // The deltas never follow a manual backup, so one would only cost two comparisons of all data.
-        let is_scheduled =
-            |point: &StoredBackup| is_delta(&point.name) || BackupName::parse(&point.name).is_some();
-        if history.iter().any(is_scheduled) {
-            history.retain(is_scheduled);
+        let related = lines.related(last.ring);
+        let newer = all.iter().filter(|point| point.time_s > last.time_s && point.ring != last.ring);
+        let newer =
+            newer.filter(|point| !related.contains(&point.ring) || self.is_rival(&lines, last, point));
+        let newer_ring = newer.max_by_key(|point| point.time_s).map(|point| point.ring);
+        let mut newest =
+            Newest { newer_ring, ..Newest::new(&points, lines, &of_ring(&all, last.ring), last) };
+        if last.is_forked || self.has_quiet_original(&newest) {
+            newest.fork = Some(self.fork(last.ring, &last.name));
         }
-        let Some(last) = history.last() else {
-            let cause = ring.map_or("it holds no backup of a whole ring".to_owned(), |id| {
-                format!("it holds none of {id}")
-            });
-            let fix =
-                "pass the source's --backup-to as --standby-of, and wait until the source has saved data";
-            return Err(Diagnostic::new(
-                errors::BACKUP_NOT_FOUND,
-                format!("no backup was found in {location}"),
-                cause,
-                fix,
-            ));
+        Ok(newest)
+    }
+
+    /// Whether `other` is of a successor of a ring that has gone on beside it, up to its point `last` or later.
+    fn is_rival(&self, lines: &Lines, last: &StoredBackup, other: &StoredBackup) -> bool {
+        let since_ms = lines.tenure_of(other).since_ms;
+        since_ms > lines.tenure_of(last).since_ms && active_ms(&*self.storage, last) > since_ms
+    }
+
+    fn select<'a>(
+        &self,
+        choice: &Choice,
+        lines: &Lines,
+        all: &[&'a StoredBackup],
+    ) -> Result<&'a StoredBackup, Diagnostic> {
+        let (location, related) = (self.storage.location(), choice.line.map(|ring| lines.related(ring)));
+        let is_admitted = |point: &&StoredBackup| match choice.ring {
+            Some(ring) => point.ring == ring,
+            None => related.as_ref().is_none_or(|related| related.contains(&point.ring)),
         };
-        if last.is_forked {
-            return Err(Diagnostic::new(
-                errors::BACKUP_AMBIGUOUS,
-                format!("two copies of the ring {} have saved to {location}", last.ring),
-                format!("{} may be of either, as after a start from a disk snapshot", last.name),
-                "stop one of them, and run 'kvnode status' at the other to learn how to end the fork",
-            ));
+        let heads =
+            lines.heads(all.iter().copied().filter(is_admitted), |point| active_ms(&*self.storage, point));
+        let present = choice.line.and_then(|ring| lines.newest(&of_ring(all, ring))).filter(is_admitted);
+        // A ring may have been restored for a test, beside a source that is idle. Only its next sign of life would show that.
+        let may_run = |point: &StoredBackup| {
+            let sign = SignOfLife::read(&*self.storage, point.ring);
+            let age = |sign: &SignOfLife| Duration::from_millis(now_ms().saturating_sub(sign.time_ms));
+            !lines.has_ended(lines.tenure_of(point))
+                && sign.is_none_or(|sign| age(&sign) < silence_max(&sign))
+        };
+        // If a ring that seemed replaced has gone on after all, the standby may have left it for a test ring.
+        let is_oldest = |point: &&StoredBackup| {
+            heads.iter().all(|other| lines.tenure_of(other).since_ms >= lines.tenure_of(point).since_ms)
+        };
+        let present = present.filter(|point| !heads.contains(point) || is_oldest(point));
+        match (present, &heads[..]) {
+            (Some(present), _) if heads.contains(&present) || !choice.is_urgent && may_run(present) => {
+                Ok(present)
+            }
+            (_, [only]) => Ok(only),
+            (_, []) => {
+                let cause = choice
+                    .ring
+                    .or(choice.line)
+                    .map_or("it holds no backup of a whole ring".to_owned(), |id| {
+                        format!("it holds none of {id}")
+                    });
+                let fix =
+                    "pass the source's --backup-to as --standby-of, and wait until the source has saved data";
+                Err(Diagnostic::new(
+                    errors::BACKUP_NOT_FOUND,
+                    format!("no backup was found in {location}"),
+                    cause,
+                    fix,
+                ))
+            }
+            (_, several) => {
+                let names =
+                    Vec::from_iter(several.iter().take(RINGS_SHOWN).map(|point| point.ring.to_string()));
+                Err(Diagnostic::new(
+                    errors::BACKUP_AMBIGUOUS,
+                    format!("{location} has backups of {} rings", several.len()),
+                    format!("the most recent are of {}", names.join(", ")),
+                    "select one with --standby-ring ID",
+                ))
+            }
         }
-        let (ring, links) = (last.ring, points.links_of(last));
-        Ok(Newest { ring, links, history, newer_ring: ids.first().copied().filter(|id| *id != ring) })
+    }
+
+    fn named(&self, file: &str) -> Result<Newest, Diagnostic> {
+        let (storage, listing) = (&*self.storage, Listing::read(&*self.storage, None)?);
+        let points =
+            Points::read(storage, &listing, listing.restorable(storage)?, None, None, Reach::Ranges)?;
+        let all = Vec::from_iter(points.all());
+        let Some(last) = all.iter().find(|point| point.name == file) else {
+            let (message, cause) =
+                (format!("no backup was found in {}", storage.location()), format!("it has no point {file}"));
+            let fix = "'kvnode backup list DESTINATION' shows the backups";
+            return Err(Diagnostic::new(errors::BACKUP_NOT_FOUND, message, cause, fix));
+        };
+        Ok(Newest::new(&points, listing.lines(), &of_ring(&all, last.ring), last))
+    }
+
+    /// Whether the ring says that it has not changed since a link, which another copy of it has continued meanwhile.
+    fn has_quiet_original(&self, newest: &Newest) -> bool {
+        let Some(sign) = SignOfLife::read(&*self.storage, newest.ring) else { return false };
+        let next = newest.links.iter().skip_while(|link| link.name != sign.link).nth(1);
+        // The two times may be from the clocks of two nodes.
+        let is_earlier = |time_s: u64| {
+            Duration::from_secs(time_s).saturating_add(sign.interval.saturating_mul(2))
+                < Duration::from_millis(sign.time_ms)
+        };
+        next.and_then(|link| link.time_s).is_some_and(is_earlier)
+    }
+
+    /// The error of a point that may be of either copy of a ring.
+    pub(super) fn fork(&self, ring: RingId, file: &str) -> Diagnostic {
+        Diagnostic::new(
+            errors::BACKUP_AMBIGUOUS,
+            format!("two copies of the ring {ring} have saved to {}", self.storage.location()),
+            format!("{file} may be of either, as after a start from a disk snapshot"),
+            "stop one of them, and run 'kvnode backup --now --take-over' at the other",
+        )
+    }
+
+    /// The last Unix time at which the ring of a point is known to have served.
+    pub(super) fn active_ms(&self, newest: &Newest) -> u64 {
+        newest.history.last().map_or(0, |last| active_ms(&*self.storage, last))
     }
 
     fn content(&self, name: &str, decryption: &Decryption) -> Result<Box<dyn Read>, Diagnostic> {
