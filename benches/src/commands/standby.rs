@@ -1,15 +1,20 @@
 //! A standby's lag, its memory while it moves on to a new base, and the time from its promotion to the first commit.
 //!
+//! With `--planned`, it measures the time from a demotion to the first commit at the other site instead.
+//!
 //! The source is one memory-only node that saves to a directory. Values do not compress, and the steady writes are spread over all keys.
 
 use benches::keys::Keys;
 use benches::usage::{megabytes, peak_resident_bytes, reset_peak_resident_bytes, resident_bytes};
 use benches::{key_text, random_bytes};
 use client::{Client, Condition, Operation, Value};
+use harness::address::loopback;
 use harness::binary::empty_scratch;
 use harness::poll::{ensure, until};
 use harness::process::Node;
+use harness::s3::{BUCKET, S3};
 use harness::{Res, Ring, cli, grpc};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
@@ -32,6 +37,9 @@ pub(crate) struct Settings {
     /// How long to measure the lag
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(20..10_000))]
     seconds: u64,
+    /// Measure a planned move between two sites of that many durable nodes, through SeaweedFS on this machine; needs `weed`
+    #[arg(long)]
+    planned: bool,
 }
 
 fn text(error: impl ToString) -> String {
@@ -176,6 +184,75 @@ fn measure(settings: &Settings, size: u32) -> Res<()> {
     cli::get(&endpoint, &key_text(count - 1)).map(drop)
 }
 
+/// Writes steadily until `is_over`, and returns the number of the last batch that was acknowledged. The key `batch` holds it.
+fn write_steadily(runtime: &Runtime, kv: &Client, mut keys: Keys, is_over: &AtomicBool) -> i64 {
+    let (mut acknowledged, mut next) = (0, Instant::now());
+    while !is_over.load(Ordering::Relaxed) {
+        let batch: Vec<String> = (0..STEADY_BATCH_KEYS).map(|_| keys.draw()).collect();
+        let count = || runtime.block_on(kv.put("batch", Value::int(acknowledged + 1)));
+        if put_all(runtime, kv, &batch).is_ok() && count().is_ok() {
+            acknowledged += 1;
+        }
+        next += STEADY_PAUSE;
+        std::thread::sleep(next.saturating_duration_since(Instant::now()));
+    }
+    acknowledged
+}
+
+fn measure_move(settings: &Settings, size: u32) -> Res<()> {
+    let (runtime, count, s3) = (benches::runtime()?, size * 1000, S3::start(loopback(9))?);
+    let (directory, limit) = (empty_scratch("standby")?, format!("{}MB", 2 * size + 500));
+    let start = |first: u8, own: &str, other: &str| {
+        let data = format!("{}/{own}-{{index}}", directory.display());
+        let [own, other] = [own, other].map(|site| format!("s3://{BUCKET}/{site}"));
+        let flags =
+            ["--max-memory", &limit, "--data-dir", &data, "--backup-to", &own, "--standby-of", &other];
+        let plan = Ring::processes_from(first, settings.nodes.into()).seeds(settings.nodes.into());
+        plan.env(&s3.env()).flags(&flags).timeout(TIMEOUT).start_nodes()
+    };
+    let old = start(12, "east", "west")?;
+    let connect = |deadline| Client::builder(old.iter().map(Node::endpoint)).deadline(deadline).connect();
+    cli::json(&["open", "--endpoint", &old[0].endpoint()])?;
+    let loader = runtime.block_on(connect(TIMEOUT)).map_err(text)?;
+    put_all(&runtime, &loader, &(0..count).map(key_text).collect::<Vec<_>>())?;
+    Sites::save_base(&old[0].endpoint())?;
+
+    let (new, is_over) = (start(32, "west", "east")?, AtomicBool::new(false));
+    let (kv, endpoint) = (runtime.block_on(connect(DELTA_INTERVAL)).map_err(text)?, new[0].endpoint());
+    let is_current = || {
+        std::thread::sleep(STEADY_PAUSE);
+        let state = grpc::status(&endpoint)?.standby.unwrap_or_default();
+        let lag = state.lag_ms.map(Duration::from_millis);
+        ensure(lag.is_some_and(|lag| lag < DELTA_INTERVAL / 2), || format!("{state:?}"))
+    };
+    let (times, acknowledged) = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| write_steadily(&runtime, &kv, Keys::new(1, count), &is_over));
+        let times = until("the standby is current", TIMEOUT, is_current).and_then(|()| {
+            // The last delta is then of about half an interval.
+            std::thread::sleep(DELTA_INTERVAL * 5 / 4);
+            let began = Instant::now();
+            cli::json(&["demote", "--yes", "--endpoint", &old[0].endpoint()])?;
+            let (demoted, promoted) =
+                (began.elapsed(), cli::json(&["promote", "--yes", "--endpoint", &endpoint])?);
+            ensure(promoted["complete"] == true, || promoted.to_string())?;
+            cli::put(&endpoint, "first", "commit").map(|()| (demoted, began.elapsed()))
+        });
+        is_over.store(true, Ordering::Relaxed);
+        (times, writer.join().map_err(|_| "the writer has panicked".to_owned()))
+    });
+    let ((demoted, moved), acknowledged) = (times?, acknowledged?);
+    let arrived: i64 = cli::get(&endpoint, "batch")?.parse().map_err(text)?;
+    ensure(arrived >= acknowledged, || {
+        format!("batch {acknowledged} was acknowledged, and {arrived} has arrived")
+    })?;
+    println!("\n| {size} MB, {} nodes at each site | |\n|---|--:|", settings.nodes);
+    println!("| `demote` under 1,000 writes a second | {demoted:.2?} |");
+    println!("| from `demote` to the first commit at the other site | {moved:.2?} |");
+    drop((old, new));
+    std::fs::remove_dir_all(&directory).map_err(text)
+}
+
 pub(crate) fn run(settings: &Settings) -> Res<()> {
+    let measure = if settings.planned { measure_move } else { measure };
     settings.megabytes.iter().try_for_each(|size| measure(settings, *size))
 }

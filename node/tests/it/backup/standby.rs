@@ -1,7 +1,10 @@
-//! `--standby-of` and `kvnode promote`, with a directory.
+//! `--standby-of`, `kvnode promote` and `kvnode demote`, with directories.
 
+mod demotions;
 mod faults;
+mod lines;
 mod links;
+mod swaps;
 
 use crate::common::folder::Folder;
 use crate::common::launch::{self, Requests, wait, wait_for};
@@ -40,6 +43,10 @@ impl Sites {
         Sites(folder)
     }
 
+    fn create(&self, destinations: &[&str]) {
+        destinations.iter().for_each(|name| fs::create_dir(self.0.path(name)).unwrap());
+    }
+
     fn source(&self) -> Node {
         let [source] = self.0.rooted_ring(&SOURCE_FLAGS);
         source
@@ -73,6 +80,11 @@ impl Sites {
             })?;
             Ok(status)
         })
+    }
+
+    #[track_caller]
+    fn wait_point(&self, node: &Node) -> Json {
+        self.wait_status(node, "the standby has a point", |status| status["standby"]["lag_ms"].is_u64())
     }
 
     /// Waits until the standby says that it has all writes before this call.
@@ -154,7 +166,6 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
         s["findings"].to_string().contains("no backup was found")
     });
     folder.root(standby, "promote --yes").fails(4, "no whole point");
-    folder.root(standby, "open").fails(4, "KV-BAK-017");
 
     sites.run(
         &source,
@@ -210,7 +221,8 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
     fs::remove_dir_all(folder.path("saved")).unwrap();
     let unconfirmed = folder.root(standby, "promote");
     assert!(unconfirmed.code != Some(0) && unconfirmed.err.contains("last sign of life"), "{unconfirmed:?}");
-    sites.promote(standby);
+    let promoted = folder.root(standby, "promote --yes");
+    assert!(promoted.code == Some(0) && promoted.err.contains("may have a newer point"), "{promoted:?}");
     assert_same(&sites.content(standby), &expected);
     wait("the users are in force", || folder.run_as(&token, standby, "get changed").out == "new");
     assert_ne!(folder.run_as(&former, standby, "get changed").code, Some(0));
@@ -221,44 +233,49 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
 
 #[test]
 #[ignore = "slow, but in the gate"]
-fn an_old_site_that_has_kept_its_disks_does_not_start_as_a_standby() {
+fn an_old_site_with_a_new_standby_of_serves_only_if_that_shows_no_other_ring() {
     let sites = Sites::new();
-    fs::create_dir(sites.0.path("next")).unwrap();
+    sites.create(&["next", "foreign"]);
     let (first, second) = (address(), address());
     let spawn = |ip: Ipv4Addr, flags: &[&str]| {
         let nodes = sites.0.rooted_nodes(&[ip]).history(None);
         nodes.flags(&["--data-dir", &ip.to_string()]).flags(flags).spawn_node(0).unwrap()
     };
-    let assert_refused = |mut node: Node| {
-        let (status, _) = node.wait_exit(launch::TIMEOUT).unwrap();
-        assert!(!status.success() && node.log().contains("cannot become a standby"), "{}", node.log());
+    let old_site = |other: &str| spawn(first, &[&SOURCE_FLAGS[..], &["--standby-of", other]].concat());
+    let assert_closed = |node: Node, finding: &str| {
+        sites.wait_problem(&node, &[finding]);
+        sites.0.root(&node, "get k --timeout 1s").fails(5, "closed to clients");
+        node.kill().unwrap();
     };
     let old = launch::ready(spawn(first, &SOURCE_FLAGS));
     wait("the source serves", || sites.0.root(&old, "put k v").code == Some(0));
+    sites.run(&old, &["backup --now"]);
+    let [foreign] = sites.0.rooted_ring(&["--backup-to", "foreign"]);
+    sites.run(&foreign, &["put other ring", "backup --now"]);
+    old.kill().unwrap();
+    assert_closed(old_site("missing"), "cannot list missing");
+    assert_closed(old_site("foreign"), "not known to be of this ring's line");
 
-    // A standby may get another destination, and keeps its setting after the promotion.
+    // Once a value has fitted, the loss of that destination does not keep the ring closed.
+    let old = launch::ready(old_site("next"));
+    wait("the value is recorded", || sites.0.path(&format!("{first}/secured-standby")).exists());
+    sites.0.wait_healthy(ROOT_TOKEN, core::slice::from_ref(&old));
+    old.kill().unwrap();
+    fs::remove_dir(sites.0.path("next")).unwrap();
+    let old = launch::ready(old_site("next"));
+    assert_eq!(sites.0.root(&old, "get k").ok(), "v");
+
+    // A standby may get another destination.
     let waiting = launch::ready(spawn(second, &["--standby-of", "saved"]));
     sites.wait_current(&waiting);
     waiting.kill().unwrap();
+    sites.create(&["next"]);
     let moved = sites.0.path("saved").display().to_string();
-    let promoted = launch::ready(spawn(second, &["--standby-of", &moved]));
+    let promoted = launch::ready(spawn(second, &["--standby-of", &moved, "--backup-to", "next"]));
     sites.wait_current(&promoted);
+    old.kill().unwrap();
     sites.promote(&promoted);
-    wait("the promotion is recorded", || {
-        sites.0.path(&format!("{second}/secured-standby-promoted")).exists()
-    });
-
-    for (node, ip, former_flags) in [(old, first, &[][..]), (promoted, second, &["--standby-of", &moved][..])]
-    {
-        node.kill().unwrap();
-        assert_refused(spawn(ip, &["--standby-of", "next"]));
-        let node = launch::ready(spawn(ip, former_flags));
-        wait("the data is still there", || sites.0.root(&node, "get k").out == "v");
-        assert!(!sites.status(&node).to_string().contains(NOT_A_STANDBY));
-    }
-    // Once the setting was removed, the same value asks for a new standby.
-    launch::ready(spawn(second, &[])).kill().unwrap();
-    assert_refused(spawn(second, &["--standby-of", &moved]));
+    assert_closed(old_site("next"), "replaces it");
 }
 
 #[test]
@@ -294,7 +311,7 @@ async fn a_lock_holder_a_version_and_a_watch_position_from_the_old_site_are_refu
     let of_changes = old.watch_changes("doc/").start().await.unwrap().position().to_vec();
     sites.wait_current(&standby);
 
-    // The old site goes on after the promotion.
+    // The old site goes on after the promotion, because it has no --standby-of.
     sites.promote(&standby);
     let lost_version = old.put("doc/1", Value::int(2)).await.unwrap();
     let lost_revision = old.collection("jobs").put("k", &Value::int(2)).await.unwrap();

@@ -22,7 +22,7 @@ const STEPS: [&str; 9] = [
 ];
 const KEYS: u32 = 300;
 
-struct SetOnDrop<'a>(&'a AtomicBool);
+pub(super) struct SetOnDrop<'a>(pub(super) &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use std::fs;
 
 impl Sites {
-    fn files(&self, directory: &str, suffix: &str) -> Vec<String> {
+    pub(super) fn files(&self, directory: &str, suffix: &str) -> Vec<String> {
         let names = fs::read_dir(self.0.path(directory)).unwrap().map(|file| file.unwrap().file_name());
         let mut names: Vec<_> =
             names.map(|name| name.into_string().unwrap()).filter(|name| name.ends_with(suffix)).collect();
@@ -17,7 +17,7 @@ impl Sites {
     }
 
     /// Makes a write, and returns the name of the delta that has it.
-    fn save_delta(&self, source: &Node, line: &str) -> String {
+    pub(super) fn save_delta(&self, source: &Node, line: &str) -> String {
         let before = self.files("saved", ".delta.verified").len();
         self.run(source, &[line]);
         wait("a delta is saved", || self.files("saved", ".delta.verified").len() > before);
@@ -30,7 +30,7 @@ impl Sites {
     }
 
     #[track_caller]
-    fn wait_problem(&self, standby: &Node, parts: &[&str]) -> Json {
+    pub(super) fn wait_problem(&self, standby: &Node, parts: &[&str]) -> Json {
         let is_named = |status: &Json| parts.iter().all(|part| status["findings"].to_string().contains(part));
         self.wait_status(standby, &format!("a finding has {parts:?}"), is_named)
     }
