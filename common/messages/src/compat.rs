@@ -16,7 +16,12 @@ use serde::{Deserialize, Serialize};
 
 /// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// A stored user or role can have permissions for a prefix of collections.
+    CollectionPrefixGrants,
+    /// A node whose users file has no token for the nodes does not fall back to a built-in one.
+    NoBuiltInToken,
+}
 
 /// What a capability depends on.
 #[allow(dead_code, reason = "a release may add only one kind of capability")]
@@ -29,7 +34,9 @@ enum Need {
 
 impl Capability {
     const fn need(self) -> Need {
-        match self {}
+        match self {
+            Self::CollectionPrefixGrants | Self::NoBuiltInToken => Need::Level(Level::L8),
+        }
     }
 
     /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.
