@@ -21,11 +21,15 @@ pub struct Permissions {
     /// Administering the ring. It implies `monitor` and `checks`.
     #[prost(bool, tag = "6")]
     pub administer: bool,
+    /// Permissions inside every collection whose name starts with `collection`.
+    /// They have no ranges, and need feature level 8.
+    #[prost(message, repeated, tag = "7")]
+    pub collection_prefixes: ::prost::alloc::vec::Vec<CollectionPermissions>,
 }
 /// Permissions inside one collection.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionPermissions {
-    /// The collection's exact name.
+    /// The collection's exact name, or a prefix in `collection_prefixes`.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
     /// The prefixes of the keys that may be read.
