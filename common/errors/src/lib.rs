@@ -293,7 +293,7 @@ catalogue! {
     LOGIN_NOT_REQUIRED = "KV-ACC-004", FailedPrecondition, 409, Condition, NotDone;
     /// The ring has no user or role of this name.
     USER_NOT_FOUND = "KV-ACC-005", NotFound, 404, NotFound, NotDone;
-    /// A node without a login refused a client with a public address.
+    /// A node without a login, or an agent, refused a client with a public address.
     PUBLIC_CLIENT = "KV-ACC-006", PermissionDenied, 403, Auth, NotDone;
     /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;

@@ -220,7 +220,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_TRUSTED_NETWORKS"],
         "CIDR,...",
         "",
-        "Public addresses whose clients and peers a node without a login serves, in addition to the private networks",
+        "Public addresses whose clients and peers need no credential, in addition to the private networks",
     ),
     setting(
         "http-names",
@@ -234,7 +234,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_ROOT_TOKEN"],
         "SECRET",
         "",
-        "Like --root-token-file, with the token itself; prefer the variable, because other users can see a flag",
+        "Like --root-token-file, with the token itself",
     ),
     setting(
         "root-token-file",
@@ -364,13 +364,7 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "File with the ring's secret, from 'kvnode secret new'; a node then requires TLS and a login, and a client command acts as root",
     ),
-    setting(
-        "secret",
-        &["KVNODE_SECRET"],
-        "SECRET",
-        "",
-        "Like --secret-file, with the secret itself; prefer the variable, because other users can see a flag",
-    ),
+    setting("secret", &["KVNODE_SECRET"], "SECRET", "", "Like --secret-file, with the secret itself"),
     setting(
         "ca-file",
         &["KVNODE_CA_FILE"],
