@@ -3,15 +3,18 @@
 //! Invariants:
 //! 1. Only Consul's routes are forwarded, and always in the name of this host.
 //! 2. `Host` and the headers of browsers reach the node as they are, so its checks against other sites' pages cover the agent.
+//! 3. A node sees only the agent's address. So the agent itself refuses a public caller, unless a node has accepted its token.
 
 use crate::host::{BODY_BYTES_MAX, Host};
 use crate::host_routes::HostCall;
 use crate::process_routes::{Body, ProcessRoute, whole};
 use bytes::Bytes;
-use consul::at_agent::request::HostRequest;
+use config::sources::Sources;
+use consul::at_agent::request::{HostRequest, authorization};
 use core::time::Duration;
 use errors::{Diagnostic, abbreviate};
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
 use http::{Method, Request, Response, Version};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -21,6 +24,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use percent_encoding::percent_decode_str;
 use runtime::budget::{Account, Class, Connection};
 use runtime::{json_scan, listener, task};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::net::{TcpListener, TcpStream};
@@ -51,14 +55,18 @@ const DROPPED_HEADERS: [&str; 11] = [
 
 struct Api {
     host: Arc<Host>,
+    /// The caller's address, if it is neither private nor trusted.
+    public_address: Option<IpAddr>,
 }
 
-pub(crate) async fn serve(listener: &TcpListener, host: &Arc<Host>) -> ! {
+pub(crate) async fn serve(listener: &TcpListener, sources: &Sources, host: &Arc<Host>) -> ! {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let permit = Arc::clone(&permits).acquire_owned().await;
-        let (stream, _) = listener::accept(listener).await;
-        let (api, accounts) = (Api { host: Arc::clone(host) }, Connection::new(&host.budget));
+        let (stream, from) = listener::accept(listener).await;
+        let is_admitted = stream.local_addr().is_ok_and(|local| sources.admits(from.ip(), local.ip()));
+        let public_address = (!is_admitted).then(|| from.ip().to_canonical());
+        let (api, accounts) = (Api { host: Arc::clone(host), public_address }, Connection::new(&host.budget));
         task::spawn(async move {
             api.serve_connection(stream, &accounts).await;
             drop(permit);
@@ -80,12 +88,28 @@ impl Api {
         let _ = builder.serve_connection(TokioIo::new(stream), service).await;
     }
 
+    /// Invariant 3. The health probe `/` is open to all.
+    async fn check_address(&self, head: &Parts) -> Result<(), Diagnostic> {
+        let Some(address) = self.public_address else { return Ok(()) };
+        let authorization = authorization(&Request::from_parts(head.clone(), Bytes::new()));
+        if head.uri.path() == "/" || self.host.permissions.is_of_user(&authorization).await? {
+            return Ok(());
+        }
+        Err(Diagnostic::new(
+            errors::PUBLIC_CLIENT,
+            "this agent serves a public address only with a token; nothing was applied",
+            format!("the request comes from {address}, and has no token of one of the ring's users"),
+            "send a token to a ring that requires a login, or add that address to the agent's --trusted-networks",
+        ))
+    }
+
     async fn answer(
         &self,
         request: Request<Incoming>,
         account: &Account,
     ) -> Result<Response<Body>, Diagnostic> {
         let (mut head, body) = request.into_parts();
+        self.check_address(&head).await?;
         let body = timeout(TRANSFER_TIMEOUT, read_body(body, account)).await.map_err(unreadable)??;
         let path = percent_decode_str(head.uri.path()).decode_utf8_lossy();
         if path == "/" {

@@ -28,6 +28,7 @@ mod write_back;
 pub use host::{Host, HostSettings};
 
 use config::discovery::Recursion;
+use config::sources::Sources;
 use core::time::Duration;
 use host::Contact;
 use std::collections::BTreeMap;
@@ -58,15 +59,18 @@ pub struct Ports {
     pub http: TcpListener,
     /// The DNS port, with the name of its zone and its recursors.
     pub dns: Option<(dns_server::Server, String, Recursion)>,
+    /// The addresses that both ports serve without a token.
+    pub sources: Sources,
 }
 
 impl Ports {
     /// Serves until a caller asks the agent to leave.
     pub async fn serve(self, host: &Arc<Host>) {
-        let Ports { http, dns } = self;
+        let Ports { http, dns, sources } = self;
         let dns = async {
             if let Some((server, zone, recursion)) = dns {
                 server
+                    .only_for(sources.clone())
                     .run(
                         Box::new(dns::RemoteZone::new(host.own.clone(), zone)),
                         recursion,
@@ -80,7 +84,7 @@ impl Ports {
             if timeout(FIRST_HEARTBEAT_WAIT, tried).await.is_err() {
                 heartbeats::set_contact(host, Contact::Outage);
             }
-            api::serve(&http, host).await
+            api::serve(&http, &sources, host).await
         };
         let left = async {
             host.is_leaving.notified().await;

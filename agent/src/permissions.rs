@@ -8,6 +8,7 @@ use crate::forward::{Forwarder, with_authorization};
 use auth::Caller;
 use bytes::Bytes;
 use core::time::Duration;
+use errors::Diagnostic;
 use formats::discovery::host::{PERMISSIONS_PATH, ServicePermissions};
 use http::{Request, StatusCode};
 use parking_lot::Mutex;
@@ -39,6 +40,11 @@ pub(crate) struct Permissions {
     /// By the header `Authorization`.
     seen: Mutex<BTreeMap<String, Seen>>,
     has_changed: AtomicBool,
+}
+
+/// The request for the permissions of the caller with this header.
+fn question(authorization: &str) -> Option<Request<Bytes>> {
+    with_authorization(Request::get(PERMISSIONS_PATH).body(Bytes::new()).ok()?, authorization)
 }
 
 impl Permissions {
@@ -77,8 +83,7 @@ impl Permissions {
     }
 
     async fn ask(&self, authorization: &str) -> Option<()> {
-        let request =
-            with_authorization(Request::get(PERMISSIONS_PATH).body(Bytes::new()).ok()?, authorization)?;
+        let request = question(authorization)?;
         let response = self.forwarder.forward(request, &Account::of_node(&self.budget)).await.ok()?;
         let before = self.get(authorization);
         if response.status().is_success() {
@@ -88,6 +93,35 @@ impl Permissions {
         }
         self.has_changed.fetch_or(before != self.get(authorization), Ordering::Relaxed);
         Some(())
+    }
+
+    /// Whether this header logs in as a user. A node without a login accepts any token, and names no user.
+    pub(crate) async fn is_of_user(self: &Arc<Self>, authorization: &str) -> Result<bool, Diagnostic> {
+        let is_user = |name: &str| name != Caller::UNAUTHENTICATED.name();
+        if authorization.is_empty() {
+            return Ok(false);
+        }
+        // Only a user is remembered, so that strangers cannot displace the known callers.
+        if self.get(authorization).is_none() {
+            let Some(request) = question(authorization) else { return Ok(false) };
+            let response = self.forwarder.forward(request, &Account::of_node(&self.budget)).await?;
+            if response.status().is_server_error() {
+                return Err(Diagnostic::new(
+                    errors::NODE_NOT_READY,
+                    "the agent cannot check the token yet; nothing was applied",
+                    format!("a node has answered with the status {}", response.status()),
+                    "retry; 'kvnode status' shows the ring's problems",
+                ));
+            }
+            match serde_json::from_slice::<ServicePermissions>(response.body()) {
+                Ok(permissions) if is_user(&permissions.user) => {
+                    self.insert(authorization.to_owned(), permissions)
+                }
+                Ok(_) | Err(_) => return Ok(false),
+            }
+            self.has_changed.store(true, Ordering::Relaxed);
+        }
+        Ok(self.caller(authorization).await.is_some_and(|caller| is_user(caller.name())))
     }
 
     /// Learns from a node's response to a caller. A refusal may mean that the caller has lost a permission.

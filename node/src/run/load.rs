@@ -88,8 +88,7 @@ pub(super) async fn load(dir: Option<DataDir>, setup: &Setup, sockets: &Sockets)
     let path = dir.path().to_owned();
     let pages = async {
         sleep(QUIET_TIME).await;
-        let (tls, sources) = (setup.peers.secure.clone(), setup.access.sources().clone());
-        http_server::loading::serve(&sockets.clients, tls, sources, progress.clone()).await
+        http_server::loading::serve(&sockets.clients, setup.peers.secure.clone(), progress.clone()).await
     };
     let log = async {
         loop {

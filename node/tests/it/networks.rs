@@ -1,6 +1,8 @@
 //! Slow links, idle connections, names with several addresses, and addresses that appear late.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod callers;
+
 use crate::common::folder::{Folder, run};
 use crate::common::launch;
 use client::{Client, Value};
@@ -130,34 +132,6 @@ const OUTSIDE: &str = r#"
     ip -n outside link set far up
     ip -n outside link set lo up
 "#;
-
-#[test]
-#[ignore = "needs namespaces"]
-fn a_node_without_a_login_serves_no_public_client_on_any_port() {
-    let script = r#"
-        kvnode --listen 100.64.0.3 --http-listen 0.0.0.0 --etcd-listen 0.0.0.0 --dns-listen 0.0.0.0 \
-            --erlang-listen 0.0.0.0 --erlang-cookie a-cookie-for-this-test &
-        retry outside put k v --endpoint 100.64.0.3
-        kvnode get k --endpoint 203.0.113.3
-        for port in 8000 2379; do
-            outside get k --endpoint 203.0.113.3:$port 2>&1 | grep KV-ACC-006
-        done
-        # answers PROTOCOL/HOST/PORT BYTES
-        answers() {
-            ip netns exec outside timeout 2 bash -c 'exec 3<>"/dev/$0"; printf "$1" >&3; head -c1 <&3' "$1" "$2" | wc -c
-        }
-        query='\0\1\0\0\0\1\0\0\0\0\0\0\6kvnode\0\0\6\0\1'
-        erlang='\0\22N\0\0\0\15\7\337\177\275\0\0\0\1\0\3a@b'
-        for case in 100.64.0.3=1 203.0.113.3=0; do
-            host=${case%=*} expected=${case#*=}
-            [ "$(answers udp/$host/53 "$query")" = $expected ]
-            [ "$(answers tcp/$host/53 "\0\30$query")" = $expected ]
-            [ "$(answers tcp/$host/4369 '\0\1n')" = $expected ]
-            [ "$(answers tcp/$host/14194 "$erlang")" = $expected ]
-        done
-    "#;
-    isolated(&format!("{OUTSIDE}{script}"));
-}
 
 #[test]
 #[ignore = "needs namespaces"]

@@ -147,6 +147,33 @@ fn hello(expected: u64, protocol: (u32, u32)) -> Hello {
 }
 
 #[tokio::test(flavor = "local")]
+async fn a_peer_counts_as_a_duplicate_only_with_a_proof() {
+    let with_login = || {
+        let folder = crate::common::folder::Folder::new("duplicate");
+        let users = folder.path("users.toml");
+        std::fs::write(&users, "nodes = 'shared'").unwrap();
+        let settings = config::Settings { users: Some(users), ..config::Settings::default() };
+        PeerOptions {
+            access: Arc::new(auth::AccessControl::new(&settings).unwrap()),
+            ..PeerOptions::default()
+        }
+    };
+    let original = node_at(77, loopback(), with_login()).await;
+    let mut duplicates = original.peers.watch_duplicates();
+    let (mut stream, _) = greet_raw(original.me.addr, &hello(77, (PROTOCOL_MIN, PROTOCOL_MAX))).await;
+    stream.read_to_end(&mut Vec::new()).await.unwrap();
+    assert!(duplicates.borrow().is_none());
+
+    let listener = TcpListener::bind(loopback()).await.unwrap();
+    let copy = Peers::new(NodeRef { addr: listener.local_addr().unwrap(), ..original.me }, with_login());
+    let addrs = [original.me.addr];
+    tokio::select! {
+        noted = timeout(TIMEOUT, duplicates.changed()) => noted.unwrap().unwrap(),
+        _ = async { loop { runtime::peer::find_duplicate(&listener, &copy, &addrs).await; } } => {}
+    }
+}
+
+#[tokio::test(flavor = "local")]
 async fn messages_arrive_in_order_in_both_directions() {
     let (mut a, mut b) = (node(1).await, node(2).await);
     let (to_a, to_b) = (a.me, b.me);

@@ -44,7 +44,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::pages;
-use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::protocol::{FromPublic, Protocol, ProtocolSetup, ResponseFuture, Route};
 use identity::Agent;
 use keyspace::Keyspace;
 use keyspace::range_indexes::RangeIndexes;
@@ -83,7 +83,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
 impl Protocol for ConsulProtocol {
     /// The router does not authenticate, because Consul's clients have their own ways to send a token.
     fn route(&self, path: &str) -> Option<Route> {
-        path.starts_with("/v1/").then(Route::default)
+        path.starts_with("/v1/").then(|| Route { from_public: FromPublic::Login, ..Route::default() })
     }
 
     fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {

@@ -9,7 +9,7 @@ use errors::Diagnostic;
 use http::{Method, Request, Response};
 use http_server::body::{ClientBody, drain_request};
 use http_server::pages;
-use http_server::protocol::{Protocol, ProtocolSetup, ResponseFuture, Route, is_grpc};
+use http_server::protocol::{FromPublic, Protocol, ProtocolSetup, ResponseFuture, Route, is_grpc};
 use service::Api;
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,12 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
 
 impl Protocol for Dashboard {
     fn route(&self, path: &str) -> Option<Route> {
-        Dashboard::serves(path).then(|| Route { needs_auth: Dashboard::needs_auth(path), ..Route::default() })
+        Dashboard::serves(path).then(|| Route {
+            needs_auth: Dashboard::needs_auth(path),
+            // The static files have the login form.
+            from_public: if path == "/metrics" { FromPublic::Authenticated } else { FromPublic::Login },
+            ..Route::default()
+        })
     }
 
     fn call(&self, api: Api, request: Request<ClientBody>) -> ResponseFuture {

@@ -8,6 +8,7 @@ use super::limits::request_check;
 use super::watch::WATCH_PATH;
 use super::{Etcd, EtcdNode};
 use auth::Caller;
+use auth::identity::PublicAddress;
 use http::header::AUTHORIZATION;
 use http::{Extensions, HeaderMap, HeaderValue, Request, Response};
 use http_server::body::{ClientBody, drain_request};
@@ -29,18 +30,16 @@ use tower_service::Service;
 
 /// The path prefixes of etcd's gRPC services.
 const PACKAGES: [&str; 3] = ["/etcdserverpb.", "/v3lockpb.", "/v3electionpb."];
-/// Paths that need no login. Clients such as Patroni list the members before they authenticate, and scripts
-/// ask whether they have to.
-const PUBLIC_PATHS: [&str; 8] = [
+/// What a client calls before it has logged in, from any address. Scripts ask whether they have to.
+const LOGIN_PATHS: [&str; 5] = [
     "/auth/status",
     "/etcdserverpb.Auth/AuthStatus",
     "/version",
-    "/health",
     "/auth/authenticate",
     "/etcdserverpb.Auth/Authenticate",
-    "/cluster/member/list",
-    "/etcdserverpb.Cluster/MemberList",
 ];
+/// These need a login only from a public address. Clients such as Patroni list the members before they authenticate.
+const MEMBER_LIST_PATHS: [&str; 2] = ["/cluster/member/list", "/etcdserverpb.Cluster/MemberList"];
 
 /// The etcd API on a node's client port.
 pub(crate) struct EtcdEndpoint {
@@ -62,6 +61,11 @@ impl EtcdEndpoint {
         is_service(path) || JsonGateway::serves(path)
     }
 
+    /// Whether a path is a health probe.
+    pub(crate) fn is_probe(path: &str) -> bool {
+        path == "/health" || Check::at(path).is_some()
+    }
+
     /// Whether the event loop may answer calls itself. It cannot wait for the node's identity.
     pub(crate) fn has_fast_path(&self) -> bool {
         self.node.identity.initialized()
@@ -70,10 +74,13 @@ impl EtcdEndpoint {
     /// Handles a request whose path this API serves.
     pub(crate) async fn handle(&self, mut request: Request<ClientBody>) -> Response<Body> {
         let path = request.uri().path();
-        let is_public = PUBLIC_PATHS.iter().any(|p| path.ends_with(p)) || Check::at(path).is_some();
+        let is_among = |paths: &[&str]| paths.iter().any(|end| path.ends_with(end));
+        let needs_no_login = is_among(&LOGIN_PATHS)
+            || EtcdEndpoint::is_probe(path)
+            || is_among(&MEMBER_LIST_PATHS) && request.extensions().get::<PublicAddress>().is_none();
         let is_service = is_service(path);
         let account = request.body().account();
-        let caller = if is_public {
+        let caller = if needs_no_login {
             let known = self.caller(request.headers(), request.extensions());
             Ok(account.assign_to(known.unwrap_or(Caller::UNAUTHENTICATED)))
         } else {

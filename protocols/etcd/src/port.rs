@@ -10,7 +10,7 @@ use auth::Caller;
 use bytes::Bytes;
 use http::Request;
 use http_server::body::ClientBody;
-use http_server::protocol::{FastPath, Protocol, ProtocolSetup, ResponseFuture, Route};
+use http_server::protocol::{FastPath, FromPublic, Protocol, ProtocolSetup, ResponseFuture, Route};
 use http_server::request_stream::RequestStream;
 use http_server::unary::FastCall;
 use runtime::budget::Account;
@@ -31,6 +31,7 @@ impl Protocol for EtcdProtocol {
     /// The endpoint authenticates callers itself, because etcd has its own headers and errors for that.
     fn route(&self, path: &str) -> Option<Route> {
         EtcdEndpoint::serves(path).then(|| Route {
+            from_public: if EtcdEndpoint::is_probe(path) { FromPublic::Probe } else { FromPublic::Login },
             has_deadline: true,
             is_cancelled_by_eof: waits_for_a_lock(path),
             is_cheap_stream: path == WATCH_PATH,

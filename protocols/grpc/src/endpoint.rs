@@ -14,7 +14,7 @@ use http_server::body::{ClientBody, drain_request};
 use http_server::grpc_body::GrpcRequestBody;
 use http_server::pages::{self, unknown_method};
 use http_server::protocol::{
-    Draining, FastPath, PackedCall, Packing, Protocol, ProtocolSetup, ResponseFuture, Route,
+    Draining, FastPath, FromPublic, PackedCall, Packing, Protocol, ProtocolSetup, ResponseFuture, Route,
 };
 use http_server::unary::FastCall;
 use proto::client_api::ValueForm;
@@ -111,6 +111,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
     // These reveal nothing about the ring or its keys.
     let public =
         Route { is_grpc_only: true, has_deadline: true, draining: Draining::Ignore, ..Route::default() };
+    let probe = Route { from_public: FromPublic::Probe, ..public };
     let cluster = Route { needs_auth: true, ..public };
     let data = Route { draining: Draining::Move, ..cluster };
     // A retried commit may already have been applied, so it must not be rejected unread.
@@ -139,7 +140,7 @@ pub fn protocol(setup: &ProtocolSetup) -> io::Result<Box<dyn Protocol>> {
         GrpcService::new("/kvnode.v1.Users/", cluster, USERS_BYTES_MAX, |api| {
             UsersServer::new(api).max_decoding_message_size(USERS_BYTES_MAX)
         }),
-        GrpcService::new("/grpc.health.v1.Health/", public, max, move |_| health.clone()),
+        GrpcService::new("/grpc.health.v1.Health/", probe, max, move |_| health.clone()),
         GrpcService::new("/grpc.reflection.v1.ServerReflection/", public, max, move |_| v1.clone()),
         GrpcService::new("/grpc.reflection.v1alpha.ServerReflection/", public, max, move |_| v1alpha.clone()),
     ];

@@ -27,6 +27,7 @@ use messages::api::backup::BackupRequest;
 use messages::collections::Query;
 use messages::commit::PointRequest;
 use messages::history::HistoryRead;
+use messages::key_watch::WatchSource;
 use messages::stale::StaleTarget;
 use messages::sweep::SweepTarget;
 use sha2::{Digest, Sha256};
@@ -34,6 +35,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, Txn};
+use store::history;
 use store::transaction::once::{CollectionPart, Guard};
 use store::{CollectionEdit, Key, LeaseId};
 
@@ -188,8 +190,7 @@ impl Caller {
         let Principal::User { user, .. } = &self.principal else { return true };
         let writes_inside =
             |keys: &KeyPrefixes| !keys.write.is_empty() || keys.ranges.iter().any(|range| range.write);
-        let writes =
-            |entry: &UserEntry| !entry.write.is_empty() || entry.collections.values().any(writes_inside);
+        let writes = |entry: &UserEntry| !entry.write.is_empty() || entry.inside_any().any(writes_inside);
         user.entry().as_deref().is_some_and(|all| all.entries().any(writes))
     }
 
@@ -198,6 +199,14 @@ impl Caller {
         let Principal::User { user, .. } = &self.principal else { return true };
         user.entry().as_deref().is_some_and(|entry| {
             entry.readable().next().is_some() || entry.readable_inside().any(String::is_empty)
+        })
+    }
+
+    fn may_read_prefix_of_collections(&self) -> bool {
+        let Principal::User { user, .. } = &self.principal else { return true };
+        user.entry().as_deref().is_some_and(|all| {
+            let mut inside = all.entries().flat_map(|entry| entry.collection_prefixes.values());
+            inside.any(|keys| allows(keys, Access::Read, Scope::All))
         })
     }
 
@@ -212,7 +221,7 @@ impl Caller {
             && let Some(all) = user.entry().as_deref()
         {
             expiry_s = self.token().and_then(|token| all.user.expiries.get(&hash_of(token)).copied());
-            for keys in all.entries().filter_map(|entry| entry.prefixes_in(&services)) {
+            for keys in all.entries().flat_map(|entry| entry.prefixes_in(&services)) {
                 read.extend_from_slice(&keys.read);
                 write.extend_from_slice(&keys.write);
                 let range = |RangePermission { key, until, write }| ServiceRange { key, until, write };
@@ -374,15 +383,20 @@ impl Caller {
             Request::Sweep(query) => return self.authorize_sweep(&query.target),
             Request::LocalSweep(sweep) => return self.authorize_sweep(&sweep.query.target),
             // A snapshot grants nothing, because each of its reads is checked.
+            Request::ClientSnapshot(_) if self.may_read_prefix_of_collections() => return Ok(()),
             Request::ClientSnapshot(_) => {
                 let prefix = self.readable_prefixes("").pop().unwrap_or_default();
                 return self.authorize(Permission::Read(prefix.as_bytes()));
             }
             Request::WatchKeys(watch) => {
+                let needed = match watch.source {
+                    WatchSource::History(history::Scope::Collections, _) => Permission::ReadCollections,
+                    WatchSource::History(history::Scope::Keys, _) | WatchSource::Latest => Permission::Read,
+                };
                 return watch
                     .prefixes
                     .iter()
-                    .try_for_each(|prefix| self.authorize(Permission::Read(prefix.as_bytes())));
+                    .try_for_each(|prefix| self.authorize(needed(prefix.as_bytes())));
             }
             Request::SetIndexes(_) => Permission::Administer("index"),
             Request::SetHistoryRules(_) => Permission::Administer("keep-history"),
@@ -509,7 +523,7 @@ impl Caller {
         let Principal::User { user, .. } = &self.principal else { return vec![Key::new(b"")] };
         let Some(entry) = user.entry().clone() else { return Vec::new() };
         let listed = |name: &Key| {
-            let inside = entry.entries().filter_map(|entry| entry.prefixes_in(name));
+            let inside = entry.entries().flat_map(|entry| entry.prefixes_in(name));
             let prefixes: BTreeSet<String> = inside.flat_map(|keys| keys.write.clone()).collect();
             prefixes.into_iter().chain([String::new()])
         };
@@ -529,7 +543,7 @@ impl Caller {
         if let Principal::User { user, .. } = &self.principal
             && let Some(entry) = user.entry().as_deref()
         {
-            let inside = entry.entries().filter_map(|entry| entry.prefixes_in(collection));
+            let inside = entry.entries().flat_map(|entry| entry.prefixes_in(collection));
             let ranges = inside.flat_map(|keys| &keys.ranges).filter(|range| range.write);
             prefixes.extend(ranges.map(|range| Key::new(Scope::Range(&range.span()).common_prefix())));
         }
@@ -625,11 +639,14 @@ fn is_listed_in(entry: &UserEntry, rule: PrefixRule, permission: Permission<'_>)
         Permission::Write(key) => has_prefix(&entry.write, key),
         Permission::ReadIn(name, scope) => {
             may_read(entry, as_key(name))
-                || entry.prefixes_in(name).is_some_and(|keys| allows(keys, Access::Read, scope))
+                || entry.prefixes_in(name).any(|keys| allows(keys, Access::Read, scope))
         }
         Permission::WriteIn(name, scope) => {
             has_prefix(&entry.write, as_key(name))
-                || entry.prefixes_in(name).is_some_and(|keys| allows(keys, Access::Write, scope))
+                || entry.prefixes_in(name).any(|keys| allows(keys, Access::Write, scope))
+        }
+        Permission::ReadCollections(names) => {
+            may_read(entry, &[]) || entry.inside_all(names).any(|keys| allows(keys, Access::Read, Scope::All))
         }
         Permission::Checks => entry.checks || entry.administer,
         Permission::Monitor => entry.monitor || entry.administer,
@@ -734,6 +751,34 @@ mod tests {
                 assert_eq!((code("job", inside), code("", inside)), (refusal, None), "{rule:?}");
                 assert_eq!(code("other", inside), Some(errors::PERMISSION_DENIED));
             }
+        }
+    }
+
+    #[test]
+    fn a_prefix_of_collections_covers_no_other_collection_and_no_plain_key() {
+        let with_names = |names: &str| {
+            let keys =
+                KeyPrefixes { read: vec![String::new()], write: vec!["w/".into()], ranges: Vec::new() };
+            caller(UserEntry {
+                collection_prefixes: [(names.to_owned(), keys)].into(),
+                ..UserEntry::default()
+            })
+        };
+        let [own, shorter, key, ring] =
+            [&b"t/a"[..], b"t", b"w/1", store::key::RING_COLLECTION].map(Key::new);
+        for (permission, by_prefix, by_empty_prefix) in [
+            (Permission::ReadIn(&own, Scope::All), true, true),
+            (Permission::WriteIn(&own, Scope::Key(&key)), true, true),
+            (Permission::WriteIn(&own, Scope::All), false, false),
+            (Permission::ReadIn(&shorter, Scope::Any), false, true),
+            (Permission::ReadCollections(b"t/a"), true, true),
+            (Permission::ReadCollections(b"t"), false, true),
+            (Permission::ReadIn(&ring, Scope::Any), false, false),
+            (Permission::Read(b"t/a"), false, false),
+            (Permission::Write(b"w/1"), false, false),
+        ] {
+            let found = ["t/", ""].map(|names| with_names(names).authorize(permission).is_ok());
+            assert_eq!(found, [by_prefix, by_empty_prefix], "{permission:?}");
         }
     }
 

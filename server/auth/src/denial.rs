@@ -56,6 +56,11 @@ fn missing_grant(permission: Permission<'_>) -> Grant {
         Permission::Write(key) => keys(Access::Write, key),
         Permission::ReadIn(collection, scope) => grant_in(collection, Access::Read, scope),
         Permission::WriteIn(collection, scope) => grant_in(collection, Access::Write, scope),
+        Permission::ReadCollections(names) => Grant::Collections {
+            names: suggested(names, "PREFIX"),
+            access: Access::Read,
+            prefix: String::new(),
+        },
         Permission::Checks => Grant::Checks,
         Permission::Monitor => Grant::Monitor,
         Permission::Administer(_) => Grant::Administer,
@@ -80,7 +85,7 @@ fn own_collection_hint(entry: &EffectivePermissions, permission: Permission<'_>)
 pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permission<'_>) -> Diagnostic {
     let grant = missing_grant(permission);
     let has_prefixes =
-        |collection: &Key| entry.entries().any(|entry| entry.prefixes_in(collection).is_some());
+        |collection: &Key| entry.entries().any(|entry| entry.prefixes_in(collection).next().is_some());
     // For a user without permissions inside the collection, the detail `right` stays as released.
     let (right, cause) = match permission {
         Permission::ReadIn(collection, _) | Permission::WriteIn(collection, _)
@@ -97,9 +102,11 @@ pub(crate) fn denied(user: &str, entry: &EffectivePermissions, permission: Permi
         Permission::Monitor => {
             (permission, "'kvnode status' and the dashboard's views of the ring need --monitor")
         }
-        Permission::Read(_) | Permission::Write(_) | Permission::Checks | Permission::Administer(_) => {
-            (permission, "the user was not granted this permission")
-        }
+        Permission::Read(_)
+        | Permission::Write(_)
+        | Permission::ReadCollections(_)
+        | Permission::Checks
+        | Permission::Administer(_) => (permission, "the user was not granted this permission"),
     };
     let is_narrow = matches!(&grant, Grant::Keys { prefix, .. } if !prefix.is_empty());
     let wider = if matches!(permission, Permission::ReadIn(_, Scope::Any)) {

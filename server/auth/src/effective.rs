@@ -35,7 +35,7 @@ impl EffectivePermissions {
 
     /// The prefixes that the user may read inside any collection.
     pub(crate) fn readable_inside(&self) -> impl Iterator<Item = &String> {
-        let collections = self.entries().flat_map(|entry| entry.collections.values());
+        let collections = self.entries().flat_map(UserEntry::inside_any);
         collections.flat_map(|keys| keys.read.iter().chain(&keys.write))
     }
 

@@ -19,7 +19,9 @@ impl AccessControl {
         if let Some(logins) = &self.logins {
             let users = logins.users.read();
             let rest = match users.anonymous() {
-                Some(_) => "clients without credentials act as the user anonymous",
+                Some(_) => {
+                    "clients without credentials act as the user anonymous, unless their address is public"
+                }
                 None => "clients without credentials see only health and metrics",
             };
             let sources = [

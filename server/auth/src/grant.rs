@@ -21,6 +21,15 @@ pub enum Grant {
         /// The prefix.
         prefix: String,
     },
+    /// Access to the keys with a prefix in many collections, including those that are created later.
+    Collections {
+        /// The prefix of the collections' names.
+        names: String,
+        /// What the user may do.
+        access: Access,
+        /// The prefix of the keys.
+        prefix: String,
+    },
     /// Access to a single key or a range.
     Range {
         /// The collection that holds the keys.
@@ -37,20 +46,36 @@ pub enum Grant {
 }
 
 impl Grant {
-    /// Its collection, its access and its keys, if it is about keys.
+    /// Its collection, its access and its keys, if it is about plain keys or one collection.
     pub fn keys(&self) -> Option<(Option<&str>, Access, KeyRange)> {
         match self {
             Grant::Keys { collection, access, prefix } => {
                 Some((collection.as_deref(), *access, KeyRange::prefix(prefix.as_bytes())))
             }
             Grant::Range { collection, range } => Some((Some(collection), range.access(), range.span())),
-            Grant::Monitor | Grant::Checks | Grant::Administer => None,
+            Grant::Collections { .. } | Grant::Monitor | Grant::Checks | Grant::Administer => None,
         }
     }
 
     /// Whether this allows everything that `other` does.
     pub fn includes(&self, other: &Grant) -> bool {
+        if let Grant::Collections { names: others, access: needed, prefix: keys } = other {
+            return match self {
+                Grant::Keys { collection: None, access, prefix } => access >= needed && prefix.is_empty(),
+                Grant::Collections { names, access, prefix } => {
+                    access >= needed && others.starts_with(names) && keys.starts_with(prefix)
+                }
+                Grant::Keys { .. }
+                | Grant::Range { .. }
+                | Grant::Monitor
+                | Grant::Checks
+                | Grant::Administer => false,
+            };
+        }
         match (self, other.keys()) {
+            (Grant::Collections { names, access, prefix }, Some((Some(name), needed, span))) => {
+                *access >= needed && name.starts_with(names) && span.has_prefix(prefix.as_bytes())
+            }
             (Grant::Keys { collection: None, access, prefix }, Some((Some(_), needed, _))) => {
                 *access >= needed && prefix.is_empty()
             }
@@ -78,6 +103,9 @@ impl fmt::Display for Grant {
             Grant::Keys { collection: None, access, prefix } => f.write_str(&flag(access, prefix)),
             Grant::Keys { collection: Some(name), access, prefix } => {
                 write!(f, "{} {}", flag("collection", name), flag(access, prefix))
+            }
+            Grant::Collections { names, access, prefix } => {
+                write!(f, "{} {}", flag("collections", names), flag(access, prefix))
             }
             Grant::Range { collection, range } => {
                 let end = range.until.as_ref().map_or_else(|| "--exact".to_owned(), |end| flag("until", end));
@@ -107,6 +135,13 @@ impl UserEntry {
             for (access, prefixes) in [(Access::Read, read), (Access::Write, write)] {
                 let grant =
                     |p: &String| Grant::Keys { collection: collection.cloned(), access, prefix: p.clone() };
+                all.extend(prefixes.iter().map(grant));
+            }
+        }
+        for (names, keys) in &self.collection_prefixes {
+            for (access, prefixes) in [(Access::Read, &keys.read), (Access::Write, &keys.write)] {
+                let grant =
+                    |p: &String| Grant::Collections { names: names.clone(), access, prefix: p.clone() };
                 all.extend(prefixes.iter().map(grant));
             }
         }
@@ -141,6 +176,11 @@ impl UserEntry {
                         None => (&mut self.read, &mut self.write),
                     };
                     let prefixes = if *access == Access::Read { read } else { write };
+                    prefixes.push(prefix.clone());
+                }
+                Grant::Collections { names, access, prefix } => {
+                    let keys = self.collection_prefixes.entry(names.clone()).or_default();
+                    let prefixes = if *access == Access::Read { &mut keys.read } else { &mut keys.write };
                     prefixes.push(prefix.clone());
                 }
                 Grant::Range { collection, range } => {

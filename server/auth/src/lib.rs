@@ -8,6 +8,9 @@
 //!    that bypass the core call [`Caller::authorize`] themselves. What a request does not show, such as the keys of
 //!    a lease, is checked by `service::collections`.
 //!
+//! One rule decides who may call, at every port: a caller needs a credential, or an address that
+//! [`AccessControl::sources`] admits. The user `anonymous` therefore never applies to a public address.
+//!
 //! Whether a node requires a login follows from its own settings, never from the ring's state. Otherwise a memory-only ring would
 //! restart open to everyone.
 
@@ -43,12 +46,12 @@ pub use scope::Scope;
 
 use audit::{AuditLog, AuditSource};
 use config::Settings;
-use config::sources::Sources;
+use config::sources::{PUBLIC_FIX, Sources};
 use core::time::Duration;
 use errors::Diagnostic;
 use http::header::USER_AGENT;
 use http::{Extensions, HeaderMap, Request};
-use identity::CertificateNames;
+use identity::{CertificateNames, PublicAddress};
 use local::{LocalSources, LocalUsers};
 use name_prefixes::PrefixRule;
 use parking_lot::{Mutex, RwLock};
@@ -121,10 +124,7 @@ impl AccessControl {
         });
         Ok(AccessControl {
             trusted_hosts: TrustedHosts::new(&settings.http_names),
-            sources: match logins {
-                Some(_) => Sources::Any,
-                None => Sources::PrivateAnd(settings.trusted_networks.clone()),
-            },
+            sources: Sources::PrivateAnd(settings.trusted_networks.clone()),
             logins,
             secrets,
             reloads: watch::Sender::default(),
@@ -162,7 +162,7 @@ impl AccessControl {
         self.logins.is_some()
     }
 
-    /// The source addresses that the node's ports serve without a certificate.
+    /// The source addresses that the node's ports serve without a credential.
     pub fn sources(&self) -> &Sources {
         &self.sources
     }
@@ -182,9 +182,14 @@ impl AccessControl {
         csrf::check_read(&self.trusted_hosts, headers)
     }
 
-    /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one.
+    /// Identifies the caller by token, else by client certificate, else as the anonymous user if there is one and
+    /// the request has no [`PublicAddress`].
     pub fn authenticate(&self, headers: &HeaderMap, extensions: &Extensions) -> Result<Caller, Diagnostic> {
-        let Some(logins) = &self.logins else { return Ok(Caller::UNAUTHENTICATED) };
+        let public = || extensions.get::<PublicAddress>().copied();
+        let Some(logins) = &self.logins else {
+            return public()
+                .map_or(Ok(Caller::UNAUTHENTICATED), |address| Err(public_without_login(address)));
+        };
         let users = logins.users.read();
         let unknown =
             |cause: &str| Err(if users.ring_count.is_some() { unauthenticated(cause) } else { not_loaded() });
@@ -194,6 +199,7 @@ impl AccessControl {
         }) {
             Some(credentials) => match users.by_token(UserCredential::token_in(&credentials.token)) {
                 Some(user) if credentials.name.as_ref().is_none_or(|n| *n == user.name || n.is_empty()) => {
+                    let user = users.with_certificate(user, extensions.get());
                     Ok(Caller::user(user, Some(UserCredential::token_in(&credentials.token))))
                 }
                 Some(_) => Err(unauthenticated("the token belongs to a different user than the one named")),
@@ -201,7 +207,8 @@ impl AccessControl {
             },
             None => {
                 let certificate = extensions.get::<CertificateNames>();
-                let user = certificate.and_then(|c| users.by_certificate(c)).or_else(|| users.anonymous());
+                let anonymous = if public().is_none() { users.anonymous() } else { None };
+                let user = certificate.and_then(|c| users.by_certificate(c)).or(anonymous);
                 let is_browser =
                     || headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
                 match user {
@@ -209,6 +216,7 @@ impl AccessControl {
                     None if certificate.is_some() => {
                         unknown("no name in the client certificate belongs to a user")
                     }
+                    None if let Some(address) = public() => Err(public_without_credentials(address)),
                     // The dashboard must offer its login form at a node that is in no ring.
                     None if is_browser() => Err(unauthenticated(NO_CREDENTIALS)),
                     None => unknown(NO_CREDENTIALS),
@@ -337,6 +345,22 @@ impl AccessControl {
 }
 
 const NO_CREDENTIALS: &str = "the request has no credentials";
+
+fn public_without_login(PublicAddress(address): PublicAddress) -> Diagnostic {
+    Diagnostic::new(
+        errors::PUBLIC_CLIENT,
+        "this node serves only private networks; nothing was applied",
+        format!("it requires no login, and the request comes from the public address {address}"),
+        PUBLIC_FIX,
+    )
+}
+
+/// It has the code of a missing login, at which etcd's clients log in and the dashboard shows its form.
+fn public_without_credentials(PublicAddress(address): PublicAddress) -> Diagnostic {
+    let report = unauthenticated(&format!("{NO_CREDENTIALS}, and comes from the public address {address}"));
+    let fix = format!("{}; to treat that address as private, add it to --trusted-networks", report.fix);
+    Diagnostic { fix, ..report }
+}
 
 fn not_loaded() -> Diagnostic {
     Diagnostic::new(

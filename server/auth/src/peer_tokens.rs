@@ -8,10 +8,15 @@ use sha2::Sha256;
 
 /// Their proofs have to fit into a handshake message.
 const TOKENS_MAX: usize = 64;
-/// Stands in for the token of a users file that was written without one. Its nodes still refuse those without a login.
-const PUBLIC_TOKEN: &str = "a users file without a token for the nodes";
+/// What the previous release proves if its users file has no token for the nodes. Anyone can know it.
+const BUILT_IN_TOKEN: &str = "a users file without a token for the nodes";
+
+/// The fix for a node that requires a login, and has no token for its peers.
+pub const NO_TOKEN_FIX: &str = "make nodes = \"TEXT\", with a long random TEXT, the first line of the users file, and copy \
+    that file to all nodes at once";
 
 /// The tokens of a node that requires a login.
+#[derive(Clone)]
 pub struct PeerTokens {
     tokens: Vec<String>,
     is_required: bool,
@@ -19,11 +24,18 @@ pub struct PeerTokens {
 
 impl PeerTokens {
     pub(crate) fn new(mut tokens: Vec<String>, is_required: bool) -> PeerTokens {
-        if tokens.is_empty() {
-            tokens.push(PUBLIC_TOKEN.to_owned());
-        }
         tokens.truncate(TOKENS_MAX);
         PeerTokens { tokens, is_required }
+    }
+
+    /// Whether the node has none, because it has only a users file without one.
+    pub fn is_empty(&self) -> bool {
+        self.tokens.is_empty()
+    }
+
+    /// What such a node uses until its ring's upgrade is finished.
+    pub fn built_in() -> PeerTokens {
+        PeerTokens::new(vec![BUILT_IN_TOKEN.to_owned()], true)
     }
 
     /// Whether peers have to prove a token. They need not while any client may do everything.
@@ -61,7 +73,7 @@ mod tests {
         assert!(!of(&["c", "b"]).verify(b"second", &proofs));
         assert!(!of(&["c"]).verify(b"first", &proofs));
         assert!(!of(&["a"]).verify(b"first", &[&proofs[0][..1], &[]]));
-        assert!(!of(&["a"]).verify(b"first", &of(&[]).prove(b"first")));
-        assert!(of(&[]).verify(b"first", &of(&[]).prove(b"first")));
+        assert!(!of(&[]).verify(b"first", &of(&[]).prove(b"first")));
+        assert!(!of(&[]).verify(b"first", &PeerTokens::built_in().prove(b"first")));
     }
 }

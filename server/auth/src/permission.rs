@@ -17,6 +17,8 @@ pub enum Permission<'a> {
     ReadIn(&'a Key, Scope<'a>),
     /// Write or delete keys of this collection.
     WriteIn(&'a Key, Scope<'a>),
+    /// Read all keys of every collection whose name has this prefix, including those that are created later.
+    ReadCollections(&'a [u8]),
     /// View nodes, load and settings.
     Monitor,
     /// Register health checks that make the nodes call an address.
@@ -45,6 +47,10 @@ impl fmt::Display for Permission<'_> {
                     [] => write!(f, "{verb} {name}"),
                     prefix => write!(f, "{verb} {} in the collection {name}", quoted(prefix)),
                 }
+            }
+            Permission::ReadCollections([]) => write!(f, "read all collections"),
+            Permission::ReadCollections(names) => {
+                write!(f, "read the collections that start with {}", quoted(names))
             }
             // Clients get this text in the detail `right`, so it stays as released.
             Permission::Monitor => write!(f, "watch the ring"),

@@ -5,6 +5,8 @@
 use crate::password::Password;
 use crate::range_permission::RangePermission;
 use crate::users_file::{ANONYMOUS, KeyPrefixes, UserEntry, is_hash, is_user_name};
+use errors::Diagnostic;
+use messages::compat::{Capability, Level};
 use proto::v1;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -121,10 +123,20 @@ impl Record for Role {
 }
 
 fn check_ranges(entry: &UserEntry) -> Result<(), String> {
-    if entry.has_empty_range() {
-        return Err("one of its ranges does not end after its first key".to_owned());
+    entry.range_problem().map_or(Ok(()), |problem| Err(format!("one of its ranges {problem}")))
+}
+
+/// Checks that a ring at this level can store a permission for a prefix of collections. An older node would ignore its holder.
+pub fn check_collection_prefixes(level: Level) -> Result<(), Diagnostic> {
+    if level.has(Capability::CollectionPrefixGrants) {
+        return Ok(());
     }
-    Ok(())
+    Err(Diagnostic::new(
+        errors::UPGRADE_UNFINISHED,
+        "the ring cannot grant a prefix of collections yet; nothing was changed",
+        "its upgrade is not finished",
+        "upgrade every node, then run 'kvnode upgrade finish --endpoint HOST:PORT'",
+    ))
 }
 
 impl From<UserEntry> for RingUser {
@@ -189,7 +201,8 @@ impl Role {
 }
 
 fn permissions_to_wire(entry: &UserEntry) -> v1::Permissions {
-    let UserEntry { read, write, collections, monitor, checks, administer, .. } = entry.clone();
+    let UserEntry { read, write, collections, collection_prefixes, monitor, checks, administer, .. } =
+        entry.clone();
     let range = |RangePermission { key, until, write }| v1::RangePermission { key, until, write };
     let inside = |(collection, KeyPrefixes { read, write, ranges })| v1::CollectionPermissions {
         collection,
@@ -198,21 +211,36 @@ fn permissions_to_wire(entry: &UserEntry) -> v1::Permissions {
         ranges: ranges.into_iter().map(range).collect(),
     };
     let collections = collections.into_iter().map(inside).collect();
-    v1::Permissions { read, write, collections, monitor, checks, administer }
+    let collection_prefixes = collection_prefixes.into_iter().map(inside).collect();
+    v1::Permissions { read, write, collections, monitor, checks, administer, collection_prefixes }
 }
 
 fn permissions_from_wire(permissions: Option<&v1::Permissions>) -> UserEntry {
-    let v1::Permissions { read, write, collections, monitor, checks, administer } =
+    let v1::Permissions { read, write, collections, monitor, checks, administer, collection_prefixes } =
         permissions.cloned().unwrap_or_default();
-    let mut entry = UserEntry { read, write, monitor, checks, administer, ..UserEntry::default() };
+    let [collections, collection_prefixes] = [collections, collection_prefixes].map(inside_from_wire);
+    UserEntry {
+        read,
+        write,
+        monitor,
+        checks,
+        administer,
+        collections,
+        collection_prefixes,
+        ..UserEntry::default()
+    }
+}
+
+fn inside_from_wire(collections: Vec<v1::CollectionPermissions>) -> BTreeMap<String, KeyPrefixes> {
+    let mut all = BTreeMap::<_, KeyPrefixes>::new();
     for inside in collections {
-        let prefixes = entry.collections.entry(inside.collection).or_default();
+        let prefixes = all.entry(inside.collection).or_default();
         prefixes.read.extend(inside.read);
         prefixes.write.extend(inside.write);
         let range = |v1::RangePermission { key, until, write }| RangePermission { key, until, write };
         prefixes.ranges.extend(inside.ranges.into_iter().map(range));
     }
-    entry
+    all
 }
 
 #[cfg(test)]
@@ -235,6 +263,19 @@ mod tests {
         assert_eq!(flags(&role.permissions), "--collection etcd --write /shop/");
         assert_eq!(RingUser::from_wire(&user.to_wire("shop", 1)), RingUser { password: None, ..user });
         assert_eq!(Role::from_wire(&role.to_wire("tenant", 1)), role);
+    }
+
+    /// Rings at feature level 8 hold these bytes.
+    #[test]
+    fn the_golden_prefix_of_collections_keeps_its_meaning_and_its_bytes() {
+        let text = include_str!("golden/role-with-collection-prefixes.json").trim_end();
+        let role = Role::decode(text.as_bytes()).unwrap();
+        assert_eq!(role.encode("r").unwrap(), text.as_bytes());
+        assert_eq!(Role::from_wire(&role.to_wire("r", 1)), role);
+        assert_eq!(
+            Vec::from_iter(role.permissions.grants().iter().map(ToString::to_string)),
+            ["--collections tenant/ --read \"\"", "--collections tenant/ --write orders/"]
+        );
     }
 
     /// Rings at feature level 4 hold these bytes.

@@ -77,7 +77,7 @@ pub(super) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
     local_names: BTreeSet<String>,
     passwords: BTreeMap<String, Password>,
-    /// The user for holders of a node certificate, who can get all data over the peer protocol anyway.
+    /// The user for a caller with both a token of the nodes and a node certificate, who could also join the ring.
     nodes: Option<Arc<User>>,
     /// When the next token expires, in Unix seconds.
     pub(super) next_expiry_s: Option<u64>,
@@ -189,10 +189,23 @@ impl Users {
         self.by_credential.get(&hash_of(token))
     }
 
+    /// The user for a caller that has the token of `user`, and has also presented this certificate.
+    pub(super) fn with_certificate<'a>(
+        &'a self,
+        user: &'a Arc<User>,
+        presented: Option<&CertificateNames>,
+    ) -> &'a Arc<User> {
+        match &self.nodes {
+            Some(nodes) if user.name == NODES && presented.is_some_and(|certificate| certificate.is_node) => {
+                nodes
+            }
+            Some(_) | None => user,
+        }
+    }
+
     pub(super) fn by_certificate(&self, presented: &CertificateNames) -> Option<&Arc<User>> {
         // A certificate can carry any name, so one that looks like a token hash must not match.
-        let named = presented.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n));
-        named.or_else(|| self.nodes.as_ref().filter(|_| presented.is_node))
+        presented.names.iter().filter(|n| !is_hash(n)).find_map(|n| self.by_credential.get(n))
     }
 
     pub(super) fn local(&self, name: &str) -> Option<&Arc<User>> {
@@ -297,8 +310,22 @@ mod tests {
     #[test]
     fn a_certificate_cannot_pose_as_a_token() {
         let all = users(&[("a", &["a"], "")], &Users::default());
-        let presented = |name: String, is_node| CertificateNames { names: [name].into(), is_node };
-        assert!(all.by_certificate(&presented(hash_of("a"), false)).is_none());
-        assert_eq!(all.by_certificate(&presented("n1".into(), true)).map(|u| u.name.as_str()), Some(NODES));
+        assert!(
+            all.by_certificate(&CertificateNames { names: [hash_of("a")].into(), is_node: false }).is_none()
+        );
+    }
+
+    #[test]
+    fn a_node_reads_keys_only_with_both_its_token_and_its_certificate() {
+        let file = UsersFile { nodes: "n".to_owned(), ..UsersFile::default() };
+        let all =
+            Users::new(&LocalUsers { file: Some(file), ..LocalUsers::default() }, None, 0, &Users::default());
+        let [of_node, of_client] =
+            [true, false].map(|is_node| CertificateNames { names: ["n1".into()].into(), is_node });
+        assert!(all.by_certificate(&of_node).is_none());
+        for (presented, may_read) in [(Some(&of_node), true), (Some(&of_client), false), (None, false)] {
+            let user = all.with_certificate(all.by_token("n").unwrap(), presented);
+            assert_eq!(crate::Caller::user(user, None).may(crate::Permission::Read(&[])), may_read);
+        }
     }
 }

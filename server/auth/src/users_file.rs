@@ -64,6 +64,9 @@ pub struct UserEntry {
     /// Permissions inside single collections, by their exact names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub collections: BTreeMap<String, KeyPrefixes>,
+    /// Permissions inside every collection whose name has a prefix, by that prefix. They have no ranges.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub collection_prefixes: BTreeMap<String, KeyPrefixes>,
 }
 
 /// A user's permissions inside one collection.
@@ -90,13 +93,30 @@ impl UserEntry {
         self.collections.values().flat_map(|keys| &keys.ranges)
     }
 
-    /// Whether one of its ranges does not end after its first key.
-    pub(crate) fn has_empty_range(&self) -> bool {
-        self.ranges().any(|range| range.span().is_empty())
+    /// What is wrong with one of its ranges, as the end of a sentence about that range.
+    pub(crate) fn range_problem(&self) -> Option<&'static str> {
+        if self.collection_prefixes.values().any(|keys| !keys.ranges.is_empty()) {
+            return Some("is for a prefix of collections, and not for one collection");
+        }
+        self.ranges().any(|range| range.span().is_empty()).then_some("does not end after its first key")
     }
 
-    pub(crate) fn prefixes_in(&self, collection: &Key) -> Option<&KeyPrefixes> {
-        self.collections.get(core::str::from_utf8(collection.as_bytes()).ok()?)
+    /// Its permissions inside any collection.
+    pub(crate) fn inside_any(&self) -> impl Iterator<Item = &KeyPrefixes> {
+        self.collections.values().chain(self.collection_prefixes.values())
+    }
+
+    /// Its permissions inside every collection whose name starts with `names`.
+    pub(crate) fn inside_all(&self, names: &[u8]) -> impl Iterator<Item = &KeyPrefixes> {
+        let covering =
+            self.collection_prefixes.iter().filter(|(prefix, _)| names.starts_with(prefix.as_bytes()));
+        covering.map(|(_, keys)| keys)
+    }
+
+    /// Its permissions inside this collection.
+    pub fn prefixes_in(&self, collection: &Key) -> impl Iterator<Item = &KeyPrefixes> {
+        let named = str::from_utf8(collection.as_bytes()).ok().and_then(|name| self.collections.get(name));
+        named.into_iter().chain(self.inside_all(collection.as_bytes()))
     }
 }
 
@@ -178,8 +198,8 @@ impl UsersFile {
     fn check(&self) -> Result<(), String> {
         let mut known = BTreeMap::new();
         for (name, entry) in &self.users {
-            if entry.has_empty_range() {
-                return Err(format!("a range of user {name} does not end after its first key"));
+            if let Some(problem) = entry.range_problem() {
+                return Err(format!("a range of user {name} {problem}"));
             }
             if !is_user_name(name) {
                 return Err(format!("\"{name}\" is not a valid user name"));
@@ -246,6 +266,10 @@ mod tests {
                 "[users.a.collections.c]\nranges = [{key = 'k', until = 'a', write = true}]".to_owned(),
                 "does not end after",
             ),
+            (
+                "[users.a.collection_prefixes.c]\nranges = [{key = 'k', write = true}]".to_owned(),
+                "prefix of collections",
+            ),
             ("[users.a]\nread = [\"\"]\n".to_owned(), "neither a token nor"),
             (format!("[users.anonymous]\ntokens = [\"{hash}\"]\n"), "must not have"),
             (format!("[users.a]\ntokens = [\"{hash}\"]\n[users.b]\ntokens = [\"{hash}\"]\n"), "a and b"),
@@ -294,6 +318,10 @@ mod tests {
             (include_str!("golden/users-0.3.toml"), shop.to_vec()),
             (include_str!("golden/users-0.4.toml"), [&shop[..2], &inside[..], &shop[2..]].concat()),
             (include_str!("golden/users-0.4-key-space.toml"), vec!["--collection shop --write \"\""]),
+            (
+                include_str!("golden/users-0.10.toml"),
+                vec!["--collections tenant/ --read \"\"", "--collections tenant/ --write orders/"],
+            ),
         ] {
             let mut file = UsersFile::parse(golden.as_bytes(), "f").unwrap();
             let entry = file.users.get_mut("shop").unwrap();

@@ -1,16 +1,16 @@
-//! The source addresses that a node without a login serves.
+//! The source addresses that a node or an agent serves without a credential.
 
 use crate::discovery::Networks;
 use std::net::IpAddr;
 
-/// The fix for a refused address.
+/// The fix for an address that a node refuses, if it has no login or its peer has none.
 pub const PUBLIC_FIX: &str = "start every node with a login (--secret-file FILE), or add that address or its network to \
     --trusted-networks (KVNODE_TRUSTED_NETWORKS)";
 
 /// Which source addresses are served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sources {
-    /// All, because a login decides.
+    /// All, at a port where every caller has to show a credential.
     Any,
     /// The private ones, and those of these networks.
     PrivateAnd(Networks),
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_a_login_only_private_trusted_and_own_addresses_are_served() {
+    fn without_a_credential_only_private_trusted_and_own_addresses_are_served() {
         let sources = Sources::PrivateAnd(Networks::parse("198.51.100.0/24,2001:db8:1::/48").unwrap());
         let admits =
             |sources: &Sources, ip: &str| sources.admits(ip.parse().unwrap(), [203, 0, 113, 3].into());

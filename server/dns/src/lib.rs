@@ -35,10 +35,10 @@ pub struct Server {
 impl Server {
     /// Binds the UDP socket at the address of `tcp`.
     pub async fn new(tcp: TcpListener) -> io::Result<Server> {
-        Ok(Server { udp: udp::Socket::bind(tcp.local_addr()?).await?, tcp, sources: Sources::Any })
+        Ok(Server { udp: udp::Socket::bind(tcp.local_addr()?).await?, tcp, sources: Sources::default() })
     }
 
-    /// Ignores the clients that `sources` does not admit.
+    /// Serves the clients that `sources` admits, instead of only the private ones. DNS has no credentials.
     #[must_use]
     pub fn only_for(self, sources: Sources) -> Server {
         Server { sources, ..self }

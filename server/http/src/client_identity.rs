@@ -1,7 +1,7 @@
 //! The client identity that the transport layer has established.
 
-use auth::identity::CertificateNames;
-use config::sources::{PUBLIC_FIX, Sources};
+use auth::AccessControl;
+use auth::identity::{CertificateNames, PublicAddress};
 use errors::Diagnostic;
 use http::Request;
 use runtime::node_tls::NodeTls;
@@ -24,48 +24,54 @@ pub struct ListenerBinding {
 }
 
 /// The identity that applies to all requests on a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClientIdentity {
-    /// A connection that is served.
-    Accepted {
-        /// The names in the verified certificate, if one was presented.
-        certificate: Option<CertificateNames>,
-        /// The binding of the listener, if it has one.
-        listener: Option<Arc<ListenerBinding>>,
-    },
-    /// A plaintext connection to a port that requires TLS.
-    RejectedPlaintext,
-    /// A connection from this public address to a node without a login.
-    RejectedPublic(IpAddr),
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientIdentity {
+    /// The names in the verified certificate, if one was presented.
+    certificate: Option<CertificateNames>,
+    /// Set if each request needs a credential.
+    pub(crate) public_address: Option<PublicAddress>,
+    /// Whether it needs one although the node has no login.
+    is_shut_out: bool,
+    /// The binding of the listener, if it has one.
+    pub(crate) listener: Option<Arc<ListenerBinding>>,
+    /// Whether it is a plaintext connection to a port that requires TLS.
+    lacks_tls: bool,
 }
 
 impl ClientIdentity {
-    /// Whether the connection is served.
-    pub(crate) fn is_accepted(&self) -> bool {
-        matches!(self, ClientIdentity::Accepted { .. })
-    }
-
-    /// The answer to every request, if the connection is not served.
-    pub(crate) fn refusal(&self) -> Option<Diagnostic> {
-        match self {
-            ClientIdentity::Accepted { .. } => None,
-            ClientIdentity::RejectedPlaintext => Some(tls_required()),
-            ClientIdentity::RejectedPublic(address) => Some(Diagnostic::new(
-                errors::PUBLIC_CLIENT,
-                "this node serves only private networks; nothing was applied",
-                format!("it requires no login, and the request comes from the public address {address}"),
-                PUBLIC_FIX,
-            )),
+    /// Notes whether the client at `remote` needs a credential.
+    pub(crate) fn check_address(&mut self, access: &AccessControl, remote: IpAddr, local: IpAddr) {
+        // Without users, a certificate from the CA is the only credential that a node knows.
+        let has_credential = self.certificate.is_some() && !access.has_users();
+        if !has_credential && !access.sources().admits(remote, local) {
+            self.public_address = Some(PublicAddress(remote.to_canonical()));
+            self.is_shut_out = !access.has_users();
         }
     }
 
-    /// Adds the certificate's names and the listener's binding to the request's extensions.
+    /// Whether a request other than a health probe can be served. Only then may it take a fast path.
+    pub(crate) fn is_accepted(&self) -> bool {
+        !self.lacks_tls && !self.is_shut_out
+    }
+
+    /// Refuses every request of a plaintext connection to a port that requires TLS.
+    pub(crate) fn check_tls(&self) -> Result<(), Diagnostic> {
+        if !self.lacks_tls {
+            return Ok(());
+        }
+        let needed = tls::Error::OnlyTls;
+        Err(Diagnostic::new(errors::TLS_REQUIRED, "this node requires TLS", needed.to_string(), needed.fix()))
+    }
+
+    /// Adds the certificate's names, a public address and the listener's binding to the request's extensions.
     pub fn attach_to<B>(&self, request: &mut Request<B>) {
-        let ClientIdentity::Accepted { certificate, listener } = self else { return };
-        if let Some(names) = certificate {
+        if let Some(names) = &self.certificate {
             request.extensions_mut().insert(names.clone());
         }
-        if let Some(binding) = listener {
+        if let Some(address) = self.public_address {
+            request.extensions_mut().insert(address);
+        }
+        if let Some(binding) = &self.listener {
             request.extensions_mut().insert(Arc::clone(binding));
         }
     }
@@ -75,32 +81,13 @@ impl ClientIdentity {
 pub(crate) async fn identify(
     socket: TcpStream,
     node_tls: Option<&NodeTls>,
-    sources: &Sources,
 ) -> Option<(MaybeTlsStream, ClientIdentity)> {
-    let (remote, local) = (socket.peer_addr().ok()?.ip(), socket.local_addr().ok()?.ip());
-    let (stream, identity) = match node_tls {
-        Some(secure) if tls::speaks_tls(&socket).await.ok()? => {
-            let (socket, certificate) = secure.accept_client(socket).await.ok()?;
-            (socket, ClientIdentity::Accepted { certificate, listener: None })
-        }
-        Some(secure) if !secure.accepts_plain() => {
-            (MaybeTlsStream::Plain(socket), ClientIdentity::RejectedPlaintext)
-        }
-        Some(_) | None => {
-            (MaybeTlsStream::Plain(socket), ClientIdentity::Accepted { certificate: None, listener: None })
-        }
-    };
-    // A verified certificate is as good as a login.
-    if matches!(identity, ClientIdentity::Accepted { certificate: None, .. })
-        && !sources.admits(remote, local)
+    if let Some(secure) = node_tls
+        && tls::speaks_tls(&socket).await.ok()?
     {
-        return Some((stream, ClientIdentity::RejectedPublic(remote.to_canonical())));
+        let (stream, certificate) = secure.accept_client(socket).await.ok()?;
+        return Some((stream, ClientIdentity { certificate, ..ClientIdentity::default() }));
     }
-    Some((stream, identity))
-}
-
-/// The answer to every request of a [`ClientIdentity::RejectedPlaintext`] connection.
-fn tls_required() -> Diagnostic {
-    let needed = tls::Error::OnlyTls;
-    Diagnostic::new(errors::TLS_REQUIRED, "this node requires TLS", needed.to_string(), needed.fix())
+    let lacks_tls = node_tls.is_some_and(|secure| !secure.accepts_plain());
+    Some((MaybeTlsStream::Plain(socket), ClientIdentity { lacks_tls, ..ClientIdentity::default() }))
 }

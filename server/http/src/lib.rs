@@ -308,13 +308,11 @@ impl ClientServer {
         socket: TcpStream,
         key_space: Option<String>,
     ) -> Option<((HttpVersion, ClientStream), ClientIdentity)> {
-        let address = socket.local_addr().ok()?;
+        let (remote, address) = (socket.peer_addr().ok()?, socket.local_addr().ok()?);
         let info = self.api.info();
-        let (socket, mut identity) =
-            client_identity::identify(socket, info.tls().map(Arc::as_ref), info.access.sources()).await?;
-        if let (ClientIdentity::Accepted { listener, .. }, Some(key_space)) = (&mut identity, key_space) {
-            *listener = Some(Arc::new(ListenerBinding { key_space, address }));
-        }
+        let (socket, mut identity) = client_identity::identify(socket, info.tls().map(Arc::as_ref)).await?;
+        identity.check_address(&info.access, remote.ip(), address.ip());
+        identity.listener = key_space.map(|key_space| Arc::new(ListenerBinding { key_space, address }));
         let (protocol, mut stream) = ClientStream::detect(socket).await?;
         if protocol == HttpVersion::Http2 && self.api.info().drain.is_exiting() {
             refuse_unless_used(&mut stream).await?;

@@ -1,9 +1,10 @@
 //! Answers the client port while a node reads its data directory: the process is live, but not ready.
+//!
+//! It tells every caller only that and its progress, so it checks neither credentials nor addresses.
 
 use crate::client_identity::{ClientIdentity, identify};
 use crate::pages::{error_response, respond};
 use crate::protocol::is_grpc;
-use config::sources::Sources;
 use core::future::ready;
 use core::pin::pin;
 use core::time::Duration;
@@ -34,26 +35,19 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 pub fn serve(
     listener: &TcpListener,
     tls: Option<Arc<NodeTls>>,
-    sources: Sources,
     percent: watch::Receiver<u64>,
 ) -> BoxFuture<'_, !> {
     // Boxed, so that the caller's crate does not compile another HTTP server.
-    Box::pin(accept(listener, tls, sources, percent))
+    Box::pin(accept(listener, tls, percent))
 }
 
-async fn accept(
-    listener: &TcpListener,
-    tls: Option<Arc<NodeTls>>,
-    sources: Sources,
-    percent: watch::Receiver<u64>,
-) -> ! {
+async fn accept(listener: &TcpListener, tls: Option<Arc<NodeTls>>, percent: watch::Receiver<u64>) -> ! {
     let (slots, loaded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), CancellationToken::new());
     let _loaded = loaded.clone().drop_guard();
     loop {
         let slot = Arc::clone(&slots).acquire_owned().await;
         let (socket, _) = listener::accept(listener).await;
-        let connection =
-            serve_connection(socket, tls.clone(), sources.clone(), percent.clone(), loaded.clone());
+        let connection = serve_connection(socket, tls.clone(), percent.clone(), loaded.clone());
         task::spawn(async move {
             let _ = timeout(CONNECTION_TIME_MAX, connection).await;
             drop(slot);
@@ -64,11 +58,10 @@ async fn accept(
 async fn serve_connection(
     socket: TcpStream,
     tls: Option<Arc<NodeTls>>,
-    sources: Sources,
     percent: watch::Receiver<u64>,
     loaded: CancellationToken,
 ) -> Option<()> {
-    let (stream, identity) = identify(socket, tls.as_deref(), &sources).await?;
+    let (stream, identity) = identify(socket, tls.as_deref()).await?;
     let service = service_fn(|request| ready(Ok::<_, !>(answer(&request, &identity, *percent.borrow()))));
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().keep_alive(false);
@@ -83,7 +76,7 @@ async fn serve_connection(
 
 fn answer(request: &Request<Incoming>, identity: &ClientIdentity, percent: u64) -> Response<Body> {
     let progress = format!("reading the data directory: {percent}%");
-    let report = match (identity.refusal(), request.uri().path()) {
+    let report = match (identity.check_tls().err(), request.uri().path()) {
         (Some(refusal), _) => refusal,
         (None, "/livez" | "/livez/serializable_read") => return respond(StatusCode::OK, "ok\n"),
         (None, "/readyz") => {

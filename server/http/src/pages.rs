@@ -1,5 +1,6 @@
 //! The probe endpoints `/livez` and `/readyz`, and the responses for paths that no protocol serves.
 
+use crate::protocol::{FromPublic, Route};
 use bytes::Bytes;
 use core::fmt::Write;
 use errors::Diagnostic;
@@ -10,10 +11,24 @@ use service::readiness::{Check, Readiness};
 use tonic::Status;
 use tonic::body::Body;
 
-/// Answers any request that is not gRPC.
-pub(super) async fn answer<B>(readiness: &Readiness, request: &Request<B>) -> Response<Body> {
+fn is_probe(path: &str) -> bool {
+    matches!(path, "/livez" | "/readyz")
+}
+
+/// The route of a path that no protocol serves.
+pub(super) fn route(path: &str) -> Route {
+    let from_public = if is_probe(path) { FromPublic::Probe } else { FromPublic::Authenticated };
+    Route { from_public, ..Route::default() }
+}
+
+/// Answers any request that is not gRPC. The reasons of `/readyz` name the ring and its members.
+pub(super) async fn answer<B>(
+    readiness: &Readiness,
+    request: &Request<B>,
+    shows_reasons: bool,
+) -> Response<Body> {
     let path = request.uri().path();
-    if !matches!(path, "/livez" | "/readyz") {
+    if !is_probe(path) {
         return error_response(&unknown_path(path));
     }
     // Some load balancers probe with OPTIONS by default, and look only at the status code.
@@ -38,7 +53,7 @@ pub(super) async fn answer<B>(readiness: &Readiness, request: &Request<B>) -> Re
     let is_ready = checks.iter().all(|c| c.is_ok);
     let code = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut text = String::new();
-    for Check { name, is_ok, reason } in checks.iter().filter(|c| is_verbose || !c.is_ok) {
+    for Check { name, is_ok, reason } in checks.iter().filter(|c| shows_reasons && (is_verbose || !c.is_ok)) {
         let word = if *is_ok { "ok" } else { "not ok" };
         let _ = writeln!(text, "{name}: {word}: {reason}");
     }

@@ -107,8 +107,10 @@ pub trait Protocol: Send + Sync {
 /// What the client port does for the requests of a path.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Route {
-    /// The router refuses callers that it cannot authenticate. Otherwise the path is public, or the protocol authenticates.
+    /// The router refuses callers that it cannot authenticate. Otherwise the path needs no login, or the protocol authenticates.
     pub needs_auth: bool,
+    /// Which requests from a public address the router passes on.
+    pub from_public: FromPublic,
     /// The router refuses requests without the gRPC content type.
     pub is_grpc_only: bool,
     /// The requests are gRPC calls in JSON, so the connection limit applies to them too.
@@ -124,6 +126,18 @@ pub struct Route {
     pub is_cheap_stream: bool,
     /// What a call means for its HTTP/2 connection when the node leaves.
     pub draining: Draining,
+}
+
+/// Which requests from an address that is neither private nor trusted reach a protocol.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum FromPublic {
+    /// Those that the router can authenticate, even if the path needs no login.
+    #[default]
+    Authenticated,
+    /// All, at a node that requires a login. The protocol authenticates them, or serves what a client needs to log in.
+    Login,
+    /// All. The path is a health probe.
+    Probe,
 }
 
 /// Whether a call makes its connection one whose client is moved to another node when this one leaves.
@@ -180,7 +194,7 @@ pub struct PackedCall<'a> {
 pub struct ClientConnection {
     /// The runtime of the slow path, and for expensive work.
     pub runtime: Handle,
-    /// The client's certificate, if it presented one.
+    /// What the connection says about its client.
     pub identity: ClientIdentity,
     pub(crate) address: ClientAddress,
     /// Opens the account of each call.

@@ -2,7 +2,7 @@
 
 use crate::accounted_body::account_response;
 use crate::body::{ClientBody, drain_request};
-use crate::protocol::{ClientConnection, Protocol, ResponseFuture, Route, is_grpc};
+use crate::protocol::{ClientConnection, FromPublic, Protocol, ResponseFuture, Route, is_grpc};
 use crate::{ClientServer, deadline, pages, repetition};
 use auth::Caller;
 use core::future::ready;
@@ -29,17 +29,29 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// The protocol that serves a path, and its route. Other paths have the default route.
+    /// The protocol that serves a path, and its route. Other paths belong to `pages`.
     pub(super) fn find(&self, path: &str) -> (Option<&dyn Protocol>, Route) {
         let mut protocols = self.server.protocols.iter();
-        protocols.find_map(|protocol| Some((Some(&**protocol), protocol.route(path)?))).unwrap_or_default()
+        let claimed = protocols.find_map(|protocol| Some((Some(&**protocol), protocol.route(path)?)));
+        claimed.unwrap_or_else(|| (None, pages::route(path)))
     }
 
-    /// Runs the CSRF check, then identifies the caller. gRPC requests must have the gRPC content type: a
+    /// Refuses a request that has neither a credential nor a private or trusted address.
+    fn check_address<B>(&self, request: &Request<B>) -> Result<(), Diagnostic> {
+        if self.client.identity.public_address.is_some() {
+            self.server.api.info().access.authenticate(request.headers(), request.extensions())?;
+        }
+        Ok(())
+    }
+
+    /// Checks the address, runs the CSRF check, then identifies the caller. gRPC requests must have the gRPC content type: a
     /// browser sends that cross-site only after a CORS preflight, which this server never approves.
     fn authenticate(&self, route: Route, request: &Request<ClientBody>) -> Result<Caller, Diagnostic> {
-        if let Some(refusal) = self.client.identity.refusal() {
-            return Err(refusal);
+        self.client.identity.check_tls()?;
+        match route.from_public {
+            FromPublic::Probe => {}
+            FromPublic::Login if self.client.identity.is_accepted() => {}
+            FromPublic::Login | FromPublic::Authenticated => self.check_address(request)?,
         }
         self.server.api.info().access.check_csrf(request)?;
         if route.is_grpc_only && !is_grpc(request) {
@@ -136,9 +148,9 @@ impl Router {
         if request.method() == Method::OPTIONS && request.uri().path() == "*" {
             return Box::pin(ready(Ok(pages::options())));
         }
-        let server = Arc::clone(&self.server);
+        let (server, shows_reasons) = (Arc::clone(&self.server), self.check_address(&request).is_ok());
         Box::pin(async move {
-            let answer = pages::answer(&server.readiness, &request).await;
+            let answer = pages::answer(&server.readiness, &request, shows_reasons).await;
             Ok(drain_request(answer, request.into_body()))
         })
     }

@@ -15,10 +15,12 @@ pub use login::LoginError;
 use crate::Api;
 use crate::ring_collection::RingRecords;
 use auth::Permission;
+use auth::peer_tokens::NO_TOKEN_FIX;
 use auth::ring_users::{PREFIX, Record, RingUser, Role};
 use core::time::Duration;
 use errors::{Diagnostic, key_text};
 use messages::api::Phase;
+use messages::compat::Capability;
 use proto::error::ApiError;
 use proto::v1;
 use runtime::offload;
@@ -165,6 +167,20 @@ impl Api {
             *applied = Some(records);
         }))
         .await;
+    }
+
+    /// Refuses to finish an upgrade after which this node could no longer connect to the other members.
+    pub(crate) async fn check_nodes_token(&self) -> Result<(), ApiError> {
+        let status = self.node_status().await?;
+        let has_none = self.info.access.peer_tokens().is_some_and(|tokens| tokens.is_empty());
+        let has_peers = status.members_alive + status.members_lost > 1;
+        if has_none && has_peers && !status.durability.feature_level.has(Capability::NoBuiltInToken) {
+            let cause =
+                "the users file has no token for the nodes, and the built-in one ends with the upgrade";
+            let message = "the upgrade was not finished";
+            return Err(Diagnostic::new(errors::UPGRADE_BLOCKED, message, cause, NO_TOKEN_FIX).into());
+        }
+        Ok(())
     }
 
     /// Like [`Api::authorize_user_management`], but without an error or a line in the log.

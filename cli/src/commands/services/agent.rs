@@ -13,6 +13,7 @@ use clap::Args;
 use client::{Client, Error, Files};
 use config::DNS_PORT;
 use config::discovery::{Networks, PRIVATE, Recursion, ZONE, zone};
+use config::sources::Sources;
 use errors::{Diagnostic, Exit, key_text};
 use formats::discovery::host::HOST_TTL_S;
 use formats::discovery::parse_meta;
@@ -54,6 +55,9 @@ pub(crate) struct Agent {
     /// Address to bind for DNS; off unless set
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = |text: &str| config::socket_addr(text, DNS_PORT))]
     dns_listen: Option<SocketAddr>,
+    /// Public addresses that both ports serve without a token, in addition to the private networks
+    #[arg(long, value_name = "CIDR,...", value_parser = Networks::parse)]
+    trusted_networks: Option<Networks>,
     /// DNS zone of the services, whatever the nodes call it
     #[arg(long, value_name = "NAME", default_value = ZONE, requires = "dns_listen", value_parser = zone)]
     dns_zone: String,
@@ -236,7 +240,11 @@ impl Agent {
             log(Level::Info, format!("serving DNS at {address}"));
         }
         log(Level::Info, format!("serving Consul's API at http://{}", self.http_listen));
-        Ok(Ports { http, dns })
+        Ok(Ports {
+            http,
+            dns,
+            sources: Sources::PrivateAnd(self.trusted_networks.clone().unwrap_or_default()),
+        })
     }
 
     /// The host's address. It waits for a node, because before that the network may not be up, and the members are unknown.

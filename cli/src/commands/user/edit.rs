@@ -249,8 +249,8 @@ fn whole(collection: &str) -> Grant {
 /// A hint if the user has no permission in the key space that it is bound to.
 fn key_space_hint(user: &str, RingUser { entry, roles, .. }: &RingUser) -> Option<String> {
     let name = entry.etcd_key_space.as_ref().filter(|_| roles.is_empty())?;
-    let has_access =
-        entry.collections.contains_key(name) || entry.read.iter().chain(&entry.write).any(String::is_empty);
+    let has_access = entry.prefixes_in(&store::Key::new(name.as_bytes())).next().is_some()
+        || entry.read.iter().chain(&entry.write).any(String::is_empty);
     (!has_access).then(|| {
         format!(
             "the user has no permission in its key space; to grant all of it: {}",

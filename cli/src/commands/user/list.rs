@@ -16,10 +16,12 @@ fn yes(is_set: bool) -> String {
 pub(super) fn users(all: &[v1::User], is_ring: bool) -> Output {
     let quoted = |all: &[String]| all.iter().map(|p| format!("'{p}'")).collect::<Vec<_>>().join(" ");
     let inside = |e: &UserEntry| -> Vec<String> {
-        let grants = e
-            .grants()
-            .into_iter()
-            .filter(|g| matches!(g, Grant::Keys { collection: Some(_), .. } | Grant::Range { .. }));
+        let grants = e.grants().into_iter().filter(|g| {
+            matches!(
+                g,
+                Grant::Keys { collection: Some(_), .. } | Grant::Collections { .. } | Grant::Range { .. }
+            )
+        });
         grants.map(|grant| grant.to_string()).collect()
     };
     let mut head = vec![
@@ -61,6 +63,7 @@ pub(super) fn users(all: &[v1::User], is_ring: bool) -> Output {
             "user": user.name, "read": e.read, "write": e.write, "watch": e.monitor, "administer": e.administer,
             "tokens": e.tokens.len(), "certificates": e.certificates, "collections": e.collections, "checks": e.checks,
             "etcd_key_space": e.etcd_key_space, "roles": user.roles, "has_password": user.has_password,
+            "collection_prefixes": e.collection_prefixes,
         });
         (row, json)
     };

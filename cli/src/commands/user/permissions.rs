@@ -39,6 +39,9 @@ pub(super) struct PermissionFlags {
     /// etcd's keys are in the collection 'etcd'
     #[arg(long, value_name = "NAME", requires = "prefixes", value_parser = NonEmptyStringValueParser::new())]
     collection: Option<String>,
+    /// Like --collection, for every collection whose name has this prefix, including later ones
+    #[arg(long, value_name = "PREFIX", requires = "prefixes", conflicts_with_all = ["collection", "exact", "until"])]
+    collections: Option<String>,
     /// Make --read and --write name single keys instead of prefixes. It needs --collection
     #[arg(long, requires = "collection")]
     exact: bool,
@@ -68,6 +71,9 @@ impl PermissionFlags {
                 let (key, until, write) = (key.clone(), self.until.clone(), access == Access::Write);
                 Grant::Range { collection, range: RangePermission { key, until, write } }
             }
+            None if let Some(names) = self.collections.clone() => {
+                Grant::Collections { names, access, prefix: key.clone() }
+            }
             collection => Grant::Keys { collection, access, prefix: key.clone() },
         });
         keys.chain(self.monitor.then_some(Grant::Monitor))
@@ -81,7 +87,7 @@ impl PermissionFlags {
         let has_path = self.read.iter().chain(&self.write).any(|prefix| prefix.starts_with('/'));
         let hint = "without --collection, a prefix matches only plain keys; for etcd's keys, add \
                     --collection etcd";
-        (has_path && self.collection.is_none()).then(|| hint.to_owned())
+        (has_path && self.collection.is_none() && self.collections.is_none()).then(|| hint.to_owned())
     }
 
     /// Replaces the permissions of a role.

@@ -10,10 +10,11 @@ use crate::output::{Output, rows};
 use crate::ring_name::ring_name;
 use crate::user_change::report_where_not_in_force;
 use crate::user_records::{roles, users};
-use auth::ring_users::{RingUser, Role};
+use auth::ring_users::{RingUser, Role, check_collection_prefixes};
 use auth::users_file::UsersFile;
 use client::Client;
 use errors::{Diagnostic, Exit, count_text, key_text};
+use messages::compat::Level;
 use prost::Message;
 use proto::v1;
 use serde_json::json;
@@ -99,7 +100,19 @@ impl Ring {
         Ok(users(&self.client, name).await?.into_iter().find(|user| user.name == name))
     }
 
+    /// A node of the previous release would drop a prefix of collections, and report success.
+    async fn check_level(&self, request: &v1::ApplyUsersRequest) -> Result<(), Diagnostic> {
+        let of_users = request.put_users.iter().flat_map(|user| &user.permissions);
+        let mut all = of_users.chain(request.put_roles.iter().flat_map(|role| &role.permissions));
+        if all.all(|permissions| permissions.collection_prefixes.is_empty()) {
+            return Ok(());
+        }
+        let durability = self.client.status().await.map_err(diagnose)?.durability.unwrap_or_default();
+        check_collection_prefixes(Level::from_number(durability.feature_level))
+    }
+
     async fn send(&self, request: v1::ApplyUsersRequest) -> Result<v1::ApplyUsersResponse, Diagnostic> {
+        self.check_level(&request).await?;
         self.client.apply_users(request).await.map_err(diagnose).map_err(|report| match report.code.outcome {
             errors::Outcome::NotDone => report,
             errors::Outcome::Unknown => {

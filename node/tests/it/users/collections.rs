@@ -1,6 +1,7 @@
 //! Permissions by prefix inside a collection, through the native API.
 
 use super::NodeWithUsers;
+use crate::common::folder::Folder;
 use crate::common::launch::Requests;
 use client::v1::LeasesRequest;
 use client::{Edit, Error, Range, Span, Value};
@@ -80,4 +81,34 @@ fn a_grant_covers_either_plain_keys_or_exactly_one_collection() {
         let page = ring.node.http_get(&format!("/v1/catalog/services?token={token}")).unwrap();
         assert_eq!(page.status, status);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prefix_of_collections_covers_later_ones_and_their_watch() {
+    let folder = Folder::new("collection-prefixes");
+    let [node] = &folder.rooted_ring(&[]);
+    folder.root(node, "keep-history --collections t").ok();
+    let token = folder.root(node, "user add app --collections t/ --write ''").ok();
+    assert!(folder.root(node, "user list").ok().contains("--collections t/ --write \"\""));
+    let app = client::Client::builder([node.endpoint()]).token(&token).connect().await.unwrap();
+    assert_denied(app.watch_changes("t").collections().start().await);
+    assert_denied(app.watch_changes("t/").start().await);
+    let mut watch = app.watch_changes("t/").collections().start().await.unwrap();
+
+    let v = Value::string("v");
+    folder.root(node, "put k v --collection t-hidden").ok();
+    app.collection("t/new").put("k", &v).await.unwrap();
+    assert_denied(app.collection("t").get("k").await);
+    assert_denied(app.put("t/new", v).await);
+    let seen = loop {
+        let batch = format!("{:?}", watch.next().await.unwrap());
+        assert!(!batch.contains("hidden"), "{batch}");
+        if batch.contains("t/new") {
+            break app.collections().await.unwrap().0;
+        }
+    };
+    assert_eq!(Vec::from_iter(seen.iter().map(|collection| &collection.name)), ["t/new"]);
+
+    folder.root(node, "user revoke app --collections t/ --write ''").ok();
+    assert_denied(app.collection("t/new").get("k").await);
 }

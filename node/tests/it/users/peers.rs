@@ -105,3 +105,64 @@ fn a_ring_at_level_6_is_not_raised_while_that_would_lock_out_a_member_without_th
     assert_eq!(folder.root(&nodes[0], "get k").ok(), "v");
     assert_is_refused(&folder, &join(&folder, &nodes[0], &[]), "");
 }
+
+/// Writes a users file with an administrator, but without a token for the nodes. Returns the administrator's token.
+fn file_without_nodes_token(folder: &Folder, name: &str) -> String {
+    let token = auth::users_file::generate_token().unwrap();
+    let hash = auth::users_file::hash_of(&token);
+    let text = format!("[users.admin]\ntokens = ['{hash}']\nwrite = ['']\nadminister = true\n");
+    fs::write(folder.path(name), text).unwrap();
+    token
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn users_files_without_a_token_for_the_nodes_share_none() {
+    let (folder, ip) = (Folder::new("peer-bare"), address());
+    let [own, other] = ["own.toml", "other.toml"].map(|name| file_without_nodes_token(&folder, name));
+    let first = launch::ready(folder.spawn(ip, ip, None, &["--users", "own.toml"]));
+    folder.run_as(&own, &first, "put k v").ok();
+    let stranger = join(&folder, &first, &["--users", "other.toml"]);
+    assert_is_refused(&folder, &stranger, &other);
+    stranger.wait_log("the first line of the users file", launch::TIMEOUT).unwrap();
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_ring_without_a_token_for_the_nodes_upgrades_but_finishes_only_with_one() {
+    let Ok(previous) = harness::release::previous_program().inspect_err(|reason| report_skip(reason)) else {
+        return;
+    };
+    let (folder, ips) = (Folder::new("peer-upgrade"), addresses::<3>());
+    let (token, directory) = (file_without_nodes_token(&folder, "users.toml"), folder.path(""));
+    let new = folder.durable_nodes(&ips).flags(&["--users", "users.toml"]);
+    let old = new.clone().command(move || {
+        let mut command = std::process::Command::new(&previous);
+        command.env_clear().env("WIRE_TEST_PARTITIONS", "16").current_dir(&directory);
+        command
+    });
+    let mut nodes = [0, 1, 2].map(|index| old.spawn_node(index).unwrap());
+    wait("the old ring serves", || nodes.iter().all(Node::is_ready));
+    folder.run_as(&token, &nodes[0], "put k v").ok();
+    let restart = |nodes: &mut [Node; 3], indexes: &[usize]| {
+        for &index in indexes {
+            nodes[index].signal("TERM").unwrap();
+            nodes[index].wait_exit(launch::TIMEOUT).unwrap();
+        }
+        indexes.iter().for_each(|&index| nodes[index] = new.spawn_node(index).unwrap());
+        wait("the ring serves", || nodes.iter().all(Node::is_ready));
+        assert_eq!(folder.run_as(&token, &nodes[indexes[0]], "get k").ok(), "v");
+    };
+    let grant = "user add app --collections t/ --read ''";
+    restart(&mut nodes, &[0]);
+    // The old node would drop the permission.
+    nodes[..2].iter().for_each(|node| folder.run_as(&token, node, grant).fails(4, "KV-BAK-013"));
+    [&[1][..], &[2], &[0, 1, 2]].into_iter().for_each(|indexes| restart(&mut nodes, indexes));
+    folder.run_as(&token, &nodes[0], "upgrade finish").fails(4, "no token for the nodes");
+
+    folder.user(&["add", "reader", "--read", ""]);
+    wait("the upgrade is finished", || folder.run_as(&token, &nodes[0], "upgrade finish").code == Some(0));
+    restart(&mut nodes, &[2]);
+    wait("the grant is stored", || folder.run_as(&token, &nodes[2], grant).code != Some(4));
+    assert!(folder.run_as(&token, &nodes[0], "user list").ok().contains("--collections t/"));
+}

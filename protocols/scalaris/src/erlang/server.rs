@@ -7,6 +7,7 @@ use crate::erlang::nodes::ProcessNodes;
 use crate::erlang::state::ServerState;
 use crate::erlang::{connection, handshake};
 use config::erlang::Cookie;
+use config::sources::Sources;
 use core::time::Duration;
 use futures_util::future::join_all;
 use runtime::event_loop::{ClientListener, ClientThreads, CoreHandle};
@@ -99,7 +100,7 @@ impl Server {
     /// for the calls in flight. Must be called in the runtime for expensive work.
     pub fn start(self, setup: ServerSetup) -> (ClientListener, impl Future<Output = ()> + Send + use<>) {
         let ServerSetup { api, cookie, user, opened, shutdown } = setup;
-        let sources = api.info().access.sources().clone();
+        let sources = sources(&api);
         let slot_count = connections_max(api.info().settings.connections_max);
         let slots = Arc::new(Semaphore::new(usize::try_from(slot_count).unwrap_or(1)));
         let state = Arc::new(ServerState {
@@ -137,6 +138,12 @@ impl Server {
     }
 }
 
+/// A node that requires a login has a secret cookie, which is a credential. A client needs epmd in order to present it.
+fn sources(api: &Api) -> Sources {
+    let access = &api.info().access;
+    if access.has_users() { Sources::Any } else { access.sources().clone() }
+}
+
 impl ServerState {
     async fn serve(
         self: Arc<Self>,
@@ -145,8 +152,9 @@ impl ServerState {
         opened: CancellationToken,
     ) {
         opened.cancelled().await;
+        let sources = sources(&self.api);
         loop {
-            let (stream, _) = listener::accept_from(&listener, self.api.info().access.sources()).await;
+            let (stream, _) = listener::accept_from(&listener, &sources).await;
             // The client has not sent a call yet, so it has nothing to resend.
             let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
                 let fix = "raise --connections-max (KVNODE_CONNECTIONS_MAX) or the limit on open files";

@@ -112,10 +112,12 @@ impl Server {
         let mut request = http::Request::post(Page::DhtRaw.path())
             .header(HOST, client_addr.to_string())
             .header(CONNECTION, "close");
-        if let Some(token) = self.api.handle().caller().token() {
+        let secure = self.info().tls().cloned();
+        // A caller's certificate or cookie cannot be passed on. This node has authorized the call, and makes it in its own name.
+        let own_token = if secure.is_some() { self.info().access.nodes_token() } else { None };
+        if let Some(token) = self.api.handle().caller().token().or(own_token.as_deref()) {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
-        let secure = self.info().tls().cloned();
         async move {
             let request = request.body(body).ok()?;
             let socket = net::connect_any(&[client_addr]).await.ok()?;

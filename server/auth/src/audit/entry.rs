@@ -71,6 +71,7 @@ impl<'a> Entry<'a> {
             Permission::Write(key) => plain("write", key),
             Permission::ReadIn(name, scope) => inside("read", name, scope),
             Permission::WriteIn(name, scope) => inside("write", name, scope),
+            Permission::ReadCollections(names) => Entry::of_prefix("read collections", names),
             Permission::Monitor => Entry::new("monitor"),
             Permission::Checks => Entry::new("register a check"),
             Permission::Administer(what) => Entry::new(what),

@@ -19,12 +19,17 @@ pub(super) fn of_record(key: &[u8], record: &[u8]) -> Option<Json> {
         administer,
         checks,
         collections,
+        collection_prefixes,
         etcd_key_space,
         tokens: _,
         certificates: _,
     } = entry;
-    Some(json!({
+    let mut permissions = json!({
         "read": read, "write": write, "collections": collections, "monitor": monitor, "checks": checks,
         "administer": administer, "etcd_key_space": etcd_key_space, "roles": roles,
-    }))
+    });
+    if !collection_prefixes.is_empty() {
+        permissions["collection_prefixes"] = json!(collection_prefixes);
+    }
+    Some(permissions)
 }

@@ -213,20 +213,23 @@ async fn accept_handshake(
         peers.record_mismatch(hello.ring, &problem);
     };
     let name_conflict = peers.identity.name_conflict(&identity);
-    if !peers.admits(stream, from.ip()) {
+    let exchange = Exchange::begin(peers, Side::Accepting);
+    let (is_admitted, public) =
+        (peers.admits(stream, from.ip()), PeerError::Public { ip: from.ip().to_canonical() });
+    if !is_admitted && !exchange.has_proofs(&identity) {
         if name_conflict.is_none() {
-            report(PeerError::Public { ip: from.ip().to_canonical() });
+            report(public);
         }
         stream.write_all(ONLY_PRIVATE).await?;
         return stream.shutdown().await.map(|()| None);
     }
-    let addr = hello.sender.addr;
+    let (addr, is_duplicate) = (hello.sender.addr, peers.is_duplicate(hello.sender, &identity));
     let answer = if let Some((ours, theirs)) = name_conflict {
         if peers.may_log(from.ip(), "ring name") {
             warn!(peer = %hello.sender, ours, theirs = ?theirs, "refused a node with another ring name");
         }
         refusal(peers, HandshakeRejection::WrongNode)
-    } else if peers.note_duplicate(hello.sender, hello.ring, &identity).is_some() {
+    } else if is_duplicate {
         refusal(peers, HandshakeRejection::WrongNode)
     } else if has_slot {
         hello.respond(peers.me, peers.ring())
@@ -237,26 +240,30 @@ async fn accept_handshake(
     if answer.result == Err(HandshakeRejection::Version) {
         report(PeerError::Version { addr, theirs: hello.protocol, ours: answer.protocol });
     }
-    let exchange = Exchange::begin(peers, Side::Accepting);
     let own =
         Identity { proofs: exchange.prove(&hello, peers.me.id, &identity), ..exchange.identity.clone() };
     write_handshake(stream, &own.append_to(answer.encode())).await?;
-    let protocol = match answer.result {
-        Ok(protocol) => protocol,
-        Err(why) => {
-            debug!(peer = %hello.sender, expected = %hello.expected, "connection refused: {why:?}");
-            return Ok(None);
-        }
-    };
+    if let Err(why) = answer.result
+        && !is_duplicate
+    {
+        debug!(peer = %hello.sender, expected = %hello.expected, "connection refused: {why:?}");
+        return Ok(None);
+    }
     if exchange.has_proofs(&identity) {
         let third = read_handshake(stream).await.ok().and_then(|body| Identity::decode(body).ok());
         identity.proofs = third.ok_or_else(|| io::Error::other("the handshake is incomplete"))?.proofs;
     }
     let is_proved = exchange.verify(&hello, peers.me.id, &identity);
     if !is_proved && token::needs_proof(peers, &identity) {
-        report(PeerError::Token { addr });
+        report(token::missing_proof(peers, addr));
+        return Ok(None);
+    } else if !is_proved && !is_admitted {
+        report(public);
         return Ok(None);
     }
+    // Only now, because this node may stop for a duplicate.
+    peers.note_duplicate(hello.sender, hello.ring, &identity);
+    let Ok(protocol) = answer.result else { return Ok(None) };
     echo_mtu_probe(stream, hello.packet_bytes).await?;
     Ok(Some(AcceptedPeer { sender: hello.sender, protocol, loaded_bytes: identity.loaded_bytes, is_proved }))
 }

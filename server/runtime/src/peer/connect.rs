@@ -244,7 +244,7 @@ async fn attempt(
         report(AddressReport::TooOld(sender));
     }
     let protocol = checked?;
-    if !peers.admits(&stream, addr.ip()) {
+    if !answer.is_proved && !peers.admits(&stream, addr.ip()) {
         let problem = PeerError::Public { ip: addr.ip() };
         peers.record_mismatch(answer.welcome.ring, &problem);
         return Err(problem);

@@ -1,5 +1,6 @@
 //! Why there is no connection to a peer, and how to fix that.
 
+use auth::peer_tokens::NO_TOKEN_FIX;
 use config::sources::PUBLIC_FIX;
 use proto::peer::{PROTOCOL_MIN, PeerWireError};
 use ring::NodeId;
@@ -122,15 +123,17 @@ pub enum PeerError {
     Token {
         /// The peer's overlay address.
         addr: SocketAddr,
+        /// Whether this node requires a login, and has no token for its peers.
+        has_none: bool,
     },
-    /// This node has no login, and the peer has a public address.
-    #[error("{ip} is a public address, which a node without a login refuses")]
+    /// The peer has a public address, and has shown neither a certificate nor a token.
+    #[error("{ip} is a public address, which needs a token of the ring or a certificate")]
     Public {
         /// That address.
         ip: IpAddr,
     },
-    /// The peer has no login, and this node has a public address.
-    #[error("{addr} has no login, and refuses this node's public address")]
+    /// This node has a public address, and the peer has asked it for no token or certificate.
+    #[error("{addr} refuses this node's public address, because one of the two has no login")]
     RefusedAsPublic {
         /// The peer's overlay address.
         addr: SocketAddr,
@@ -215,7 +218,8 @@ impl PeerError {
             PeerError::NotKvnode { .. } => {
                 "use a node's overlay address (port 14195 by default), not its client port"
             }
-            PeerError::Token { .. } => {
+            PeerError::Token { has_none: true, .. } => NO_TOKEN_FIX,
+            PeerError::Token { has_none: false, .. } => {
                 "give every node the same --secret-file, --root-token-file or --users; docs/guide/security.md shows how to add or \
                  change them in a running ring"
             }

@@ -131,10 +131,15 @@ pub(super) async fn perform_handshake(
     let welcome = Welcome::decode(body.clone()).map_err(malformed)?;
     let identity = Identity::decode(body).map_err(malformed)?;
     let is_proved = exchange.verify(hello, welcome.sender.id, &identity);
-    if welcome.result.is_ok() && exchange.has_proofs(&identity) {
+    let is_duplicate = peers.is_duplicate(welcome.sender, &identity);
+    if (welcome.result.is_ok() || is_duplicate) && exchange.has_proofs(&identity) {
         let proofs = if is_proved { exchange.prove(hello, welcome.sender.id, &identity) } else { Vec::new() };
         let third = Identity { proofs, ..Identity::default() };
-        write_handshake(stream, &third.append_to(Vec::new())).await.map_err(broken)?;
+        let sent = write_handshake(stream, &third.append_to(Vec::new())).await;
+        // A duplicate of the previous release has not waited for it.
+        if !is_duplicate {
+            sent.map_err(broken)?;
+        }
     }
     Ok(Answer { welcome, identity, is_proved })
 }
@@ -158,7 +163,9 @@ pub(super) fn check_welcome(
         Err(problem)
     };
     match welcome.result {
-        Ok(_) if !is_proved && token::needs_proof(peers, identity) => mismatch(PeerError::Token { addr }),
+        Ok(_) if !is_proved && token::needs_proof(peers, identity) => {
+            mismatch(token::missing_proof(peers, addr))
+        }
         Ok(protocol) if protocol >= hello.protocol.0 => Ok(protocol),
         Ok(_) | Err(HandshakeRejection::Version) => {
             mismatch(PeerError::Version { addr, theirs: welcome.protocol, ours: hello.protocol })

@@ -119,7 +119,7 @@ impl Peers {
         self.options.secure.as_ref()
     }
 
-    /// Whether the address at the other end of a connection may be that of a peer. With TLS, it has shown a node's certificate.
+    /// Whether the address at the other end of a connection may be that of a peer that proves no token. With TLS, it has shown a node's certificate.
     pub(super) fn admits(&self, stream: &MaybeTlsStream, remote: IpAddr) -> bool {
         let MaybeTlsStream::Plain(socket) = stream else { return true };
         let sources = self.options.access.sources();
@@ -246,6 +246,11 @@ impl Peers {
         true
     }
 
+    /// Whether the other side of a handshake claims this node's id.
+    pub(super) fn is_duplicate(&self, peer: NodeRef, identity: &Identity) -> bool {
+        peer.id == self.me.id && peer.addr != self.me.addr && self.identity.name_conflict(identity).is_none()
+    }
+
     /// Records the other side of a handshake if it is a duplicate, and returns it.
     pub(super) fn note_duplicate(
         &self,
@@ -253,10 +258,7 @@ impl Peers {
         ring: Option<RingId>,
         identity: &Identity,
     ) -> Option<Duplicate> {
-        if peer.id != self.me.id
-            || peer.addr == self.me.addr
-            || self.identity.name_conflict(identity).is_some()
-        {
+        if !self.is_duplicate(peer, identity) {
             return None;
         }
         let is_earlier =

@@ -6,15 +6,18 @@
 //! Invariants:
 //! 1. A proof holds for one direction of one handshake, so it can be neither replayed nor reflected.
 //! 2. A node that requires a token keeps no connection without a proof, even one that it accepted earlier.
+//! 3. The built-in token counts only between nodes that have no other, in a ring without [`Capability::NoBuiltInToken`].
 //!
 //! Source: `docs/design/bootstrap.md`, "Peers that require a login".
 
-use super::Peers;
+use super::{PeerError, Peers};
 use auth::peer_tokens::PeerTokens;
 use bytes::Bytes;
 use core::time::Duration;
+use messages::compat::Capability;
 use proto::peer::{Hello, Identity};
 use ring::NodeId;
+use std::net::SocketAddr;
 
 /// How often a connection without a proof is checked against the users file.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,8 +53,16 @@ impl Exchange {
     }
 
     /// The tokens, if both sides have a challenge.
-    fn tokens_for(&self, theirs: &Identity) -> Option<&PeerTokens> {
-        self.tokens.as_ref().filter(|_| !theirs.challenge.is_empty())
+    fn tokens_for(&self, theirs: &Identity) -> Option<PeerTokens> {
+        let tokens = self.tokens.as_ref()?;
+        if theirs.challenge.is_empty() {
+            return None;
+        }
+        // A node that is in no ring has no level. Two of those could create a ring at the newest one.
+        let levels = || self.identity.feature_level.iter().chain(&theirs.feature_level);
+        let is_upgrading =
+            levels().next().is_some() && levels().all(|level| !level.has(Capability::NoBuiltInToken));
+        Some(if tokens.is_empty() && is_upgrading { PeerTokens::built_in() } else { tokens.clone() })
     }
 
     /// Whether the handshake has a third message.
@@ -101,6 +112,12 @@ fn requires_token(peers: &Peers) -> bool {
 /// Whether this node or its peer refuses a connection without a proof.
 pub(super) fn needs_proof(peers: &Peers, theirs: &Identity) -> bool {
     theirs.requires_token || requires_token(peers)
+}
+
+/// The error for a peer at `addr` that has not proved a token.
+pub(super) fn missing_proof(peers: &Peers, addr: SocketAddr) -> PeerError {
+    let has_none = peers.options.access.peer_tokens().is_some_and(|tokens| tokens.is_empty());
+    PeerError::Token { addr, has_none }
 }
 
 /// Completes when this node has to close a connection, because its peer has proved no token (invariant 2).

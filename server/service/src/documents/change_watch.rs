@@ -155,8 +155,7 @@ impl Api {
         match scope {
             Scope::Keys => self.watched_prefixes(prefix),
             Scope::Collections => {
-                // No other permission covers the collections that are created later.
-                self.handle.caller().authorize(Permission::Read(&[]))?;
+                self.handle.caller().authorize(Permission::ReadCollections(prefix.as_bytes()))?;
                 Ok(Arc::from([Key::new(prefix.as_bytes())]))
             }
         }

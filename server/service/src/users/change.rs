@@ -10,7 +10,7 @@
 use super::not_found;
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingCollection, RingRecord, RingRecords};
-use auth::ring_users::{ROOT, Record, RingUser, Role};
+use auth::ring_users::{ROOT, Record, RingUser, Role, check_collection_prefixes};
 use auth::users_file::is_hash;
 use errors::{Diagnostic, key_text};
 use messages::Failure;
@@ -96,6 +96,12 @@ fn write<R: Record>(
 impl UserChanges {
     fn written_users(&self) -> impl Iterator<Item = (&String, &RingUser)> {
         self.users.iter().filter_map(|(name, user)| Some((name, user.as_ref()?)))
+    }
+
+    fn has_collection_prefixes(&self) -> bool {
+        let of_roles = self.roles.values().flatten().map(|role| &role.permissions);
+        let mut entries = self.written_users().map(|(_, user)| &user.entry).chain(of_roles);
+        entries.any(|entry| !entry.collection_prefixes.is_empty())
     }
 
     fn take_removed_roles_from_users(&mut self, records: &UserRecords) {
@@ -190,6 +196,10 @@ impl Api {
         records: &UserRecords,
         changes: UserChanges,
     ) -> Result<bool, ApiError> {
+        if changes.has_collection_prefixes() {
+            let status = self.on_behalf_of(auth::Caller::default()).node_status().await?;
+            check_collection_prefixes(status.durability.feature_level)?;
+        }
         let (read, bytes) =
             (records.clone(), records.0.bytes() + size_of::<RingUser>() * changes.users.len());
         let writes =

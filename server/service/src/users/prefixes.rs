@@ -21,7 +21,7 @@ use core::time::Duration;
 use errors::Diagnostic;
 use errors::text::shell_word;
 use messages::api::Phase;
-use messages::compat::Level;
+use messages::compat::{Capability, Level};
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use runtime::offload;
@@ -109,6 +109,9 @@ impl Api {
         let raise = Request::FinishUpgrade { level, is_dry_run };
         let node = self.on_behalf_of(Caller::default());
         let status = node.node_status().await?;
+        if !is_dry_run && level.has(Capability::NoBuiltInToken) && self.handle.caller().may_submit(&raise) {
+            node.check_nodes_token().await?;
+        }
         let may_have_users = status.phase == Phase::Member && !status.availability.awaits_restore;
         if may_have_users
             && !is_dry_run
