@@ -43,8 +43,9 @@ use tree::Tree;
 /// The exit code of a command that was ended by SIGKILL.
 const KILLED: u8 = 128 + 9;
 
-/// The variables that hold a node's secrets. Those that only name a file are passed on, because the file's mode protects it.
-const NODE_SECRETS: [&str; 3] = ["KVNODE_SECRET", "KVNODE_ROOT_TOKEN", "KVNODE_ERLANG_COOKIE"];
+/// The variables that hold a node's secrets, or those of flags. Those that only name a file are passed on, because the file's mode protects it.
+const NODE_SECRETS: [&str; 4] =
+    ["KVNODE_SECRET", "KVNODE_ROOT_TOKEN", "KVNODE_ERLANG_COOKIE", crate::secret_arguments::VARIABLE];
 
 /// Who receives a forwarded SIGHUP, SIGINT, SIGQUIT or SIGTERM. Other signals go to the command alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

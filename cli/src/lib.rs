@@ -31,6 +31,7 @@ mod process;
 mod reference;
 mod revisions;
 mod ring_name;
+mod secret_arguments;
 mod server_flags;
 mod stale;
 #[doc(hidden)]
@@ -48,7 +49,6 @@ use errors::{Diagnostic, Exit};
 use options::Options;
 use output::{Format, print_error, print_stderr};
 use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the server until shutdown.
@@ -56,7 +56,7 @@ pub type Serve = fn(Settings) -> Result<(), Diagnostic>;
 
 /// Runs the program, which was built from `commit` if that is known.
 pub fn main(serve: Serve, commit: Option<&str>) -> ExitCode {
-    let args: Vec<OsString> = std::env::args_os().collect();
+    let args = secret_arguments::of_this_process();
     let env = environment();
     let format = arguments::requested_format(&args, env.as_ref().ok());
     let exit = match arguments::parse(&args) {

@@ -2,6 +2,7 @@
 //! can see the node's arguments only through `/proc`.
 
 use crate::options::Options;
+use crate::secret_arguments;
 use crate::server_flags::ServerFlags;
 use clap::Parser;
 use config::{Layers, Listen, Settings};
@@ -65,7 +66,7 @@ fn nodes_in(proc: &Path) -> Vec<RunningNode> {
         if read_link(process.join("ns/net")).is_ok_and(|network| Some(network) != here) {
             return None;
         }
-        let flags = flags_of(&read(process.join("cmdline")).ok()?)?;
+        let flags = flags_of(&process)?;
         // Of another user's process, only the command line can be read.
         let layers =
             layers_of(&process).or_else(|| flags.layers_in(&BTreeMap::new(), &process.join("cwd")).ok());
@@ -87,11 +88,14 @@ fn layers_of(process: &Path) -> Option<Layers> {
 
 /// Like [`layers_of`], but keeps the error if the node's settings can no longer be resolved.
 pub(super) fn read_layers(process: &Path) -> Option<Result<Layers, Diagnostic>> {
-    let flags = flags_of(&read(process.join("cmdline")).ok()?)?;
-    let environment = String::from_utf8(read(process.join("environ")).ok()?).ok()?;
-    let pairs = environment.split('\0').filter_map(|v| v.split_once('='));
-    let env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let (flags, env) = (flags_of(process)?, environment_of(process)?);
     Some(flags.layers_in(&env, &read_link(process.join("cwd")).unwrap_or_default()))
+}
+
+fn environment_of(process: &Path) -> Option<BTreeMap<String, String>> {
+    let environment = read(process.join("environ")).ok()?;
+    let pairs = environment.split(|b| *b == 0).filter_map(|v| str::from_utf8(v).ok()?.split_once('='));
+    Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
 }
 
 /// The flags of the node that is PID 1, or the only child of an init or shell that is PID 1. Returns `None`
@@ -101,13 +105,14 @@ pub(super) fn server_flags() -> Option<ServerFlags> {
 }
 
 fn find_in_container(proc: &Path) -> Option<(PathBuf, ServerFlags)> {
-    let node = |pid: &str| Some((proc.join(pid), flags_of(&read(proc.join(pid).join("cmdline")).ok()?)?));
+    let node = |pid: &str| Some((proc.join(pid), flags_of(&proc.join(pid))?));
     node("1").or_else(|| node(&only_child_of_init(proc)?))
 }
 
-/// Parses `/proc/PID/cmdline`, if it is the command line of a server.
-fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
-    let line = command_line.strip_suffix(b"\0").unwrap_or(command_line);
+/// Parses a process's command line, if it is that of a server.
+fn flags_of(process: &Path) -> Option<ServerFlags> {
+    let command_line = read(process.join("cmdline")).ok()?;
+    let line = command_line.strip_suffix(b"\0").unwrap_or(&command_line);
     let words: Vec<OsString> = line.split(|b| *b == 0).map(|w| OsString::from_vec(w.to_vec())).collect();
     // The binary may have been renamed, so this process's own name is accepted too.
     let name = |word: &OsString| Path::new(word).file_name().map(ToOwned::to_owned);
@@ -115,7 +120,10 @@ fn flags_of(command_line: &[u8]) -> Option<ServerFlags> {
     if program != "kvnode" && Some(program) != std::env::args_os().next().as_ref().and_then(name) {
         return None;
     }
-    Options::try_parse_from(words).ok().map(|options| options.server)
+    let hidden = environment_of(process).and_then(|mut env| env.remove(secret_arguments::VARIABLE));
+    Options::try_parse_from(secret_arguments::restored(&words, hidden.as_deref()))
+        .ok()
+        .map(|options| options.server)
 }
 
 /// A field of a process's `stat` file, by its number in proc(5).

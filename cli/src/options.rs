@@ -211,6 +211,14 @@ impl ClientOptions {
         (self.token, self.token_file) = (Some(token), None);
     }
 
+    /// Uses the token in this file instead of the given one.
+    pub(super) fn replace_token_file(&mut self, path: PathBuf) -> Result<(), Diagnostic> {
+        let token = trimmed(&read_token(&path)?).to_owned();
+        parse_token(&token)?;
+        (self.token, self.token_file) = (Some(token), Some(path));
+        Ok(())
+    }
+
     /// A node's certificate rarely names its loopback or pod address. And a node whose settings have only just been switched to
     /// TLS speaks plain text until it is restarted.
     fn adapt_to_local(&self, builder: client::Builder) -> client::Builder {

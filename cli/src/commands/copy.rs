@@ -79,6 +79,9 @@ pub(crate) struct Copy {
     /// Token for the source ring, if it differs from the destination's (--token)
     #[arg(long, value_name = "TOKEN")]
     from_token: Option<String>,
+    /// Read that token from a file, and again when it changes
+    #[arg(long, value_name = "FILE", conflicts_with = "from_token")]
+    from_token_file: Option<std::path::PathBuf>,
     /// Overwrite keys that have a different value at the destination. From etcd,
     /// also delete the keys of etcd's collection that the source does not have
     #[arg(long)]
@@ -242,6 +245,8 @@ impl Copy {
         let mut read = target.clone();
         if let Some(token) = self.from_token.clone() {
             read.replace_token(token);
+        } else if let Some(path) = self.from_token_file.clone() {
+            read.replace_token_file(path)?;
         }
         let (from, to) = (connect(&self.from, &read).await?, connect(&self.to, target).await?);
         let rings = (ring_of(&from, "from").await?, ring_of(&to, "to").await?);
@@ -363,7 +368,7 @@ impl Copy {
             true if !self.from.iter().all(is_etcd) => {
                 ("only some addresses start with etcd://", "write it before each address")
             }
-            true if self.from_token.is_some() => {
+            true if self.from_token.is_some() || self.from_token_file.is_some() => {
                 ("--from-token is for a ring", "log in to etcd with --from-user and --from-password-file")
             }
             true if self.delete => ("--delete is for a ring", "from etcd, --overwrite also deletes keys"),

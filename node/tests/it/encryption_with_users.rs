@@ -93,7 +93,8 @@ impl Clients {
             (Some(0), _) => Ok(()),
             (_, output) => Err(output),
         });
-        let copy = ["copy", "--from", &from, "--to", &to, "--from-token", &self.root];
+        std::fs::write(self.folder.path("source.token"), &self.root).unwrap();
+        let copy = ["copy", "--from", &from, "--to", &to, "--from-token-file", "source.token"];
         let (code, output) = run_as(&self.folder, "", "", &copy);
         assert!(code == Some(8) && output.contains("1 key that the source does not"), "{output}");
         assert_eq!(run_as(&self.folder, &to, "", &["get", "w/1"]), (Some(0), "v\n".to_owned()));

@@ -61,3 +61,26 @@ fn a_started_program_inherits_no_secret_of_a_node_and_a_service_no_token() {
         assert_eq!(Vec::from_iter(names), expected, "{line}");
     }
 }
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn the_value_of_a_secret_flag_leaves_the_process_list_and_reaches_no_started_program() {
+    let Some(processes) = platform::PROCESS_DIRECTORY else {
+        return crate::common::report_skip("this system has no directory of processes");
+    };
+    let site = Site::new();
+    let (secret, token) = (site.run("secret new").ok(), "the-root-token-of-this-test");
+    let flags = format!("--secret {secret} --root-token={token}");
+    let node = site.nodes(&[harness::address::address()], &flags).spawn_node(0).unwrap();
+    // This command finds the node's secret by its process.
+    site.wait_output(&node, &format!("status --local={}", node.pid()), "in use at every live node");
+    let shown = |file| std::fs::read_to_string(format!("{processes}/{}/{file}", node.pid())).unwrap();
+    assert!(shown("cmdline").contains("--secret\0(hidden)\0--root-token=(hidden)"), "{}", shown("cmdline"));
+    assert_eq!(shown("comm"), "kvnode\n");
+    assert!(!node.log().contains("HIDDEN"), "{}", node.log());
+
+    let line =
+        format!("lock job --endpoint {} --secret {secret} --token {token} -- /usr/bin/env", node.endpoint());
+    let variables = site.run(&line).ok();
+    assert!(variables.contains('=') && !variables.contains(token), "{variables}");
+}
