@@ -10,6 +10,8 @@ services:
       KVNODE_SECRET_FILE: /run/secrets/ring.secret
       # A container does not know the address at which its host publishes it, or the names of its service in the stack `kvnode`.
       KVNODE_TLS_NAMES: "node,tasks.node,kvnode_node,tasks.kvnode_node,${HOSTS:?the addresses or names of all hosts, separated by commas}"
+    # Port 8000 of each host leads to the node there.
+    ports: [{ target: 8000, published: 8000, mode: host }]
     secrets:
       - { source: ring, target: ring.secret, uid: "65532", mode: 0400 }
 

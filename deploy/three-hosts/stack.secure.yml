@@ -10,6 +10,8 @@ services:
       KVNODE_CERT_FILE: /run/secrets/node.pem
       KVNODE_KEY_FILE: /run/secrets/node-key.pem
       KVNODE_USERS: /run/secrets/users.toml
+    # Port 8000 of each host leads to the node there.
+    ports: [{ target: 8000, published: 8000, mode: host }]
     secrets:
       - { source: ca, target: ca.pem }
       - { source: cert, target: node.pem }

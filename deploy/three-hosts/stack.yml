@@ -5,6 +5,8 @@
 #
 # An update replaces one node at a time, and continues when that node has caught up. With DATA_DIR set to the empty string and
 # NODES=tasks.node, the nodes are memory-only.
+#
+# This ring has no login, so it publishes no port. The files that add a login do, and so does stack.open.yml.
 version: "3.8"
 
 services:
@@ -19,8 +21,6 @@ services:
       KVNODE_DATA_DIR: ${DATA_DIR-/data}
     volumes: ["data:/data"]
     networks: [ring]
-    # Port 8000 of each host leads to the node there.
-    ports: [{ target: 8000, published: 8000, mode: host }]
     read_only: true
     cap_drop: [ALL]
     # Ten seconds more than --stop-timeout.

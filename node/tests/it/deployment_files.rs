@@ -129,3 +129,17 @@ fn compose_publishes_its_ports_on_the_loopback_address_by_default() {
         assert!(list.split(',').all(|port| port.contains("\"${PUBLISH_ADDRESS:-127.0.0.1}:")), "{list}");
     }
 }
+
+#[test]
+fn three_hosts_publish_on_all_interfaces_only_with_a_login_or_on_request() {
+    let mut published = 0;
+    for (path, text) in texts().into_iter().filter(|(path, _)| path.starts_with("deploy/three-hosts/")) {
+        let has_login = text.contains("/run/secrets/") || path.ends_with("/stack.open.yml");
+        assert!(!path.ends_with(".yml") || text.contains("ports:") == has_login, "{path}");
+        for port in text.split_whitespace().filter(|word| word.contains("8000:8000")) {
+            assert!(port.contains(":8000:8000"), "{path} publishes {port}");
+            published += 1;
+        }
+    }
+    assert!(published > 0);
+}

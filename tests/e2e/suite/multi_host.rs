@@ -287,7 +287,7 @@ pub(crate) fn as_stack() -> Res<()> {
     std::fs::write(&shared, text).map_err(|e| format!("cannot write {}: {e}", shared.display()))?;
     let (stack, shared) = (file("stack.yml"), shared.to_string_lossy().into_owned());
     let first = &site.machines[0];
-    site.deploy(&[&stack, &shared], &[])?;
+    site.deploy(&[&stack, &file("stack.open.yml"), &shared], &[])?;
     site.greet()?;
     site.wait_zones(3)?;
     for machine in &site.machines {
