@@ -250,7 +250,10 @@ impl Job<'_> {
     /// A version above all that the source can have issued, also since the backup.
     fn version_above_source(&self) -> u64 {
         let floor = self.summary.version_max.max(self.flags.above.unwrap_or(0));
-        store::first_version::first_version(floor, platform::unix_ms())
+        match self.summary.header {
+            Some(_) => store::first_version::first_version(floor, platform::unix_ms()),
+            None => store::first_version::first_version_of_foreign(floor, platform::unix_ms()),
+        }
     }
 
     /// The longest key and the largest value, in bytes.

@@ -37,7 +37,7 @@ use ring::{HashRing, NodeId, NodeKind, NodeRef, Placement, Position, Profile, Ri
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use store::first_version::clock_version;
+use store::first_version::VersionScale;
 
 /// The most joining nodes that are remembered. The others retry by themselves.
 const PENDING_JOINS_MAX: usize = 64;
@@ -144,7 +144,7 @@ impl Bootstrap {
         let has_data = false;
         ctx.enter_ring(ring, has_data);
         // The keys' versions start from the wall clock, so that they are above those of any earlier ring.
-        ctx.first_version = ctx.version_clock_ms().map_or(0, clock_version);
+        ctx.first_version = ctx.version_clock_ms().map_or(0, |ms| VersionScale::Short.version_at(ms));
         // The current layout (number of copies and placement rule) becomes the new ring's founding layout, because an operator
         // may have changed it in the empty ring.
         let (founding, current) = (ctx.layout(), ctx.layout());

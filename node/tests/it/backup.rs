@@ -120,7 +120,7 @@ async fn everything_is_restored_into_a_ring_of_another_size() {
     let ring = done(&targets[0], &["status"])["ring"].as_str().unwrap().to_owned();
     assert_eq!(restored["target"], format!("ring {ring} at {}", targets[0].endpoint()));
     let first = restored["first_version"].as_u64().unwrap();
-    assert!(first > later && first < 1 << 53);
+    assert!(first > later && first < 10_u64.pow(14));
     for (i, (value, version)) in values().into_iter().zip(versions).enumerate() {
         assert!(new.get(&format!("k{i}")).await.unwrap() == Some(client::Entry { value, version }), "k{i}");
     }

@@ -9,6 +9,7 @@ use clap::Args;
 use client::{Client, v1};
 use errors::Diagnostic;
 use serde_json::json;
+use store::first_version::VersionScale;
 
 /// Open a ring that awaits a restore, without any data.
 #[derive(Debug, Args)]
@@ -36,7 +37,7 @@ impl Open {
         let was_closed = status.awaits_restore || has_closed_partitions(&client).await?;
         if was_closed {
             // The waiting clients may remember versions of a lost ring, so these are not issued again.
-            let first_version = store::first_version::clock_version(platform::unix_ms());
+            let first_version = VersionScale::Short.version_at(platform::unix_ms());
             let begin = v1::BeginRestoreRequest { first_version, ..Default::default() };
             let restore = retried(format, || client.begin_restore(begin)).await?.restore;
             retried(format, || client.finish_restore(v1::FinishRestoreRequest { restore })).await?;

@@ -15,7 +15,7 @@ use crate::replication::Replicas;
 use paxos::Index;
 use ring::PartitionId;
 use store::Key;
-use store::first_version::first_version;
+use store::first_version::{VersionScale, first_version};
 use store::recovery::{recovery_epoch, recovery_id};
 
 /// The version of the entry at `start_index`, where the partition's log continues.
@@ -25,8 +25,9 @@ pub(super) fn continued_version(
     id: PartitionId,
     start_index: Index,
 ) -> Index {
-    let mut witnesses = witnesses(replicas, id);
-    // Without a wall clock, the versions jump together with the log index. `version_at` gives the version that an entry at that index would have.
+    let mut witnesses = witnesses(ctx, replicas, id);
+    // Without a wall clock, the versions jump together with the log index. `version_at` gives the version that an
+    // entry at that index would have.
     let Some(now_ms) = ctx.version_clock_ms() else {
         return witnesses.iter().map(|p| p.records.version_at(start_index)).fold(start_index, Index::max);
     };
@@ -37,6 +38,10 @@ pub(super) fn continued_version(
     }
     let has_survivor = replicas.get(id).is_some();
     let mut version = first_version(ring_floor(ctx, has_survivor, start_index), now_ms);
+    if witnesses.is_empty() {
+        // Nothing shows whether a restore has brought long versions into a ring that began with short ones.
+        version = version.max(VersionScale::Long.version_at(now_ms));
+    }
     for witness in witnesses {
         version = version.max(version_above(witness, start_index, now_ms));
     }
@@ -44,10 +49,12 @@ pub(super) fn continued_version(
 }
 
 /// The local replicas that show how high a partition's versions may be: its own or, without one, those of all other partitions.
-fn witnesses(replicas: &Replicas, id: PartitionId) -> Vec<&Partition> {
-    match replicas.get(id) {
+/// A replica that is below the ring's first version has not got its state yet, and shows nothing.
+fn witnesses<'a>(ctx: &Context, replicas: &'a Replicas, id: PartitionId) -> Vec<&'a Partition> {
+    let has_state = |p: &&Partition| p.records.version_at(p.log.chosen()) >= ctx.first_version;
+    match replicas.get(id).filter(has_state) {
         Some(survivor) => vec![survivor],
-        None => replicas.iter().collect(),
+        None => replicas.iter().filter(has_state).collect(),
     }
 }
 
@@ -77,9 +84,9 @@ fn version_above(witness: &Partition, start_index: Index, now_ms: u64) -> Index 
 
 /// Raises a version of the *registry*, the collection in which each host's agent registers its services for service discovery.
 ///
-/// An agent registers its services again when the upper 32 bits of the registry's version change. The clock changes those bits
-/// only about once an hour, so the recovery epoch, which is at least 1, is added to them. The lower 32 bits become 0.
+/// An agent registers its services again when the registry's version enters another period. The clock does that only about once
+/// an hour, so the version moves on by as many periods as the recovery epoch, which is at least 1.
 fn signal_loss_to_agents(version: Index, start_index: Index) -> Index {
-    let upper_bits = (version >> u32::BITS) + recovery_epoch(start_index);
-    upper_bits.saturating_mul(1 << u32::BITS)
+    let period = VersionScale::of(version).period();
+    (version / period + recovery_epoch(start_index)).saturating_mul(period)
 }

@@ -52,7 +52,7 @@ async fn one_collection_is_restored_and_its_neighbour_notices_nothing() {
     assert_eq!(ended.detail().unwrap().code, "KV-COL-001");
 
     let renamed = done(node, &["restore", &whole, "--collection", "jobs", "--as", "twin"]);
-    assert!(renamed["revision"].as_u64().unwrap() > 1 << 50);
+    assert!(renamed["revision"].as_u64().unwrap() > 1 << 40);
     let twin = kv.describe_collection("twin").await.unwrap();
     assert_eq!((twin.keys, twin.leases, twin.quota_bytes), (2, 1, Some(1 << 20)));
 

@@ -50,7 +50,6 @@ fn follow(node: &Node, mut seen: u64, port: u16) -> u64 {
 fn blocking_queries_work_after_each_restore_of_the_ring() {
     let (folder, mut node) = (Folder::new("consul-restores"), launch::node());
     let mut seen = follow(&node, 0, 1);
-    let was_salvaged = seen >= 1 << 52;
     for port in [2, 3] {
         let file = folder.path(&format!("{port}.backup")).display().to_string();
         run(&node, &["backup", &file]);
@@ -58,7 +57,7 @@ fn blocking_queries_work_after_each_restore_of_the_ring() {
         run(&node, &["restore", &file]);
         seen = follow(&node, seen, port);
     }
-    assert!(was_salvaged || (1 << 50..1 << 53).contains(&seen), "{seen}");
+    assert!((1 << 40..10_u64.pow(14)).contains(&seen), "Lua cannot print {seen}");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! `X-Consul-Index` of the catalog: one number for the revisions of its two collections.
 //!
-//! It is a weighted sum. While both revisions are small, an index names one pair of them.
+//! In a new ring it is their sum, which has at most 14 digits. In one from an earlier release it stays a weighted sum, so that it
+//! does not fall. While both revisions are small, such an index names one pair of them.
 //!
-//! Large revisions, as after a restore or a salvage, do not fit into one number. A result then has only one valid index at a time:
+//! Large revisions, as those from the clock, do not fit into one number. A result then has only one valid index at a time:
 //! that of its last change, or of the floor. Neither of those revisions ever falls, so an equal sum shows that both are the same.
 //!
 //! Invariants:
@@ -11,6 +12,7 @@
 //! 3. The index rises with each revision, up to the highest that a ring can have.
 
 use service::discovery::Revisions;
+use store::first_version::VersionScale;
 
 const REGISTRY_WEIGHT: u64 = 1 << 24;
 /// The registry's later revisions count once, so that the indexes of a restored ring are still exact in a double.
@@ -27,7 +29,8 @@ pub(crate) struct Indexing {
 
 impl Indexing {
     pub(crate) fn new(now: Revisions, changed_at: Revisions, floor: Revisions) -> Indexing {
-        Indexing { weight: REGISTRY_WEIGHT, now, changed_at, floor }
+        let is_short = [now.entries, now.registry].map(VersionScale::of) == [VersionScale::Short; 2];
+        Indexing { weight: if is_short { 1 } else { REGISTRY_WEIGHT }, now, changed_at, floor }
     }
 
     /// Revisions start at 1, so with an unused registry this is the revision of `services`.
@@ -129,8 +132,10 @@ mod tests {
         }
     }
 
+    /// The revisions of a ring that is created in 2048.
+    const NEW: u64 = 49_000_000_000_000;
     const RESTORED: u64 = 2_500_000_000 << 20;
-    /// The revisions of a new ring, of old ones, and after a restore, a salvage and the highest restore.
+    /// The revisions of old rings, and after their restore, their salvage and the highest restore.
     const STARTS: [u64; 6] = [
         0,
         REGISTRY_WEIGHT - 2,
@@ -146,7 +151,8 @@ mod tests {
 
     #[test]
     fn at_any_revisions_a_query_blocks_until_its_own_result_changes() {
-        for (entries, registry) in STARTS.into_iter().flat_map(|a| STARTS.map(|b| (a, b))) {
+        let starts = || STARTS.into_iter().chain([NEW]);
+        for (entries, registry) in starts().flat_map(|a| starts().map(move |b| (a, b))) {
             let raise =
                 |at: Revisions| Revisions { entries: at.entries + entries, registry: at.registry + registry };
             let floor = raise(Revisions { entries: 1, registry: 1 });
@@ -168,6 +174,14 @@ mod tests {
         let of = |start| first_answer(Revisions { entries: start + 1, registry: start + 1 });
         assert!(STARTS.map(of).is_sorted_by(|a, b| a < b));
         assert!(of(RESTORED) < 1 << 53);
+    }
+
+    #[test]
+    fn the_index_of_a_new_ring_has_14_digits_and_rises_if_either_collection_gets_long_revisions() {
+        let of = |entries, registry| first_answer(Revisions { entries, registry });
+        assert!(of(NEW, NEW) < 10_u64.pow(14));
+        assert!(of(NEW, NEW) < of(RESTORED, NEW).min(of(NEW, RESTORED)));
+        assert!(of(RESTORED, NEW).max(of(NEW, RESTORED)) < of(RESTORED, RESTORED));
     }
 
     #[test]

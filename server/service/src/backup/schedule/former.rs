@@ -124,7 +124,8 @@ impl Api {
 
     /// Does what `kvnode open` does.
     async fn open_without_data(&self) -> Result<(), ApiError> {
-        let first_version = store::first_version::clock_version(telemetry::moment::Moment::now().unix_ms());
+        let first_version =
+            store::first_version::VersionScale::Short.version_at(telemetry::moment::Moment::now().unix_ms());
         let begun =
             self.begin_restore(v1::BeginRestoreRequest { first_version, ..Default::default() }).await?;
         self.finish_restore(v1::FinishRestoreRequest { restore: begun.restore }).await

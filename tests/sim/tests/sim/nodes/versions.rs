@@ -1,9 +1,11 @@
 //! Versions never recur, however much of a ring is lost.
 
 use dht::Config;
+use messages::api::backup::{BackupReply, BackupRequest};
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get};
 use sim::settings::CLOCK_ORIGIN_MS;
+use store::first_version::VersionScale;
 
 const KEYS: usize = 40;
 
@@ -11,13 +13,13 @@ fn hosts(seed: u64) -> Hosts {
     Hosts::with(seed, Config { partitions: 16, clock_origin_ms: Some(CLOCK_ORIGIN_MS), ..Config::default() })
 }
 
-/// Writes all keys at host 1, and checks that each gets a higher version than it has ever had, which a double can hold.
+/// Writes all keys at host 1, and checks that each gets a higher version than it has ever had, of which Lua can print the sum of two.
 fn assert_versions_rise(h: &mut Hosts, highest: &mut [u64; KEYS]) {
     for (number, highest) in highest.iter_mut().enumerate() {
         let key = format!("key-{number}");
         h.write(1, &key);
         let Reply::Value { version, .. } = h.call(1, get(&key)) else { panic!("{key} is unreadable") };
-        assert!(*highest < version && version < 1 << 53, "{key} has {version} after {highest}");
+        assert!(*highest < version && 2 * version < 10_u64.pow(14), "{key} has {version} after {highest}");
         *highest = version;
     }
 }
@@ -50,4 +52,25 @@ fn versions_rise_across_any_number_of_salvages() {
         h.advance_ms(5000);
     }
     assert!(without_survivor > 1);
+}
+
+#[test]
+fn a_new_ring_that_was_restored_from_long_versions_keeps_them_through_a_salvage() {
+    let (mut h, long) = (hosts(3).formed(5), VersionScale::Long.version_at(CLOCK_ORIGIN_MS));
+    let mut step = |request| {
+        let Reply::Backup(result) = h.call(1, Request::Backup(Box::new(request))) else { panic!() };
+        result.expect("the step succeeds")
+    };
+    let begun = step(BackupRequest::BeginRestore { backup: 1, first_version: long });
+    let BackupReply::RestoreBegun { restore, .. } = begun else { panic!("{begun:?}") };
+    step(BackupRequest::FinishRestore { restore });
+    h.advance_ms(1000);
+    (2..=5).for_each(|host| h.crash(host));
+    h.advance_ms(5000);
+    let reply = h.call(1, Request::ForceRecovery { is_dry_run: false });
+    assert!(matches!(&reply, Reply::Recovered(report) if report.partitions_lost > 0), "{reply:?}");
+    for key in (0..KEYS).map(|number| format!("key-{number}")) {
+        h.write(1, &key);
+        assert!(matches!(h.call(1, get(&key)), Reply::Value { version, .. } if version > long + 5_000_000));
+    }
 }
