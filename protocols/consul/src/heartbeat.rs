@@ -9,7 +9,7 @@
 use crate::body::{self, BODY_BYTES_MAX};
 use crate::definition::check_meta;
 use crate::diagnostics::malformed;
-use crate::identity::{Agent, node_id};
+use crate::identity::{Agent, agent_addresses, node_id};
 use crate::params::Params;
 use crate::registrar::change::RegistryChange;
 use crate::registrar::plan::{Plan, collection};
@@ -30,6 +30,7 @@ use service::Api;
 use service::error::collection_error;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use store::LeaseId;
+use store::first_version::VersionScale;
 use tonic::body::Body;
 use tracing::debug;
 
@@ -137,12 +138,10 @@ fn revision(registry: &Registry, id: &Id) -> Option<u64> {
 impl Sender<'_> {
     fn node(&self) -> NodeRecord {
         let Heartbeat { address, meta, .. } = &self.heartbeat;
-        let of_family = if address.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] };
-        let tags = ["lan", "wan"].into_iter().chain(of_family);
         NodeRecord {
             uuid: node_id(&self.agent.name),
             address: address.to_string(),
-            tagged_addresses: tags.map(|tag| (tag.to_owned(), address.to_string())).collect(),
+            tagged_addresses: agent_addresses(*address),
             meta: meta.clone(),
         }
     }
@@ -214,7 +213,8 @@ impl Sender<'_> {
     }
 
     fn history(&self, registry: &Registry) -> Option<RegistryHistory> {
-        Some(RegistryHistory { ring: self.ring?.0, epoch: registry.revision() >> u32::BITS })
+        let revision = registry.revision();
+        Some(RegistryHistory { ring: self.ring?.0, epoch: revision / VersionScale::of(revision).period() })
     }
 
     fn registered_checks<'r>(&'r self, registry: &'r Registry) -> impl Iterator<Item = Check> {

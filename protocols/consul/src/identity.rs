@@ -15,6 +15,7 @@ use http::request::Parts;
 use http_server::client_identity::ClientAddress;
 use service::info::ServerInfo;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 const NODE_NAME_BYTES_MAX: usize = 253;
@@ -131,6 +132,12 @@ pub(crate) fn node_id(name: &str) -> String {
     let bits = Sha256::digest(name).iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte));
     let hex = format!("{bits:032x}");
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}
+
+/// The tagged addresses that Consul gives the node of an agent or a server.
+pub(crate) fn agent_addresses(address: IpAddr) -> BTreeMap<String, String> {
+    let of_family = if address.is_ipv4() { ["lan_ipv4", "wan_ipv4"] } else { ["lan_ipv6", "wan_ipv6"] };
+    ["lan", "wan"].into_iter().chain(of_family).map(|tag| (tag.to_owned(), address.to_string())).collect()
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ struct SessionJson<'a> {
     behavior: Behavior,
     #[serde(rename = "TTL")]
     ttl: &'a str,
-    node_checks: Option<&'a [String]>,
+    node_checks: &'a [String],
     service_checks: Option<Vec<Json>>,
     create_index: u64,
     modify_index: u64,
@@ -55,7 +55,7 @@ fn render(session: &Session) -> SessionJson<'_> {
         lock_delay: record.lock_delay_ns,
         behavior: record.behavior,
         ttl: &record.ttl,
-        node_checks: Some(record.node_checks.as_slice()).filter(|checks| !checks.is_empty()),
+        node_checks: &record.node_checks,
         service_checks: (!record.service_checks.is_empty())
             .then(|| record.service_checks.iter().map(|id| json!({ "ID": id, "Namespace": "" })).collect()),
         create_index: *index,

@@ -19,6 +19,16 @@ fn responses_have_the_members_that_strict_clients_require() {
     assert!(first == same && same != other);
     assert_eq!(read(&node, "agent/services")["web"]["Datacenter"], "dc1");
     assert_eq!(get(&node, "/v1/catalog/nodes").body.matches(r#""TaggedAddresses":null"#).count(), 3);
+    let server = launch::wait_for("the node is listed as a server", || {
+        let server = read(&node, "health/service/consul")[0]["Node"].clone();
+        harness::poll::ensure(server.is_object(), String::new).map(|()| server)
+    });
+    assert_eq!(
+        [&server["TaggedAddresses"]["lan"], &server["TaggedAddresses"]["wan"]],
+        [&server["Address"]; 2]
+    );
+    write(&node, "session/create", json!({ "NodeChecks": [] }));
+    assert_eq!(read(&node, "session/list")[0]["NodeChecks"], json!([]));
     let member = &read(&node, "agent/self")["Member"];
     for name in ["ProtocolMin", "ProtocolMax", "ProtocolCur", "DelegateMin", "DelegateMax", "DelegateCur"] {
         assert!(member[name].is_u64(), "{name}");

@@ -1,8 +1,9 @@
 //! Nodes, instances and checks as Consul's JSON.
 
-use crate::identity::node_id;
+use crate::identity::{agent_addresses, node_id};
 use formats::discovery::instance::{self, Instance, Machine, Origin};
 use formats::discovery::records::{ServiceRecord, Status, encode};
+use formats::discovery::registry::SERVERS;
 use formats::discovery::table::Stored;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
@@ -57,7 +58,7 @@ struct NodeIdentity<'a> {
     address: String,
     datacenter: &'a str,
     /// Never empty, because Java's client requires `wan` in an object.
-    tagged_addresses: Option<&'a Texts>,
+    tagged_addresses: Option<Cow<'a, Texts>>,
 }
 
 #[derive(Serialize)]
@@ -191,12 +192,21 @@ fn indexes<T>(stored: &Stored<T>) -> Indexes {
 pub(super) fn node<'a>(machine: &'a Machine, instance: Option<&Instance>, datacenter: &'a str) -> Node<'a> {
     let record = machine.stored.as_ref().map(|stored| &stored.record);
     let own_address = || record.map_or(&machine.name, |record| &record.address).clone();
+    let address = instance.map_or_else(own_address, Instance::machine_address);
+    let tagged_addresses = match record {
+        Some(record) => Some(Cow::Borrowed(&record.tagged_addresses)).filter(|all| !all.is_empty()),
+        // A node of the ring stands for a server of Consul, which tags its address as every agent does.
+        None if instance.is_some_and(|instance| instance.service().name == SERVERS) => {
+            address.parse().ok().map(|ip| Cow::Owned(agent_addresses(ip)))
+        }
+        None => None,
+    };
     let identity = NodeIdentity {
         id: record.map_or_else(|| node_id(&machine.name).into(), |record| record.uuid.as_str().into()),
         node: &machine.name,
-        address: instance.map_or_else(own_address, Instance::machine_address),
+        address,
         datacenter,
-        tagged_addresses: record.map(|record| &record.tagged_addresses).filter(|all| !all.is_empty()),
+        tagged_addresses,
     };
     let known = machine.stored.as_deref().map(indexes).or_else(|| instance.map(|i| indexes(&i.stored)));
     let indexes = known.or_else(|| machine.checks.first().map(|check| indexes(&check.stored)));
