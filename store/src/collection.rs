@@ -24,6 +24,7 @@ pub mod condition;
 mod deletion;
 mod digest;
 mod events;
+mod growth;
 mod history;
 mod incoming;
 mod item;

@@ -17,7 +17,8 @@ use messages::message::Rejection;
 use paxos::EntryPayload;
 use std::collections::BTreeMap;
 use store::collection::{
-    Collection, CollectionItem, CompareOperand, KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery, Relation,
+    Collection, CollectionItem, CompareOperand, KeyRange, Op, PageBudget, Put, RangeEnd, RangeQuery,
+    Relation, Txn,
 };
 use store::{Action, CollectionEdit, Command, Key, SessionSeq};
 
@@ -53,14 +54,18 @@ impl Partition {
             || edit.is_allowed_when_full()
             || is_retry()
             || frees_what_it_adds(&collection, edit)
+            || self.undecided_edit_bytes(name) < free_bytes
         {
             None
+        } else if let Some(keys) = collection.keys_if_not_growing(edit) {
+            // Two undecided writes must not both count on freeing the bytes of one key.
+            self.undecided_txns(name).any(|txn| txn.may_change_any(&keys)).then_some(Rejection::Busy)
         } else if free_bytes == 0 {
             Some(Rejection::QuotaExceeded)
         } else {
             // The undecided writes to this collection may reach the quota, or may only replace values. That is known once they
             // are applied.
-            (self.undecided_edit_bytes(name) >= free_bytes).then_some(Rejection::Busy)
+            Some(Rejection::Busy)
         }
     }
 
@@ -90,6 +95,11 @@ impl Partition {
             .sum()
     }
 
+    fn undecided_txns<'a>(&'a self, name: &'a Key) -> impl Iterator<Item = &'a Txn> {
+        let edits = self.undecided_actions().filter_map(Action::edit);
+        edits.filter(move |(collection, _)| *collection == name).filter_map(|(_, edit)| edit.txn())
+    }
+
     fn undecided_actions(&self) -> impl Iterator<Item = &Action> {
         self.log.undecided().filter_map(|(_, entry)| {
             if let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command {
@@ -107,7 +117,8 @@ pub(super) fn current_item(collection: &Collection, key: &Key) -> Option<Collect
     collection.page(&RangeQuery::of(KeyRange::one(key.clone())), one).ok()?.items.pop()
 }
 
-/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees.
+/// Whether a transaction only deletes keys and replaces values, and adds no more bytes than it frees, whatever the
+/// undecided entries do.
 ///
 /// An undecided write may change a key's size first. So a key's bytes count as freed only if it is *pinned*: the transaction
 /// succeeds only while the key has its current revision. For example, `a` has 10 bytes and `b` has 50, and both are pinned.

@@ -25,7 +25,7 @@ use core::ops::Bound;
 use serde::{Deserialize, Serialize};
 
 /// The memory that is accounted for a version, excluding its value.
-const VERSION_BYTES: usize = 48;
+pub(super) const VERSION_BYTES: usize = 48;
 /// Marks a *joint* revision, whose transaction also wrote keys outside the collection. It is a bit of [`KeyVersion::sub_revision`],
 /// so that it takes no memory, and travels in snapshots with the versions.
 pub(super) const JOINT_BIT: u32 = 1 << 31;

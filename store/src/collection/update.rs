@@ -36,7 +36,7 @@ impl Update {
 
     /// An estimate of the bytes that the update processes. The sum for a transaction is limited to `WORK_BYTES_MAX`. The
     /// formula must never change, because a replayed log entry has to be refused or applied as it was the first time.
-    fn counted_bytes(&self, current: Option<&Value>) -> usize {
+    pub(super) fn counted_bytes(&self, current: Option<&Value>) -> usize {
         let current_bytes = current.map_or(0, |value| value.as_bytes().len());
         let Change::Patch { patch, .. } = &self.change else {
             return self.change.edited_bytes(current).max(current_bytes);

@@ -70,6 +70,27 @@ fn a_quota_stops_a_burst_but_neither_deletes_nor_a_neighbour() {
 }
 
 #[test]
+fn a_full_quota_admits_the_writes_that_do_not_grow_and_a_burst_of_them_gains_nothing() {
+    let mut h = ring();
+    (0..10).for_each(|i| _ = write(&mut h, put_in("a", &format!("k{i}"), 10_000)));
+    administer(&mut h, 1, AdminStep::SetQuota { quota_bytes: Some(50_000) }).expect("it is set");
+    let full_bytes = summary(&mut h, 1, "a").data_bytes;
+    assert!(write(&mut h, put_in("a", "k0", 10_000)).is_some());
+    assert_eq!(h.call(1, put_in("a", "k0", 10_001)), Reply::Failed(Failure::QuotaExceeded));
+
+    // Each renames the same key, and all but one would then only create theirs.
+    let rename = |to: u16| {
+        let Request::Edit { collection, mut edit } = put_in("a", &format!("n{to}"), 10_000) else { panic!() };
+        let delete = Op::Delete { span: KeyRange::one(key("k1")), include_previous: false };
+        edit.txn_mut().expect("a put is a transaction").success.push(delete);
+        Request::Edit { collection, edit }
+    };
+    let burst: Vec<_> = (0..9).map(|i| h.submit(i % 3 + 1, rename(i))).collect();
+    let applied = burst.into_iter().filter(|id| matches!(h.reply(*id), Some(Reply::Edited(_)))).count();
+    assert_eq!((applied, summary(&mut h, 1, "a").data_bytes), (1, full_bytes));
+}
+
+#[test]
 fn a_collection_and_its_history_stay_within_twice_the_quota() {
     let mut h = ring();
     administer(&mut h, 1, AdminStep::SetQuota { quota_bytes: Some(50_000) }).expect("it is set");
