@@ -13,7 +13,7 @@ mod text;
 mod value;
 
 pub(crate) use bounds::{Bounds, Place};
-pub(crate) use record::{FileFormat, ReadError, Record};
+pub(crate) use record::{FileFormat, ReadError, Record, TTL_MS_MAX};
 
 use client::Value;
 use std::io::{self, Read};
@@ -153,7 +153,8 @@ mod tests {
         let ttl = Some(std::time::Duration::from_millis(29_500));
         let row = |(n, key): (usize, &str)| {
             let (collection, value) = (Some("jobs".to_owned()), Value::string("x"));
-            let record = Record { collection, key: key.into(), value, ttl, flags: None };
+            let record = Record { collection, key: key.into(), value, ttl, expires_at_ms: None, flags: None }
+                .timed(1_800_000_000_000);
             layout.format(&record, Place { is_first: n == 0, is_last: n == 2, ring })
         };
         let rows: String = ["a", "b", "c"].into_iter().enumerate().map(row).collect();
@@ -173,11 +174,32 @@ mod tests {
     #[test]
     fn exports_keep_their_bytes_and_name_their_ring() {
         for (layout, golden) in [
-            (RecordLayout::Jsonl, include_str!("transfer/golden/export.jsonl")),
-            (RecordLayout::Csv, include_str!("transfer/golden/export.csv")),
+            (RecordLayout::Jsonl, include_str!("transfer/golden/export-timed.jsonl")),
+            (RecordLayout::Csv, include_str!("transfer/golden/export-timed.csv")),
         ] {
             assert_eq!(export(layout, Some("r-1")), golden);
             assert_eq!(whole(golden).map(|(all, ring)| (all.len(), ring)), Some((3, Some("r-1".to_owned()))));
+        }
+    }
+
+    #[test]
+    fn the_exports_of_release_0_9_are_whole_and_have_no_times_of_expiry() {
+        let (timed, ring) = whole(&export(RecordLayout::Jsonl, Some("r-1"))).unwrap();
+        let untimed = timed.into_iter().map(|record| Record { expires_at_ms: None, ..record }).collect();
+        let expected = Some((untimed, ring));
+        assert_eq!(whole(include_str!("transfer/golden/export.jsonl")), expected);
+        assert_eq!(whole(include_str!("transfer/golden/export.csv")), expected);
+    }
+
+    #[test]
+    fn times_are_read_as_other_programs_save_them() {
+        for file in [
+            r#"{"key":"a","value":1,"ttl_ms":86400000.0,"expires_at":"2027-01-15T09:00:00+01:00"}"#,
+            r#"{"key":"a","value":1,"ttl_ms":"86400000","expires_at":1800000000000}"#,
+            "key,value,ttl_ms,Expires At\na,1,86400000.0,2027-01-15 08:00:00.000000+00:00",
+        ] {
+            let (_, record) = RecordReader::new(file.as_bytes(), None).unwrap().read().unwrap().unwrap();
+            assert_eq!((record.ttl_ms(), record.expires_at_ms), (Some(86_400_000), Some(1_800_000_000_000)));
         }
     }
 
@@ -218,6 +240,13 @@ mod tests {
             (r#"{"key":"a","value":[,]}"#, "expected value"),
             (r#"{"key":"a","value":1,"Collection":"c"}"#, "did you mean `collection`"),
             (r#"{"key":"a","value":1,"ttl_seconds":5}"#, "did you mean `ttl_ms`"),
+            (r#"{"key":"a","value":1,"ttl_ms":1.5}"#, "\"ttl_ms\" is 1.5"),
+            (r#"{"key":"a","value":1,"ttl_ms":[]}"#, "\"ttl_ms\" is []"),
+            (r#"{"key":7,"value":1}"#, "\"key\" is 7, not a string"),
+            (r#"{"key":"a","value":1,"collection":true}"#, "\"collection\" is true"),
+            (r#"{"key":"a","value":1,"expires":"2030-01-01T00:00:00Z"}"#, "did you mean `expires_at`"),
+            (r#"{"key":"a","value":1,"expires_at":1800000000}"#, "not a time with a zone"),
+            ("key,value,expires_at\na,1,2030-01-01 12:00", "not a time with a zone"),
             (r#"[{"key":"a","flags":1.5,"value":""}]"#, "\"flags\" is 1.5"),
         ] {
             assert!(read(file).is_err_and(|found| found.contains(cause)), "{file}: {:?}", read(file));

@@ -25,13 +25,13 @@ mod saved_flags;
 
 use crate::backups::source::BackupSource;
 use crate::backups::stored::BackupChoice;
-use crate::backups::ttls::{TtlChoice, expired_note};
+use crate::backups::ttls::{TtlChoice, now_ms, report_expired};
 use crate::confirm::{confirm, has_terminal};
 use crate::left_behind;
 use crate::options::ClientOptions;
 use crate::output::{Format, Output, rows};
 use crate::ring_name::ring_name;
-use crate::transfer::{FileFormat, ReadError, Record, RecordReader};
+use crate::transfer::{FileFormat, ReadError, Record, RecordReader, TTL_MS_MAX};
 use backup::TtlRule;
 use backup_records::BackupRecords;
 use batch::{Batch, Policy};
@@ -51,6 +51,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::PathBuf;
 use std::sync::OnceLock;
+use std::time::Duration;
 use tempfile::SpooledTempFile;
 use tokio::task::JoinSet;
 
@@ -68,7 +69,8 @@ const SIGNATURE_BYTES: u64 = 8;
 /// whole file is checked before anything is written.
 ///
 /// From the backup of a ring it takes the plain keys, or with --collection the
-/// keys of that collection. Keys that have a lease or have expired are left out.
+/// keys of that collection, except those that have a lease. Keys that have expired
+/// since an export or a backup are left out.
 ///
 /// A key that already exists with a different value is kept, and the exit code
 /// is 8, unless --overwrite is given. On a terminal, the command asks before it
@@ -130,6 +132,26 @@ struct Selection {
     ttl_rule: TtlRule,
 }
 
+impl Selection {
+    /// The TTL to write a key with now, or `None` if the key had expired when the import began.
+    fn ttl(&self, full_ms: u64, expires_at_ms: Option<u64>) -> Option<Duration> {
+        self.ttl_rule.ttl_ms(full_ms, expires_at_ms)?;
+        let rule = if self.ttl_rule == TtlRule::Full { TtlRule::Full } else { TtlRule::LeftAt(now_ms()) };
+        // A key that has expired since then is in the preview, so it is written, and expires at once.
+        Some(Duration::from_millis(rule.ttl_ms(full_ms, expires_at_ms).unwrap_or(1)))
+    }
+
+    /// Turns the time of expiry of a record in a text file into its TTL. `None` if the key has expired.
+    fn apply_expiry(&self, record: Record) -> Option<Record> {
+        let Some(at_ms) = record.expires_at_ms else { return Some(record) };
+        let full_ms = match record.ttl {
+            Some(ttl) => u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+            None => at_ms.saturating_sub(now_ms()).clamp(1, TTL_MS_MAX),
+        };
+        Some(Record { ttl: Some(self.ttl(full_ms, Some(at_ms))?), expires_at_ms: None, ..record })
+    }
+}
+
 /// A file, or the copy of a pipe.
 trait Input: Read + Seek {}
 
@@ -155,7 +177,8 @@ impl Read for Spooling<'_> {
 
 /// The records of a file.
 enum Records<'a> {
-    Text(Box<RecordReader<&'a mut dyn Read>>),
+    /// With the number of keys that were left out so far because they have expired.
+    Text(Box<RecordReader<&'a mut dyn Read>>, u64),
     Backup(Box<BackupRecords<'a>>),
 }
 
@@ -164,7 +187,7 @@ struct Checked {
     warnings: Vec<String>,
     flags: SavedFlags,
     indexes: Vec<v1::Index>,
-    /// The keys of a backup that are left out because they have expired.
+    /// The keys that are left out because they have expired.
     expired: u64,
     /// The prefixes with which the file has no record, if there are several.
     unmatched: Vec<String>,
@@ -180,14 +203,6 @@ async fn missing_indexes_note(client: &Client, mut saved: Vec<v1::Index>) -> Opt
         saved.retain(|index| !present.contains(index));
     }
     left_behind::indexes_note(&saved, "an import writes only keys")
-}
-
-/// Expired keys are no finding, because the ring would not have them either.
-fn report_expired(output: &mut Output, expired: u64) {
-    if let Some(note) = expired_note(expired) {
-        output.notes.push(note);
-        output.json["expired"] = expired.into();
-    }
 }
 
 impl Import {
@@ -335,7 +350,7 @@ impl Import {
             flags.collect(&record);
             duplicates.add(line, &record).map_err(no_space)?;
         }
-        if matches!(&reader, Records::Text(text) if text.bounds().is_open()) && !self.partial {
+        if matches!(&reader, Records::Text(text, _) if text.bounds().is_open()) && !self.partial {
             return Err(refused(self.incomplete()));
         }
         match duplicates.find().map_err(no_space)? {
@@ -354,7 +369,7 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                     .map(|(_, prefix)| prefix.to_owned())
                     .collect();
                 let (warnings, indexes, expired, coverage) = match &mut reader {
-                    Records::Text(reader) => (reader.warnings(), Vec::new(), 0, None),
+                    Records::Text(reader, expired) => (reader.warnings(), Vec::new(), *expired, None),
                     Records::Backup(reader) => {
                         let coverage = reader.finish_coverage(&self.name()).map_err(refused)?;
                         let absence = if self.delete { None } else { reader.absence() };
@@ -394,24 +409,29 @@ format!("Consul's flags are imported only with --collection consul or --keep-fla
                 BackupRecords::open(input, self.collection.clone(), self.selection(), accepts_partial);
             return records.map(Box::new).map(Records::Backup).map_err(|e| e.diagnose(&self.name()));
         }
-        RecordReader::new(input, self.format).map(Box::new).map(Records::Text).map_err(|e| self.invalid(e))
+        let reader = RecordReader::new(input, self.format).map_err(|e| self.invalid(e))?;
+        Ok(Records::Text(Box::new(reader), 0))
     }
 
     /// The next record with a prefix, and its line. A backup has no lines, and gives 0.
     fn read(&self, records: &mut Records<'_>) -> Result<Option<(u64, Record)>, Diagnostic> {
         loop {
             let next = match records {
-                Records::Text(reader) => reader.read().map_err(|e| self.invalid(e))?,
+                Records::Text(reader, _) => reader.read().map_err(|e| self.invalid(e))?,
                 Records::Backup(reader) => {
                     reader.read().map_err(|e| e.diagnose(&self.name()))?.map(|record| (0, record))
                 }
             };
             let Some((line, record)) = next else { return Ok(None) };
-            if self.prefixes().find(&record.key).is_some() {
+            if self.prefixes().find(&record.key).is_none() {
+                continue;
+            } else if let Some(record) = self.selection().apply_expiry(record) {
                 return self
                     .place(line, record)
                     .map(|record| Some((line, record)))
                     .map_err(|e| self.invalid(e));
+            } else if let Records::Text(_, expired) = records {
+                *expired += 1;
             }
         }
     }

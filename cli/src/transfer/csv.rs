@@ -5,7 +5,7 @@ mod header;
 mod row;
 
 use super::bounds::{Bounds, Place, RING_FIELD};
-use super::record::{ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{ReadError, Record, from_base64, parse_expiry, ttl_from_ms};
 use super::text::Text;
 use super::value;
 use base64::Engine;
@@ -33,7 +33,7 @@ fn is_plain(text: &str) -> bool {
 pub(super) fn header_row(first: Place<'_>) -> String {
     let type_cell = if first.is_first { "\"type\"" } else { "type" };
     let ring = first.ring.map(|_| format!(",{RING_FIELD}")).unwrap_or_default();
-    format!("key,value,{type_cell},ttl_ms,collection,key_base64{ring}\n")
+    format!("key,value,{type_cell},ttl_ms,collection,key_base64,expires_at{ring}\n")
 }
 
 /// A row of CSV.
@@ -50,7 +50,8 @@ pub(super) fn format(record: &Record, is_for_spreadsheet: bool, place: Place<'_>
     let type_cell = if place.is_last { format!("\"{type_cell}\"") } else { type_cell };
     let ring =
         place.ring.map(|ring| format!(",{}", if place.is_first { ring } else { "" })).unwrap_or_default();
-    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64}{ring}\n")
+    let expires_at = record.expires_at().unwrap_or_default();
+    format!("{key},{value},{type_cell},{ttl},{collection},{key_base64},{expires_at}{ring}\n")
 }
 
 /// A name with control characters is written as a JSON string, and so is one that could be mistaken for that.
@@ -80,7 +81,7 @@ fn value_cell(value: &Value, guards: &mut Guards) -> (String, &'static str) {
 /// The record in the cells of [`COLUMNS`].
 fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> Result<Record, ReadError> {
     let invalid = |cause: String| ReadError::new(line, cause, "correct that cell");
-    let [key, value, type_cell, ttl_ms, collection, key_base64] =
+    let [key, value, type_cell, ttl_ms, collection, key_base64, expires_at] =
         cells.map(|cell| cell.map_or("", |cell| cell.text.as_str()));
     let type_cell = type_cell.trim().to_ascii_lowercase();
     let (type_name, marks) = type_cell.split_once(guard::SEPARATOR).unwrap_or((&type_cell, ""));
@@ -108,13 +109,18 @@ fn record(line: u64, cells: [Option<&Cell>; COLUMNS.len()], is_export: bool) -> 
         key: key.map_err(invalid)?,
         value: parse_value(&text("value", value)?, type_name).map_err(invalid)?,
         ttl: parse_ttl(ttl_ms.trim()).map_err(invalid)?,
+        expires_at_ms: Some(expires_at.trim())
+            .filter(|time| !time.is_empty())
+            .map(parse_expiry)
+            .transpose()
+            .map_err(invalid)?,
         flags: None,
     })
 }
 
 /// Refuses a row of an export that another program has opened in the wrong encoding and saved. The quotes show that it was saved.
 fn check_encoding(line: u64, cells: [Option<&Cell>; COLUMNS.len()]) -> Result<(), ReadError> {
-    let [key, _, is_type_quoted, _, _, key_base64] =
+    let [key, _, is_type_quoted, _, _, key_base64, _] =
         cells.map(|cell| cell.is_some_and(|cell| cell.is_quoted));
     let is_as_exported = (key || key_base64) && !is_type_quoted;
     let Some(cell) = cells.into_iter().flatten().find(|c| !is_as_exported && is_misdecoded(&c.text)) else {

@@ -3,7 +3,9 @@
 //! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
 
 use super::bounds::{Bounds, Place};
-use super::record::{FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, ttl_from_ms};
+use super::record::{
+    FileFormat, RECORD_BYTES_MAX, ReadError, Record, from_base64, parse_expiry, ttl_from_ms,
+};
 use super::text::Text;
 use super::value::{self, DEPTH_MAX, JsonError};
 use base64::Engine;
@@ -31,12 +33,14 @@ pub(super) fn format(record: &Record, place: Place<'_>) -> String {
     };
     let collection = record.collection.as_deref().map(|name| format!("\"collection\":{},", Json::from(name)));
     let ttl = record.ttl_ms().map(|ms| format!(",\"ttl_ms\":{ms}"));
+    let expiry = record.expires_at().map(|time| format!(",\"expires_at\":\"{time}\""));
     format!(
-        "{{{}{key},\"type\":\"{}\",\"value\":{}{}{}}}\n",
+        "{{{}{key},\"type\":\"{}\",\"value\":{}{}{}{}}}\n",
         collection.unwrap_or_default(),
         record.value.type_name(),
         value::to_text(&record.value),
         ttl.unwrap_or_default(),
+        expiry.unwrap_or_default(),
         place.json_tail()
     )
 }
@@ -70,7 +74,9 @@ struct Fields {
     value: Option<Json>,
     #[serde(rename = "type")]
     type_name: Option<String>,
+    #[serde(default, deserialize_with = "ttl_ms")]
     ttl_ms: Option<u64>,
+    expires_at: Option<Json>,
     collection: Option<String>,
     /// `kvnode get -o json` has it.
     #[serde(rename = "version")]
@@ -104,19 +110,40 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Json>, D::Error>
     Json::deserialize(from).map(Some)
 }
 
-/// Some tools write a whole number as a string, or as `0.0`.
 fn flags<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    whole_number("flags", from)
+}
+
+fn ttl_ms<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    whole_number("ttl_ms", from)
+}
+
+/// A string without its quotes, or any other value as JSON.
+fn bare_text(json: &Json) -> String {
+    json.as_str().map_or_else(|| json.to_string(), str::to_owned)
+}
+
+/// Some tools write a whole number as a string, or as `0.0`.
+fn whole_number<'de, D: Deserializer<'de>>(name: &str, from: D) -> Result<Option<u64>, D::Error> {
     let parse = |json: Json| {
-        let text = json.as_str().map_or_else(|| json.to_string(), str::to_owned);
-        let number = text.strip_suffix(".0").unwrap_or(&text).parse();
-        number.map_err(|_| {
-            serde::de::Error::custom(format!(
-                "\"flags\" is {}, not a whole number from 0",
-                errors::abbreviate(&text)
-            ))
+        let text = bare_text(&json);
+        text.strip_suffix(".0").unwrap_or(&text).parse().map_err(|_| {
+            let text = errors::abbreviate(&text);
+            serde::de::Error::custom(format!("\"{name}\" is {text}, not a whole number from 0"))
         })
     };
     Option::<Json>::deserialize(from)?.map(parse).transpose()
+}
+
+/// Names a member that is not the string that it has to be. The parser's own error has only the position.
+fn wrong_type(object: &str) -> Option<JsonError> {
+    const STRINGS: [&str; 7] =
+        ["key", "key_base64", "type", "collection", "exported_from", "namespace", "partition"];
+    let members: BTreeMap<String, Json> = value::parse_json(object).ok()?;
+    let is_wrong = |(_, json): &(&String, &Json)| !json.is_string() && !json.is_null();
+    let (name, json) = STRINGS.iter().filter_map(|name| members.get_key_value(*name)).find(is_wrong)?;
+    let cause = format!("\"{name}\" is {}, not a string", errors::abbreviate(&json.to_string()));
+    Some(JsonError { lines_before: 0, cause })
 }
 
 /// Where the parser is between two objects.
@@ -311,7 +338,7 @@ impl Fields {
     fn parse(object: &str) -> Result<Fields, JsonError> {
         value::parse_json(object).and_then(Fields::without_misspellings).or_else(|e| {
             let ConsulPair { key, flags, value, namespace, partition, .. } =
-                value::parse_json(object).map_err(|_| e)?;
+                value::parse_json(object).map_err(|_| wrong_type(object).unwrap_or(e))?;
             let (key, value, flags) = (Some(key), Some(value), Some(flags));
             Ok(Fields { key, value, flags, namespace, partition, ..Fields::default() })
         })
@@ -319,7 +346,8 @@ impl Fields {
 
     /// Ignoring a member such as `ttl` or `Collection` would import something else than was meant.
     fn without_misspellings(self) -> Result<Fields, JsonError> {
-        const NAMES: [&str; 7] = ["key", "key_base64", "value", "type", "ttl_ms", "collection", "flags"];
+        const NAMES: [&str; 8] =
+            ["key", "key_base64", "value", "type", "ttl_ms", "expires_at", "collection", "flags"];
         let letters = |name: &str| name.to_lowercase().replace(['_', '-', ' '], "");
         let meant = |name: &String| {
             let given = letters(name);
@@ -339,7 +367,8 @@ impl Fields {
     fn may_be_consul(&self) -> bool {
         let is_base64 =
             |json: &Json| json.is_null() || json.as_str().is_some_and(|s| from_base64("", s).is_ok());
-        self.value.as_ref().is_some_and(is_base64) && self.ttl_ms.is_none() && self.collection.is_none()
+        let expires = self.ttl_ms.is_some() || self.expires_at.is_some();
+        self.value.as_ref().is_some_and(is_base64) && !expires && self.collection.is_none()
     }
 
     fn into_record(self, is_consul: bool) -> Result<Record, String> {
@@ -365,6 +394,8 @@ impl Fields {
         };
         let collection = self.collection.filter(|name| !name.is_empty());
         let flags = is_consul.then(|| self.flags.unwrap_or(0));
-        Ok(Record { collection, key, value, ttl: self.ttl_ms.map(ttl_from_ms).transpose()?, flags })
+        let ttl = self.ttl_ms.map(ttl_from_ms).transpose()?;
+        let expires_at_ms = self.expires_at.map(|json| parse_expiry(&bare_text(&json))).transpose()?;
+        Ok(Record { collection, key, value, ttl, expires_at_ms, flags })
     }
 }

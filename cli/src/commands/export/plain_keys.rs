@@ -7,6 +7,7 @@
 //! 1. Records are returned in the order of their keys.
 //! 2. At most three pages are held.
 
+use crate::backups::ttls::now_ms;
 use crate::bulk::lister::{Retries, check_permission};
 use crate::client_error::diagnose;
 use crate::options::ClientOptions;
@@ -55,7 +56,17 @@ impl PlainKeys {
 pub(super) fn record(listed: Listed, age: Duration) -> Option<Record> {
     let Listed::Plain(listed, Some(value)) = listed else { return None };
     let ttl = if let Ttl::Remaining(ttl) = listed.ttl { Some(ttl.saturating_sub(age)) } else { None };
-    Some(Record { collection: None, key: listed.key.into_bytes(), value, ttl, flags: None })
+    Some(
+        Record {
+            collection: None,
+            key: listed.key.into_bytes(),
+            value,
+            ttl,
+            expires_at_ms: None,
+            flags: None,
+        }
+        .timed(now_ms()),
+    )
 }
 
 async fn read_pages(

@@ -7,7 +7,6 @@
 use super::Selection;
 use super::coverage::{self, Coverage};
 use super::key_versions::KeyVersionsBuilder;
-use crate::backups::ttls::now_ms;
 use crate::left_behind::saved_indexes;
 use crate::partial::{self, Missing};
 use crate::transfer::Record;
@@ -137,21 +136,22 @@ impl<'a> BackupRecords<'a> {
             covered.add(&key, 0);
         }
         self.leased += u64::from(lease != LeaseId::NONE);
-        (lease == LeaseId::NONE).then_some(Record { collection, key, value, ttl, flags: None })
+        (lease == LeaseId::NONE).then_some(Record {
+            collection,
+            key,
+            value,
+            ttl,
+            expires_at_ms: None,
+            flags: None,
+        })
     }
 
     /// The TTL to write a key with now, or `None` if the key had expired when the import began.
     fn ttl(&mut self, full_ms: u64, expires_at_ms: Option<u64>) -> Option<Duration> {
-        let rule = self.selection.ttl_rule;
-        if rule.ttl_ms(full_ms, expires_at_ms).is_none() {
-            self.expired += 1;
-            return None;
-        } else if rule == TtlRule::Full || expires_at_ms.is_none() {
-            self.restarts_ttls = true;
-            return Some(Duration::from_millis(full_ms));
-        }
-        // A key that has expired since then is in the preview, so it is written, and expires at once.
-        Some(Duration::from_millis(TtlRule::LeftAt(now_ms()).ttl_ms(full_ms, expires_at_ms).unwrap_or(1)))
+        let ttl = self.selection.ttl(full_ms, expires_at_ms);
+        self.expired += u64::from(ttl.is_none());
+        self.restarts_ttls |= self.selection.ttl_rule == TtlRule::Full || expires_at_ms.is_none();
+        ttl
     }
 
     /// The backup's indexes of the selected keys, as indexes of the collection that those are written to.

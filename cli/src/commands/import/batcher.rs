@@ -74,7 +74,7 @@ mod tests {
 
     fn record(line: u64, value_bytes: usize) -> Record {
         let (key, value) = (format!("key-{line}").into_bytes(), Value::bytes(&vec![0; value_bytes]));
-        Record { collection: None, key, value, ttl: None, flags: None }
+        Record { collection: None, key, value, ttl: None, expires_at_ms: None, flags: None }
     }
 
     #[test]

@@ -74,6 +74,7 @@ mod tests {
                         key: vec![key],
                         value: client::Value::int(0),
                         ttl: None,
+                        expires_at_ms: None,
                         flags: None,
                     };
                     duplicates.add(line, &record).expect("it is in memory");

@@ -7,10 +7,14 @@ use super::super::text::Text;
 use super::row::{Cell, Dialect, Row};
 use std::io::Read;
 
-pub(super) const COLUMNS: [&str; 6] = ["key", "value", "type", "ttl_ms", "collection", "key_base64"];
+pub(super) const COLUMNS: [&str; 7] =
+    ["key", "value", "type", "ttl_ms", "collection", "key_base64", "expires_at"];
 const KEY: usize = 0;
 const VALUE: usize = 1;
 const TYPE: usize = 2;
+const TTL: usize = 3;
+/// The exports of releases before 0.10 have only the columns before it.
+const EXPIRES_AT: usize = 6;
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 /// How many non-empty lines may precede the header.
 const TITLE_LINES_MAX: usize = 100;
@@ -110,7 +114,7 @@ impl Header {
 
     /// Whether the file has all the columns of an export.
     pub(super) fn is_export(&self) -> bool {
-        self.indexes.iter().all(Option::is_some)
+        self.indexes[..EXPIRES_AT].iter().all(Option::is_some)
     }
 
     /// Whether it has the mark with which an export begins.
@@ -127,8 +131,13 @@ impl Header {
         }
         let selected = self.select(cells);
         // A row that lacks its last cells may have been cut.
+        let is_filled = |column: usize| selected[column].is_some_and(|cell| !cell.text.is_empty());
+        let lacks_expiry = self.indexes[EXPIRES_AT].is_some_and(|index| {
+            cells.len() <= index || (cells.len() == index + 1 && is_filled(TTL) && !is_filled(EXPIRES_AT))
+        });
         let is_marked = self.starts_export()
-            && selected.iter().all(Option::is_some)
+            && selected[..EXPIRES_AT].iter().all(Option::is_some)
+            && !lacks_expiry
             && selected[TYPE].is_some_and(|cell| cell.is_quoted);
         *if is_record { &mut bounds.ends } else { &mut bounds.starts } += u64::from(is_marked);
         is_marked

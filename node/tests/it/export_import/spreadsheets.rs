@@ -71,7 +71,7 @@ async fn an_export_that_a_spreadsheet_saved_is_the_same_or_is_refused() {
     let total = u64::try_from(2 * texts.len() + typed.len()).unwrap();
     let export = || run(&node, &["export", "--spreadsheet"], b"").out;
     let saved = resave(&export());
-    assert!(saved.contains("\n'007,'007,string+guarded_key+guarded_value,,,\r\n"), "{saved}");
+    assert!(saved.contains("\n'007,'007,string+guarded_key+guarded_value,,,,\r\n"), "{saved}");
     assert_eq!(import(&node, &[], &saved).counts(), (0, [0, 0, total, 0]), "{saved}");
 
     let refused = |file: &str, cause: &str| {
@@ -120,6 +120,7 @@ fn only_formulas_are_guarded_unless_the_export_is_for_a_spreadsheet() {
     assert_eq!(import(&node, &[], &plain).counts(), (0, [6, 0, 0, 0]));
     assert_eq!(import(&node, &[], &guarded).counts(), (0, [0, 0, 6, 0]));
     let with_marks = |file: &str, last_type: &str| {
+        let file = file.replace("key_base64\n", "key_base64,expires_at\n").replace("c\",\n", "c\",,\n");
         let (start, end) = file.rsplit_once(last_type).unwrap();
         format!("{}\"{last_type}\"{end}", start.replacen("type", "\"type\"", 1))
     };
