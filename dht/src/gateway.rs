@@ -51,9 +51,8 @@ use acks::Acks;
 use answers::RecentAnswers;
 use core::time::Duration;
 use decisions::UnackedDecisions;
-use follower_reads::LeaderState;
 use messages::collections::Query;
-use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
+use messages::message::{AttemptResult, Message, PartitionOp, Rejection, ResultChecksum};
 use messages::tx::ReservingRead;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use pending::PendingOperation;
@@ -117,7 +116,7 @@ pub(crate) struct Gateway {
 
     // The outputs, which the node drains.
     /// Reads for the local replica, each with the leader's answer. The node passes them to `follower_read`.
-    pub(crate) follower_reads: VecDeque<(u64, LeaderState)>,
+    pub(crate) follower_reads: VecDeque<(u64, ResultChecksum)>,
     /// Results that have yet to be delivered to their waiters.
     pub(crate) completed: VecDeque<(Waiter, OperationResult)>,
 }
@@ -344,12 +343,10 @@ impl Gateway {
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
             GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
             GatewayOp::History(op) => PartitionOp::History(op.clone()),
-            GatewayOp::FollowerRead(..) => PartitionOp::ReadIndex,
-            // A transaction's read makes the leader omit a large value. If the value has become small, the leader sends it.
-            GatewayOp::FollowerKeyRead(key) => PartitionOp::TxReadUpTo(
-                key.clone(),
-                ring::to_u64(ctx.config.large_bytes_min().saturating_sub(1)),
-            ),
+            GatewayOp::FollowerRead(collection, query) => {
+                PartitionOp::QueryOrChecksum(collection.clone(), query.clone())
+            }
+            GatewayOp::FollowerKeyRead(key) => PartitionOp::ReadOrChecksum(key.clone()),
             GatewayOp::FinishTx { tx, commits, .. } => PartitionOp::FinishTx(*tx, *commits),
             GatewayOp::Backup(_, op) => PartitionOp::Backup(op.clone()),
             GatewayOp::OpenSession(opening) => {
@@ -465,14 +462,11 @@ impl Gateway {
             }
             // The entry was decided, but its session was not open, so it has changed nothing.
             AttemptResult::Applied(CommandResult::Closed) => self.on_session_closed(ctx, op_id, attempt),
-            AttemptResult::ReadIndex(index) => {
-                self.follower_reads.push_back((op_id, LeaderState::Decided(index)))
-            }
-            AttemptResult::ValueOmitted { version, point, .. }
-                if !matches!(pending.operation, GatewayOp::TxRead { .. }) =>
-            {
+            // Only release 0.9 asks for this.
+            AttemptResult::ReadIndex(_) => {}
+            AttemptResult::Checksum(leader) => {
                 self.sessions.set_leader(partition, Some(from));
-                self.follower_reads.push_back((op_id, LeaderState::Key { version, point }));
+                self.follower_reads.push_back((op_id, leader));
             }
             AttemptResult::Applied(answer) => {
                 self.sessions.set_leader(partition, Some(from));

@@ -153,8 +153,12 @@ impl PendingRead {
             StaleTarget::Leases(collection) => GatewayOp::Query(collection, Query::Leases),
             StaleTarget::Page(collection, range, budget) => {
                 let query = Query::Page(range, budget);
-                // A follower read gets only the commit index from the leader, and the data from the local replica.
-                match node.replicas.get(self.partition).is_some_and(|p| p.prefers_follower_read(&query)) {
+                // A follower read gets only the checksum of a large page from the leader, and the data from the local replica.
+                match node
+                    .replicas
+                    .get(self.partition)
+                    .is_some_and(|p| p.prefers_follower_read(node.ctx, &query))
+                {
                     true => GatewayOp::FollowerRead(collection, query),
                     false => GatewayOp::Query(collection, query),
                 }

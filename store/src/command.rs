@@ -56,6 +56,9 @@ const INTENT_FIELDS_BYTES: usize = 32;
 /// What a key of [`Command::Expire`] counts for its length and its version.
 const EXPIRY_FIELDS_BYTES: usize = 16;
 
+/// The size up to which [`CommandResult::has_reads`] takes a transaction's value for a counter.
+const COUNTER_BYTES_MAX: usize = 16;
+
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionSeq {
@@ -337,6 +340,33 @@ impl CommandResult {
             Some(evaluated)
         } else {
             None
+        }
+    }
+
+    /// Whether it returns stored values or ranges, as a transaction that also reads does. The counters that a
+    /// transaction adds to do not count, as the sum of a single addition does not.
+    #[inline]
+    pub fn has_reads(&self) -> bool {
+        let is_long = |value: &Value| value.as_bytes().len() > COUNTER_BYTES_MAX;
+        let has_values = |evaluated: &Evaluated| {
+            evaluated.reads.iter().any(|read| read.value.as_ref().is_some_and(is_long))
+        };
+        let has_items = |edited: &EditResult| edited.txn.as_ref().is_some_and(TxnResult::has_reads);
+        match self {
+            CommandResult::Refused { value, .. } => value.is_some(),
+            CommandResult::Edited(edited) => (**edited).as_ref().is_ok_and(has_items),
+            CommandResult::Evaluated(evaluated) => has_values(evaluated),
+            CommandResult::Concluded(concluded) => {
+                has_values(&concluded.evaluated) || concluded.edited().is_some_and(has_items)
+            }
+            CommandResult::Done { .. }
+            | CommandResult::Conflict(_)
+            | CommandResult::Locked(_)
+            | CommandResult::Aborted
+            | CommandResult::Committed
+            | CommandResult::Forgotten
+            | CommandResult::NameSpent { .. }
+            | CommandResult::Closed => false,
         }
     }
 

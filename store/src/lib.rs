@@ -8,6 +8,7 @@ pub mod backup;
 pub mod chain;
 pub mod change;
 pub mod change_log;
+pub mod checksum;
 pub mod collection;
 pub mod collections;
 pub mod command;

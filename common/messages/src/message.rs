@@ -107,7 +107,7 @@ pub enum PartitionOp {
     TxStatus(TxId),
     /// Query a collection.
     Query(Key, Query),
-    /// Get the index that a replica must have applied to serve a linearizable follower read.
+    /// Get the index that a replica must have applied to serve a follower read. Only release 0.9 sends it.
     ReadIndex,
     /// Open a client session for the sender. The nonce identifies retries of this request.
     OpenSession(u64),
@@ -137,6 +137,10 @@ pub enum PartitionOp {
     Point(Box<PointRead>),
     /// Read or trim the history. Needs feature level 7.
     History(Box<HistoryOp>),
+    /// Like `Read`, from a member that needs only the checksum of a large value. Needs protocol 10.
+    ReadOrChecksum(Key),
+    /// The same for `Query` and a large page.
+    QueryOrChecksum(Key, Query),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -217,6 +221,19 @@ pub enum AttemptResult {
     Point(ReadPoint),
     /// To a read of [`PartitionOp::History`].
     History(Box<HistoryAnswer>),
+    /// To [`PartitionOp::ReadOrChecksum`] and [`PartitionOp::QueryOrChecksum`], in place of a large result.
+    Checksum(ResultChecksum),
+}
+
+/// Identifies the result of a read, so that a member can take it from its own replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultChecksum {
+    /// The key's version, or the collection's revision.
+    pub version: Index,
+    /// Where in the partition's log it was read.
+    pub point: ReadPoint,
+    /// From `store::checksum`.
+    pub checksum: u32,
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.

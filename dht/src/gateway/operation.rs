@@ -89,9 +89,9 @@ pub(crate) enum GatewayOp {
     Find(Box<FindQuery>),
     /// Read the partition's history of changes, or discard its oldest events.
     History(Box<HistoryOp>),
-    /// Get a read index from the leader, then serve the query from the local replica.
+    /// Query a range. If the result is large, get its checksum from the leader, and take it from the local replica.
     FollowerRead(Key, Query),
-    /// Get the version of a plain key with a large value from the leader, then take the value from the local replica.
+    /// The same for a plain key with a large value.
     FollowerKeyRead(Key),
     /// Release a transaction's locks, and apply its write intents if it `commits`.
     FinishTx {

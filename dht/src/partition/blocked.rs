@@ -63,7 +63,7 @@ impl Partition {
             // Without a write intent, the status has no effect on the result.
             None => TxStatus::Pending,
         };
-        caller.respond(ctx, self.read_result(&read, &state, status));
+        self.respond_to_read(ctx, caller, self.read_result(&read, &state, status));
     }
 
     /// Whether this leader is about to apply a transaction's writes, which it does only after the commit.
@@ -131,7 +131,7 @@ impl Partition {
         for BlockedRead { caller, read, .. } in answerable {
             let state = self.records.lookup(&read.key);
             if state.lock.is_some_and(|lock| lock.tx == tx) {
-                caller.respond(ctx, self.read_result(&read, &state, status));
+                self.respond_to_read(ctx, caller, self.read_result(&read, &state, status));
             } else {
                 self.read_key(ctx, caller, read);
             }

@@ -234,6 +234,7 @@ impl Tracer {
             | AttemptResult::Found(_)
             | AttemptResult::History(_)
             | AttemptResult::Backup(_)
+            | AttemptResult::Checksum(_)
             | AttemptResult::ReadIndex(_) => ("done", false),
             AttemptResult::Rejected(Rejection::NotLeader(_)) => ("not_home", false),
             AttemptResult::Rejected(Rejection::Locked) => ("locked", false),

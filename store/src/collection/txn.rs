@@ -256,6 +256,17 @@ struct Overhead {
 }
 
 impl TxnResult {
+    /// Whether it has the result of a range, or the former state of a key.
+    pub(crate) fn has_reads(&self) -> bool {
+        self.results.iter().any(|result| match result {
+            TxnOpResult::Range(_) => true,
+            TxnOpResult::Put { previous } => previous.is_some(),
+            TxnOpResult::Deleted { previous, .. } => !previous.is_empty(),
+            TxnOpResult::Txn(nested) => nested.has_reads(),
+            TxnOpResult::Updated { .. } => false,
+        })
+    }
+
     /// An upper bound of the encoded size of its results.
     pub fn size_bytes(&self) -> usize {
         self.bytes_with(Overhead { per_result: 32, per_item: 8 })

@@ -26,8 +26,12 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
-                PartitionOp::Read(key) | PartitionOp::TxReadUpTo(key, _) => key.as_bytes().len(),
-                PartitionOp::Query(collection, query) => collection.as_bytes().len() + query.size_bytes(),
+                PartitionOp::Read(key)
+                | PartitionOp::ReadOrChecksum(key)
+                | PartitionOp::TxReadUpTo(key, _) => key.as_bytes().len(),
+                PartitionOp::Query(collection, query) | PartitionOp::QueryOrChecksum(collection, query) => {
+                    collection.as_bytes().len() + query.size_bytes()
+                }
                 PartitionOp::Reserve(read) => read.key.as_bytes().len(),
                 PartitionOp::Point(read) => read.size_bytes(),
                 PartitionOp::Keys(query) => query.size_bytes(),
@@ -69,6 +73,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 | AttemptResult::ValueOmitted { .. }
                 | AttemptResult::Point(_)
                 | AttemptResult::ReadIndex(_)
+                | AttemptResult::Checksum(_)
                 | AttemptResult::Rejected(_)
                 | AttemptResult::LeadershipLost => 0,
             },

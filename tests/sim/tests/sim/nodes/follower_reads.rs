@@ -1,10 +1,12 @@
-//! Reads of a large value at a follower, which takes it from its own replica.
+//! Reads of a large value or range at a follower, which takes it from its own replica.
 
 use core::time::Duration;
 use dht::Config;
+use messages::collections::{Query, QueryData};
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get};
-use store::{Change, Condition, Key, Value};
+use store::collection::{KeyRange, Op, PageBudget, Put, RangeQuery, Txn, TxnOpResult};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 fn large(byte: u8) -> Value {
     Value::bytes(&vec![byte; 300_000])
@@ -68,4 +70,73 @@ fn a_follower_that_is_behind_fetches_the_value_although_it_has_the_version() {
     h.limit_rate(&[leader], &[follower], 1_000_000);
     assert_eq!(h.call(follower, get("key")), Reply::Value { value: Some(large(1)), version });
     assert!(h.cluster.carried_bytes() > large(1).as_bytes().len());
+}
+
+const MARK: &str = "find me";
+
+fn marked(bytes: usize) -> Value {
+    Value::string(&format!("{MARK}{}", "x".repeat(bytes)))
+}
+
+fn put_item(name: &str, value: Value) -> Op {
+    let key = Key::new(name.as_bytes());
+    Op::Put(Put { key, value: Some(value), lease: Some(LeaseId::NONE), include_previous: false })
+}
+
+fn edit(success: Vec<Op>) -> Request {
+    Request::Edit {
+        collection: Key::new(b"c"),
+        edit: CollectionEdit::LiveTxn(Txn { success, ..Txn::default() }),
+    }
+}
+
+fn range() -> Request {
+    let query = Query::Page(RangeQuery::of(KeyRange::all()), PageBudget { keys_max: 99, bytes_max: 1 << 20 });
+    Request::Query { collection: Key::new(b"c"), query }
+}
+
+fn first_value(reply: Reply) -> Option<Value> {
+    let Reply::Queried(result) = reply else { panic!("{reply:?}") };
+    let QueryData::Page(page) = result.expect("the range is valid").data else { panic!("it is no page") };
+    page.items.into_iter().next()?.value
+}
+
+#[test]
+fn a_large_range_does_not_cross_the_link_to_a_follower_that_has_applied_later_writes() {
+    let (mut h, leader, follower, _) = ring_with_large_value();
+    h.call(leader, edit(vec![put_item("a", large(1))]));
+    h.advance_ms(1000);
+    h.limit_rate(&[leader], &[follower], 100_000);
+    let began = h.cluster.now();
+    let read = h.submit(follower, range());
+    for round in 0..20 {
+        h.submit(leader, edit(vec![put_item("b", Value::int(round))]));
+        h.step();
+    }
+    assert_eq!(h.reply(read).and_then(first_value), Some(large(1)));
+    let took = h.cluster.now().since(began);
+    assert!(took < Duration::from_millis(500), "{took:?}");
+}
+
+#[test]
+fn a_damaged_follower_answers_no_read() {
+    for bytes in [10, 300_000] {
+        let (mut h, leader, follower, _) = ring_with_large_value();
+        let version = change(&mut h, leader, put(marked(bytes)));
+        h.call(leader, edit(vec![put_item("a", marked(bytes))]));
+        h.advance_ms(1000);
+        assert_eq!(h.cluster.corrupt(h.at(follower), MARK).len(), 1);
+
+        assert_eq!(h.call(follower, get("key")), Reply::Value { value: Some(marked(bytes)), version });
+        assert_eq!(first_value(h.call(follower, range())), Some(marked(bytes)));
+        let reads_and_writes = vec![Op::Range(RangeQuery::of(KeyRange::all())), put_item("b", Value::int(1))];
+        let Reply::Edited(edited) = h.call(follower, edit(reads_and_writes)) else { panic!("it has failed") };
+        let results = edited.expect("the edit is valid").txn.expect("it has its results").results;
+        assert!(
+            matches!(&results[0], TxnOpResult::Range(read) if read.items[0].value == Some(marked(bytes)))
+        );
+
+        let kept = h.replica(follower).unwrap().records.lookup(&Key::new(b"key")).record.unwrap().to_value();
+        assert_ne!(kept, Some(marked(bytes)), "the follower was repaired too soon");
+    }
 }
