@@ -157,6 +157,12 @@ impl BackupEntry {
         Some((key, *version, (*ttl_ms)?))
     }
 
+    /// The collection, the ID and the TTL in seconds of a TTL lease.
+    pub fn ttl_lease(&self) -> Option<(&Key, LeaseId, u64)> {
+        let BackupEntry::Lease { collection, lease, ttl_s } = self else { return None };
+        lease.is_for_ttl().then_some((collection, *lease, *ttl_s))
+    }
+
     /// The highest version or revision in it.
     pub fn version(&self) -> Index {
         match self {

@@ -17,6 +17,10 @@ use serde::{Deserialize, Serialize};
 /// The most bytes that a deletion encodes to, without its names.
 const DELETE_FIELDS_BYTES: usize = 24;
 
+/// A standby's lease whose `ttl_s` has this bit has a Unix time of expiry in milliseconds in the other bits. No TTL is that
+/// long. Needs feature level 8.
+pub const EXPIRY_MARK: u64 = 1 << 62;
+
 /// What a partition of a standby holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyState {
@@ -45,7 +49,8 @@ pub enum StagePhase {
 /// A change from one point to the next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StagedChange {
-    /// This entry exists. In place of its TTL, a plain key has the Unix time in milliseconds at which it expires.
+    /// This entry exists. In place of its TTL, a plain key has the Unix time in milliseconds at which it expires. So may a
+    /// TTL lease, with [`EXPIRY_MARK`].
     Put(BackupEntry),
     /// This entry does not exist.
     Delete(BackupPosition),

@@ -1,5 +1,6 @@
-//! Which TTLs the keys of a backup get when they are restored or imported.
+//! Which TTLs the keys of a backup or an export get when they are restored or imported.
 
+use crate::output::Output;
 use backup::TtlRule;
 use clap::Args;
 use errors::count_text;
@@ -7,8 +8,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct TtlChoice {
-    /// Give the plain keys of a backup their full TTL again, also those that have
-    /// expired since
+    /// Start the TTLs in the file again, also those of the keys that have expired
+    /// since it was written
     #[arg(long)]
     restart_ttls: bool,
 }
@@ -27,10 +28,11 @@ pub(crate) fn now_ms() -> u64 {
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Says that keys were left out, if any were.
-pub(crate) fn expired_note(expired: u64) -> Option<String> {
-    let keys = count_text(expired, "key");
-    (expired > 0).then(|| {
-        format!("left out {keys} whose TTL has ended since the backup; --restart-ttls includes such keys")
-    })
+/// Says that keys were left out, if any were. That is no finding, because the ring would not have them either.
+pub(crate) fn report_expired(output: &mut Output, expired: u64) {
+    if expired > 0 {
+        let keys = count_text(expired, "key");
+        output.notes.push(format!("left out {keys} whose TTL has ended since the file was written; --restart-ttls includes such keys"));
+        output.json["expired"] = expired.into();
+    }
 }

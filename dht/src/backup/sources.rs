@@ -57,16 +57,19 @@ pub(super) struct EntrySources {
     unread: BTreeMap<PartitionId, EntrySource>,
     /// What the current request has read.
     entries: Vec<BackupEntry>,
-    /// The remaining TTL of each of those keys that has one.
-    left_ms: BTreeMap<Key, u64>,
+    /// The remaining TTL of each of those keys and TTL leases.
+    left_ms: BTreeMap<BackupPosition, u64>,
 }
 
-/// Pairs each key with a TTL in a page with its remaining time. `left_ms` has one time for each such key, in the same order.
-fn times_left_by_key<'a>(
-    entries: impl Iterator<Item = &'a BackupEntry>,
+/// Pairs the entries of a page with their remaining times. `left_ms` has one for each key with a TTL, and then, unless it ends
+/// there, one for each TTL lease.
+fn times_left_by_position<'a>(
+    entries: impl Iterator<Item = &'a BackupEntry> + Clone,
     left_ms: Vec<u64>,
-) -> impl Iterator<Item = (Key, u64)> {
-    entries.filter_map(BackupEntry::expiring).map(|(key, ..)| key.clone()).zip(left_ms)
+) -> impl Iterator<Item = (BackupPosition, u64)> {
+    let keys = entries.clone().filter(|entry| entry.expiring().is_some());
+    let leases = entries.filter(|entry| entry.ttl_lease().is_some());
+    keys.chain(leases).map(BackupEntry::position).zip(left_ms)
 }
 
 impl EntrySources {
@@ -123,8 +126,8 @@ pub(super) struct ChangeSources {
     unread: BTreeMap<PartitionId, NodeSources>,
     /// What the current request has read.
     changes: Vec<BackupChange>,
-    /// The remaining TTL of each of those keys that has one.
-    left_ms: BTreeMap<Key, u64>,
+    /// The remaining TTL of each of those keys and TTL leases.
+    left_ms: BTreeMap<BackupPosition, u64>,
 }
 
 impl ChangeSources {
@@ -194,15 +197,17 @@ impl Sources {
             (Sources::Changes(reader), BackupOpResult::Changes(page)) => reader.on_page(partition, page)?,
             // Such a page also has the remaining time of each key with a TTL.
             (Sources::Entries(reader), BackupOpResult::ExpiringPage(page, left_ms)) => {
-                // These times belong to keys outside any collection, whose names the backup of one collection must not carry.
-                if reader.collection.is_none() {
-                    reader.left_ms.extend(times_left_by_key(page.entries.iter(), left_ms));
-                }
+                // The backup of one collection must not carry the names of other keys and collections.
+                let only = reader.collection.as_ref();
+                let is_wanted = |(position, _): &(BackupPosition, u64)| {
+                    only.is_none_or(|name| matches!(position, BackupPosition::Lease(of, _) if of == name))
+                };
+                reader.left_ms.extend(times_left_by_position(page.entries.iter(), left_ms).filter(is_wanted));
                 reader.on_page(partition, page);
             }
             (Sources::Changes(reader), BackupOpResult::ExpiringChanges(page, left_ms)) => {
                 let entries = page.changes.iter().filter_map(BackupChange::entry);
-                reader.left_ms.extend(times_left_by_key(entries, left_ms));
+                reader.left_ms.extend(times_left_by_position(entries, left_ms));
                 reader.on_page(partition, page)?;
             }
             (_, _) => return None,

@@ -13,13 +13,14 @@ use crate::partition::AttemptCaller;
 use core::time::Duration;
 use messages::backup::{BackupOp, BackupOpResult};
 use messages::chain::{ChangesPage, ChangesRequest, DeltaSource};
+use messages::compat::Capability;
 use messages::message::AttemptResult;
 use ring::{PartitionId, Time};
 use std::collections::BTreeMap;
-use store::Records;
 use store::backup::BackupEntry;
 use store::chain::{DeltaCursor, DeltaPageBuilder};
 use store::delta::BackupChange;
+use store::{Key, LeaseId, Records};
 
 /// How long pins outlive the last operation of their backup.
 const PIN_TTL: Duration = Duration::from_secs(90);
@@ -88,13 +89,14 @@ impl Replicas {
         true
     }
 
-    /// The milliseconds that are left for each of these entries that has a TTL, in order. `None` if none has one.
+    /// The milliseconds that are left for each of these plain keys that has a TTL, and then for each TTL lease. `None`
+    /// if there are none.
     fn times_left<'a>(
         &self,
         ctx: &Context,
-        entries: impl Iterator<Item = &'a BackupEntry>,
+        entries: impl Iterator<Item = &'a BackupEntry> + Clone,
     ) -> Option<Vec<u64>> {
-        let left_ms = entries.filter_map(BackupEntry::expiring).map(|(key, version, ttl_ms)| {
+        let left_ms = entries.clone().filter_map(BackupEntry::expiring).map(|(key, version, ttl_ms)| {
             let id = ctx.partition(key);
             match self.get(id) {
                 Some(replica) => replica.pinned_ttl_ms(ctx, key, version, ttl_ms),
@@ -109,8 +111,30 @@ impl Replicas {
                 }
             }
         });
-        let left_ms: Vec<u64> = left_ms.collect();
+        let mut left_ms: Vec<u64> = left_ms.collect();
+        // Release 0.9 does not log the renewal of a TTL lease, so a delta would miss its new time.
+        if ctx.ring_has(Capability::ExpiringLeases) {
+            let leases = entries.filter_map(BackupEntry::ttl_lease);
+            left_ms.extend(leases.map(|(name, id, ttl_s)| {
+                self.lease_left_ms(ctx, name, id).unwrap_or(ttl_s.saturating_mul(1000))
+            }));
+        }
         if left_ms.is_empty() { None } else { Some(left_ms) }
+    }
+
+    /// An upper bound of what is left of a TTL lease in a pin, also if the lease has ended since.
+    fn lease_left_ms(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<u64> {
+        let (partition, now) = (ctx.partition(name), ctx.running_time);
+        let replica = self.get(partition);
+        let by_timer = replica.and_then(|replica| replica.lease_timer_ms(ctx, name, id));
+        let estimate = |records: &Records| {
+            let collection = records.collections().get(name);
+            let current = if by_timer.is_none() { collection.lease(id) } else { None };
+            let leases = records.pinned_ttl_leases(name, id).chain(current);
+            leases.map(|lease| records.ttl_lease_left_ms(now, lease)).max()
+        };
+        let all = replica.map(|replica| &replica.records).into_iter().chain(self.former.pinned(partition));
+        all.filter_map(estimate).chain(by_timer).max()
     }
 
     /// Reads one page of an incremental backup (a *delta*), from the requested partitions in order. The page says how many of

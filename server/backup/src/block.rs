@@ -2,7 +2,7 @@
 
 use crate::FileError;
 use crate::change::Change;
-use crate::expiry::TtlRule;
+use crate::expiry::{ExpiredLeases, TtlRule};
 use crate::input::Input;
 use crate::schema::Entry;
 use bytes::{Buf, BufMut, Bytes};
@@ -208,22 +208,41 @@ impl Block {
         if rest.is_empty() { Ok(()) } else { Err(self.damaged("a block has too many entries")) }
     }
 
-    /// The block without times of expiry, and with the TTLs of a rule instead. Also returns how many expired keys it has left out.
-    pub fn with_ttls(&self, rule: TtlRule) -> Result<(Block, u64), FileError> {
+    /// The block without times of expiry, and with the TTLs of a rule instead. It leaves out the expired plain keys, and the
+    /// `expired_leases` with their keys. Also returns the keys that it has left out.
+    pub fn with_ttls(
+        &self,
+        rule: TtlRule,
+        expired_leases: &ExpiredLeases,
+    ) -> Result<(Block, Vec<BackupEntry>), FileError> {
         let timed = self.timed_entries()?;
-        if timed.iter().all(|(_, expires_at_ms)| expires_at_ms.is_none()) {
-            return Ok((self.clone(), 0));
+        if expired_leases.is_empty() && timed.iter().all(|(_, expires_at_ms)| expires_at_ms.is_none()) {
+            return Ok((self.clone(), Vec::new()));
         }
-        let (mut entries, mut expired) = (Vec::with_capacity(timed.len()), 0);
+        let (mut entries, mut expired) = (Vec::with_capacity(timed.len()), Vec::new());
         for (mut entry, expires_at_ms) in timed {
-            if let BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } = &mut entry {
-                let Some(left_ms) = rule.ttl_ms(*ttl_ms, expires_at_ms) else {
-                    expired += 1;
+            let has_expired = match &mut entry {
+                BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } => {
+                    rule.ttl_ms(*ttl_ms, expires_at_ms).map(|left_ms| *ttl_ms = left_ms).is_none()
+                }
+                BackupEntry::Lease { collection, lease, .. }
+                    if expired_leases.contains(collection, *lease) =>
+                {
                     continue;
-                };
-                *ttl_ms = left_ms;
-            }
-            entries.push(entry);
+                }
+                BackupEntry::Lease { ttl_s, .. } if expires_at_ms.is_some() => {
+                    // One that has expired since they were collected may have keys in the ring already, so it is loaded.
+                    let left_ms = rule.ttl_ms(ttl_s.saturating_mul(1000), expires_at_ms);
+                    *ttl_s = left_ms.unwrap_or(1).div_ceil(1000);
+                    false
+                }
+                BackupEntry::Item { collection, item } => expired_leases.contains(collection, item.lease),
+                BackupEntry::Key { .. }
+                | BackupEntry::Lease { .. }
+                | BackupEntry::Quota { .. }
+                | BackupEntry::KeyQuota { .. } => false,
+            };
+            if has_expired { &mut expired } else { &mut entries }.push(entry);
         }
         Ok((Block::take_from(&mut entries.as_slice(), usize::MAX), expired))
     }

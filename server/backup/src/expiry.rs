@@ -1,12 +1,14 @@
-//! When the plain keys of a backup expire, and what that means for a ring that loads them later.
+//! When the plain keys and the TTL leases of a backup expire, and what that means for a ring that loads them later.
 //!
 //! Invariant: a key never gets more than the TTL that it was written with, whatever the clocks say.
 
+use crate::{FileError, Reader};
 use std::collections::BTreeMap;
-use store::Key;
+use store::backup::BackupPosition;
+use store::{Key, LeaseId};
 
-/// The Unix time in milliseconds at which each of some plain keys expires.
-pub type ExpiryTimes = BTreeMap<Key, u64>;
+/// The Unix time in milliseconds at which each of some plain keys and leases expires.
+pub type ExpiryTimes = BTreeMap<BackupPosition, u64>;
 
 /// Which TTL a key of a backup gets in the ring that loads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,5 +24,36 @@ impl TtlRule {
     pub fn ttl_ms(self, full_ms: u64, expires_at_ms: Option<u64>) -> Option<u64> {
         let (TtlRule::LeftAt(now_ms), Some(at_ms)) = (self, expires_at_ms) else { return Some(full_ms) };
         (at_ms > now_ms).then(|| full_ms.min(at_ms - now_ms))
+    }
+}
+
+/// The leases of a backup that have expired. A lease and its keys can be in any blocks, so these are collected in a pass of
+/// their own. Each takes eight bytes.
+#[derive(Debug, Default)]
+pub struct ExpiredLeases(BTreeMap<Key, Vec<LeaseId>>);
+
+impl ExpiredLeases {
+    /// Collects them from all blocks of a file.
+    pub fn read(reader: &mut Reader<'_>, rule: TtlRule) -> Result<ExpiredLeases, FileError> {
+        let mut expired = BTreeMap::<Key, Vec<LeaseId>>::new();
+        while let Some(block) = reader.next_block()? {
+            for (entry, expires_at_ms) in block.timed_entries()? {
+                if let Some((collection, id, _)) = entry.ttl_lease()
+                    && rule.ttl_ms(u64::MAX, expires_at_ms).is_none()
+                {
+                    expired.entry(collection.clone()).or_default().push(id);
+                }
+            }
+        }
+        expired.values_mut().for_each(|ids| ids.sort_unstable());
+        Ok(ExpiredLeases(expired))
+    }
+
+    pub(crate) fn contains(&self, collection: &Key, id: LeaseId) -> bool {
+        self.0.get(collection).is_some_and(|ids| ids.binary_search(&id).is_ok())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }

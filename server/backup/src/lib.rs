@@ -24,7 +24,7 @@ mod writer;
 pub use block::{Block, CONTENT_BYTES_MAX, ENTRIES_MAX, fuzz_block};
 pub use change::ChangeCounts;
 pub use error::FileError;
-pub use expiry::{ExpiryTimes, TtlRule};
+pub use expiry::{ExpiredLeases, ExpiryTimes, TtlRule};
 pub use link::{ChainEnd, LinkCut};
 pub use reader::Reader;
 pub use schema::{Counts, Header, Link};

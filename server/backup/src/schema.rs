@@ -217,6 +217,9 @@ struct Lease {
     id: i64,
     #[prost(uint64, tag = "3")]
     ttl_s: u64,
+    /// Only a TTL lease has it. Releases before 0.10 omit and skip it.
+    #[prost(uint64, optional, tag = "4")]
+    expires_at_ms: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -258,9 +261,12 @@ impl Entry {
                 version: item.version,
                 lease: item.lease.0,
             }),
-            BackupEntry::Lease { collection, lease, ttl_s } => {
-                Kind::Lease(Lease { collection: of_key(collection), id: lease.0, ttl_s: *ttl_s })
-            }
+            BackupEntry::Lease { collection, lease, ttl_s } => Kind::Lease(Lease {
+                collection: of_key(collection),
+                id: lease.0,
+                ttl_s: *ttl_s,
+                expires_at_ms: None,
+            }),
             BackupEntry::Quota { collection, quota_bytes } => {
                 Kind::Quota(Quota { collection: of_key(collection), bytes: *quota_bytes })
             }
@@ -276,14 +282,25 @@ impl Entry {
     /// Like [`Entry::new`], with its time of expiry if that is among `expiries`.
     pub(crate) fn expiring(entry: &BackupEntry, expiries: &ExpiryTimes) -> Entry {
         let mut record = Entry::new(entry);
-        if let (Some(Kind::Key(plain)), Some((key, ..))) = (&mut record.kind, entry.expiring()) {
-            plain.expires_at_ms = expiries.get(key).copied();
+        match &mut record.kind {
+            Some(
+                Kind::Key(PlainKey { ttl_ms: Some(_), expires_at_ms, .. })
+                | Kind::Lease(Lease { expires_at_ms, .. }),
+            ) => {
+                *expires_at_ms = expiries.get(&entry.position()).copied();
+            }
+            Some(Kind::Key(_) | Kind::Item(_) | Kind::Quota(_) | Kind::KeyQuota(_)) | None => {}
         }
         record
     }
 
     pub(crate) fn expires_at_ms(&self) -> Option<u64> {
-        if let Some(Kind::Key(plain)) = &self.kind { plain.expires_at_ms } else { None }
+        match self.kind.as_ref()? {
+            Kind::Key(PlainKey { expires_at_ms, .. }) | Kind::Lease(Lease { expires_at_ms, .. }) => {
+                *expires_at_ms
+            }
+            Kind::Item(_) | Kind::Quota(_) | Kind::KeyQuota(_) => None,
+        }
     }
 
     /// Converts it to the core's type, or says why no ring can have written it.

@@ -23,6 +23,8 @@ pub struct Summary {
     pub counts: Counts,
     /// All changes, if the file is a delta.
     pub changes: Option<ChangeCounts>,
+    /// How many of the leases are TTL leases.
+    pub ttl_leases: u64,
     /// The entries of each collection.
     pub collections: BTreeMap<Key, Counts>,
     /// The quotas of those collections.
@@ -58,6 +60,7 @@ impl Summary {
 
     fn add(&mut self, entry: &BackupEntry) {
         self.counts.add(entry);
+        self.ttl_leases += u64::from(entry.ttl_lease().is_some());
         self.version_max = self.version_max.max(entry.version());
         self.entry_version_max = self.entry_version_max.max(entry.version());
         let (collection, key, value) = match entry {

@@ -3,7 +3,7 @@
 
 use backup::chain::{Chain, ChainFiles, check};
 use backup::{ChainEnd, ChangeCounts, DeltaWriter, FileError, Header, LinkCut, Reader, Summary, Writer};
-use backup::{ExpiryTimes, TtlRule};
+use backup::{ExpiredLeases, ExpiryTimes, TtlRule};
 use bytes::{Buf, Bytes};
 use errors::Diagnostic;
 use proptest::prelude::*;
@@ -24,6 +24,7 @@ const BASE: &[u8] = include_bytes!("data/format-1-base.backup");
 const FORMAT_4: &[u8] = include_bytes!("data/format-4.delta");
 const EXPIRING_BASE: &[u8] = include_bytes!("data/format-1-expiring.backup");
 const EXPIRING_DELTA: &[u8] = include_bytes!("data/format-4-expiring.delta");
+const EXPIRING_LEASE: &[u8] = include_bytes!("data/format-2-expiring-lease.backup");
 const PARTITIONS: u32 = 2;
 
 type State = BTreeMap<BackupPosition, BackupEntry>;
@@ -517,7 +518,9 @@ fn the_golden_times_of_expiry_survive_a_merge_and_decide_the_ttls() {
         version: 1,
         ttl_ms: Some(60_000),
     };
-    let times = |all: &[(&str, u64)]| ExpiryTimes::from_iter(all.iter().map(|(key, ms)| (name(key), *ms)));
+    let times = |all: &[(&str, u64)]| {
+        ExpiryTimes::from_iter(all.iter().map(|(key, ms)| (BackupPosition::Key(name(key)), *ms)))
+    };
     let mut writer = Writer::new(&header(0, "ann").into_base(cut(0)), 1);
     let of_base = times(&[
         ("ahead", NOW_MS + 900_000),
@@ -537,14 +540,70 @@ fn the_golden_times_of_expiry_survive_a_merge_and_decide_the_ttls() {
     let file = merged(&chain_of(&[EXPIRING_BASE.into(), EXPIRING_DELTA.into()]).1).unwrap();
     let block = Reader::open(&mut file.as_slice(), "").unwrap().next_block().unwrap().unwrap();
     let ttls = |rule| {
-        let (block, expired) = block.with_ttls(rule).unwrap();
+        let (block, expired) = block.with_ttls(rule, &ExpiredLeases::default()).unwrap();
         let timed = block.timed_entries().unwrap();
         assert!(timed.iter().all(|(_, expires_at_ms)| expires_at_ms.is_none()));
         let all = timed.iter().filter_map(|(entry, _)| entry.expiring());
-        (all.map(|(key, _, ttl_ms)| (key.clone(), ttl_ms)).collect(), expired)
+        (all.map(|(key, _, ttl_ms)| (BackupPosition::Key(key.clone()), ttl_ms)).collect(), expired.len())
     };
     let left = times(&[("ahead", 60_000), ("renewed", 9), ("running", 7), ("untimed", 60_000)]);
     assert_eq!(ttls(TtlRule::LeftAt(NOW_MS)), (left, 1));
     let full = times(&["ahead", "ended", "renewed", "running", "untimed"].map(|key| (key, 60_000)));
     assert_eq!(ttls(TtlRule::Full), (full, 0));
+}
+
+#[test]
+fn the_times_of_leases_survive_a_merge_and_an_expired_lease_takes_its_keys_along() {
+    const NOW_MS: u64 = 1_790_000_100_000;
+    let id = |number| LeaseId((LeaseId::TTL_MARK | number).cast_signed());
+    let leased = |key: &str, lease| {
+        let BackupEntry::Item { collection, item } = entry(&item("c", key), 1) else { unreachable!() };
+        BackupEntry::Item { collection, item: CollectionItem { lease, ..item } }
+    };
+    let granted = |lease: LeaseId, ttl_s| BackupEntry::Lease { collection: name("c"), lease, ttl_s };
+    let times =
+        |all: &[(u64, u64)]| ExpiryTimes::from_iter(all.iter().map(|(n, ms)| (lease("c", id(*n).0), *ms)));
+    let keys = [
+        leased("ended", id(1)),
+        leased("running", id(2)),
+        leased("renewed", id(3)),
+        leased("held", LeaseId(4)),
+    ];
+    let mut writer = Writer::new(&header(0, "ann").into_base(cut(0)), 1);
+    writer.write(&keys).unwrap();
+    let leases = [id(1), id(2), id(3), LeaseId(4)].map(|lease| granted(lease, 60));
+    writer.write_expiring(&leases, &times(&[(1, NOW_MS), (2, NOW_MS + 2500), (3, NOW_MS - 1)])).unwrap();
+    let base = writer.finish().concat();
+    let end = ChainEnd::of(&verify(&base).unwrap()).unwrap();
+    let mut writer = DeltaWriter::new(&end.next_header(header(1, "ann"), cut(1)));
+    writer.write_expiring(&[Put(granted(id(3), 60))], &times(&[(3, NOW_MS + 9000)])).unwrap();
+    let file = merged(&chain_of(&[base.into(), writer.finish().concat().into()]).1).unwrap();
+    let loaded = |rule| {
+        let expired =
+            ExpiredLeases::read(&mut Reader::open(&mut file.as_slice(), "").unwrap(), rule).unwrap();
+        let block = Reader::open(&mut file.as_slice(), "").unwrap().next_block().unwrap().unwrap();
+        let (block, left_out) = block.with_ttls(rule, &expired).unwrap();
+        (
+            State::from_iter(block.entries().unwrap().into_iter().map(|entry| (entry.position(), entry))),
+            left_out,
+        )
+    };
+    let state_with = |keys: &[BackupEntry], leases: &[BackupEntry]| {
+        State::from_iter(keys.iter().chain(leases).map(|entry| (entry.position(), entry.clone())))
+    };
+    let left = [granted(id(2), 3), granted(id(3), 9), granted(LeaseId(4), 60)];
+    assert_eq!(loaded(TtlRule::LeftAt(NOW_MS)), (state_with(&keys[1..], &left), vec![keys[0].clone()]));
+    assert_eq!(loaded(TtlRule::Full), (state_with(&keys, &leases), Vec::new()));
+}
+
+/// The file has one key of a collection, which was written with a TTL of an hour on 9 January 2027.
+#[test]
+fn the_golden_lease_has_its_time_of_expiry() {
+    for (now_ms, expired) in [(1_799_452_800_000, 0), (1_799_539_200_000, 1)] {
+        let rule = TtlRule::LeftAt(now_ms);
+        let (mut first_pass, mut second_pass) = (EXPIRING_LEASE, EXPIRING_LEASE);
+        let leases = ExpiredLeases::read(&mut Reader::open(&mut first_pass, "").unwrap(), rule).unwrap();
+        let block = Reader::open(&mut second_pass, "").unwrap().next_block().unwrap().unwrap();
+        assert_eq!(block.with_ttls(rule, &leases).unwrap().1.len(), expired);
+    }
 }

@@ -179,7 +179,11 @@ impl Transfer<'_> {
         let is_delta = reader.header().is_some_and(Header::is_delta);
         while let Some(block) = reader.next_block()? {
             // Each backup measures the times of expiry anew, so they differ a little even in an idle ring.
-            let block = if is_delta { block } else { block.with_ttls(backup::TtlRule::Full)?.0 };
+            let block = if is_delta {
+                block
+            } else {
+                block.with_ttls(backup::TtlRule::Full, &backup::ExpiredLeases::default())?.0
+            };
             digest.update(block.bytes());
         }
         Ok((BASE64_STANDARD.encode(digest.finalize()), reader.sha256()))

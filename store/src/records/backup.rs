@@ -59,6 +59,8 @@ pub(crate) struct Pin {
     /// For a saved key and its version, the earlier version that had started its TTL. The backup needs that to find the TTL's
     /// age. For example, if version 10 sets a TTL on `a`, and version 15 overwrites `a` but keeps the TTL, `(a, 15)` maps to 10.
     ttl_starts: BTreeMap<(Key, Index), Index>,
+    /// The saved TTL leases, from which the backup learns their remaining times.
+    ttl_leases: BTreeMap<(Key, LeaseId), Lease>,
     /// Whole collections that were replaced or removed since the pin, as they were at that moment. The pin reads them in place
     /// of the current ones, and `saved` still overrides their entries.
     kept: BTreeMap<Key, Arc<Collection>>,
@@ -125,6 +127,13 @@ impl Pin {
     pub(super) fn save_lease(&mut self, name: &Key, id: LeaseId, before: Option<&Lease>) {
         if self.reads_current_state(name) {
             let (position, entry) = lease_entry(name, id, before);
+            if let Some(lease) = before
+                && id.is_for_ttl()
+                && !self.saved.contains_key(&position)
+            {
+                self.ttl_leases.insert((name.clone(), id), lease.clone());
+                self.saved_bytes += SAVED_KEY_BYTES;
+            }
             self.save(position, entry);
         }
     }
@@ -149,6 +158,7 @@ impl Pin {
     pub(super) fn discard(self, garbage: &mut Garbage) {
         garbage.add(self.saved.into_iter());
         garbage.add(self.ttl_starts.into_iter());
+        garbage.add(self.ttl_leases.into_iter());
         self.kept.into_values().filter_map(Arc::into_inner).for_each(|unused| unused.discard(garbage));
     }
 
@@ -234,6 +244,7 @@ impl Records {
             locks: BTreeMap::new(),
             saved: BTreeMap::new(),
             ttl_starts: BTreeMap::new(),
+            ttl_leases: BTreeMap::new(),
             kept: BTreeMap::new(),
             saved_bytes: 0,
             link: None,
@@ -406,6 +417,13 @@ impl Records {
             self.pins.iter().find_map(|pin| pin.ttl_starts.get(&(key.clone(), version)).copied())
         };
         started.unwrap_or(version)
+    }
+
+    /// The states of a TTL lease in the pins of backups, if it has ended or was replaced since they were made.
+    pub fn pinned_ttl_leases(&self, name: &Key, id: LeaseId) -> impl Iterator<Item = &Lease> {
+        self.pins.iter().filter_map(move |pin| {
+            pin.ttl_leases.get(&(name.clone(), id)).or_else(|| pin.kept.get(name)?.lease(id))
+        })
     }
 }
 

@@ -44,7 +44,7 @@ use crate::key::{Key, RING_COLLECTION};
 use crate::record::Index;
 use crate::recovery::recovery_id;
 use crate::restore::{RESTORED_VERSION_MAX, RestoreState, stage_id};
-use crate::standby::{StagePhase, StagedChange, StandbyState, StandbyStep};
+use crate::standby::{EXPIRY_MARK, StagePhase, StagedChange, StandbyState, StandbyStep};
 use crate::value::Value;
 
 /// One `Apply` ends after so many changes or bytes. All replicas must use the same limits, because they decide the entry's
@@ -315,6 +315,7 @@ impl Records {
         let first_token = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
         let version = self.renew_lock_tokens(first_token);
         self.start_ttls(version, now_ms);
+        self.start_ttl_leases(version, now_ms);
         // Collections that are created later start at this version, and earlier reads and commit IDs count as outdated.
         self.collections.record_drop(version);
         self.forget_past(version);
@@ -352,6 +353,25 @@ impl Records {
         }
         for key in &expired {
             self.write(version, key, None);
+        }
+    }
+
+    /// The same for the leases that have their time of expiry in place of their TTL. One without time left ends with its keys.
+    fn start_ttl_leases(&mut self, version: Index, now_ms: u64) {
+        let timed = self.collections.leases_after(None).filter(|(.., lease)| lease.ttl_s & EXPIRY_MARK != 0);
+        let timed: Vec<_> =
+            timed.map(|(name, id, lease)| (name.clone(), id, lease.ttl_s & !EXPIRY_MARK)).collect();
+        for (name, id, expires_at_ms) in timed {
+            let ttl_s = expires_at_ms.saturating_sub(now_ms).div_ceil(1000);
+            if ttl_s > 0 {
+                self.rewrite(version, &name, |c| c.load_lease(id, ttl_s));
+            } else {
+                let keys: Vec<Key> =
+                    self.collections.get(&name).lease_keys(id, Key::new(b"")).cloned().collect();
+                keys.iter().for_each(|key| self.replace_item(version, &name, key, None));
+                self.rewrite(version, &name, |c| c.unload_lease(id));
+            }
+            self.resend_lease(&name, id);
         }
     }
 }

@@ -10,6 +10,7 @@ use super::pace::Pace;
 use crate::backups::file;
 use crate::backups::retry::{Retry, is_transient};
 use crate::backups::signal::stop_signal;
+use crate::backups::ttls::report_expired;
 use crate::client_error::diagnose;
 use crate::confirm::{confirm, has_terminal};
 use crate::output::Output;
@@ -69,8 +70,8 @@ impl Job<'_> {
             source: source.to_owned(),
             ..Default::default()
         };
-        let revision = match self.load_and_swap(staged, overwrite).await {
-            Ok(revision) => revision,
+        let (revision, expired) = match self.load_and_swap(staged, overwrite).await {
+            Ok(swapped) => swapped,
             Err(report) => {
                 let cancel = v1::CancelCollectionRestoreRequest { collection: name.to_owned(), restore };
                 let _ = tokio::time::timeout(CANCEL_TIME_MAX, self.client.cancel_collection_restore(cancel))
@@ -85,6 +86,7 @@ impl Job<'_> {
         let mut output = self.output(&headline).await;
         output.json["collection"] = json!(name);
         output.json["revision"] = json!(revision);
+        report_expired(&mut output, expired);
         self.restore_indexes_of(source, name, &mut output).await;
         Ok(output)
     }
@@ -121,11 +123,12 @@ impl Job<'_> {
         self.version_above_source()
     }
 
+    /// Returns the collection's new revision, and the number of keys that were left out because they have expired.
     async fn load_and_swap(
         &self,
         staged: v1::LoadCollectionBlockRequest,
         overwrite: bool,
-    ) -> Result<u64, Diagnostic> {
+    ) -> Result<(u64, u64), Diagnostic> {
         // A task, because the file is read without yielding, and may have nothing of this collection for a long time.
         let mut background = JoinSet::new();
         background.spawn(keep_alive(self.client.clone(), staged.clone()));
@@ -148,10 +151,10 @@ impl Job<'_> {
             )),
             loaded = self.load(Some(&staged.source), send) => loaded.map_err(|e| not_restored(&staged.collection, e)),
         };
-        loaded?;
+        let expired = loaded?;
         // No signal ends the swap, so that its outcome is reported.
         let v1::LoadCollectionBlockRequest { collection, restore, .. } = staged;
-        self.swap(v1::FinishCollectionRestoreRequest { collection, restore, overwrite }).await
+        Ok((self.swap(v1::FinishCollectionRestoreRequest { collection, restore, overwrite }).await?, expired))
     }
 
     /// The swap uses up the staged copy, so it is applied at most once. But after an attempt with an unknown outcome, a copy

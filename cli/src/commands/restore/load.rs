@@ -5,11 +5,12 @@ use crate::backups::report;
 use crate::backups::retry::{Retry, is_transient};
 use crate::client_error::diagnose;
 use crate::output::Format;
-use backup::{Block, FileError, Reader};
+use backup::{Block, ExpiredLeases, FileError, Reader, TtlRule};
 use client::Client;
 use errors::Diagnostic;
 use std::sync::Arc;
 use store::Key;
+use store::backup::BackupEntry;
 use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 
@@ -34,6 +35,16 @@ where
 }
 
 impl Job<'_> {
+    /// Reads the file once more if it has TTL leases.
+    fn expired_leases(&self) -> Result<ExpiredLeases, FileError> {
+        let rule = self.flags.ttls.rule();
+        if self.summary.ttl_leases == 0 || rule == TtlRule::Full {
+            return Ok(ExpiredLeases::default());
+        }
+        let mut source = self.file.read()?;
+        ExpiredLeases::read(&mut Reader::open(&mut source, self.flags.etcd_collection())?, rule)
+    }
+
     /// Calls `send` for each block, or with `only` for each that has an entry of that collection. Returns the number of
     /// keys that it has left out because they have expired.
     pub(super) async fn load<F, A>(&self, only: Option<&str>, send: F) -> Result<u64, Diagnostic>
@@ -42,6 +53,7 @@ impl Job<'_> {
         A: Future<Output = Result<(), client::Error>> + Send,
     {
         let unreadable = |e: FileError| self.flags.unreadable(&e);
+        let expired_leases = self.expired_leases().map_err(unreadable)?;
         let (mut source, format) = (self.file.read().map_err(unreadable)?, self.format);
         let mut reader = Reader::open(&mut source, self.flags.etcd_collection()).map_err(unreadable)?;
         let bar = report::bar("restoring", self.summary.file_bytes, format);
@@ -49,12 +61,13 @@ impl Job<'_> {
         let (retry_lock, only) = (Arc::new(RwLock::new(())), only.map(|name| Key::new(name.as_bytes())));
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             bar.set_position(reader.offset());
-            let (block, left_out) = block.with_ttls(self.flags.ttls.rule()).map_err(unreadable)?;
-            expired += left_out;
+            let (block, left_out) =
+                block.with_ttls(self.flags.ttls.rule(), &expired_leases).map_err(unreadable)?;
+            let is_wanted =
+                |entry: &BackupEntry| only.as_ref().is_none_or(|name| backup::is_of_collection(entry, name));
+            expired += ring::to_u64(left_out.into_iter().filter(is_wanted).count());
             let entries = block.entries().map_err(unreadable)?;
-            if let Some(name) = &only
-                && !entries.iter().any(|entry| backup::is_of_collection(entry, name))
-            {
+            if !entries.iter().any(is_wanted) {
                 // Lets the caller notice a signal.
                 tokio::task::yield_now().await;
                 continue;

@@ -7,7 +7,7 @@ use paxos::Index;
 use std::collections::BTreeMap;
 use store::Key;
 use store::admin::AdminStep;
-use store::backup::BackupEntry;
+use store::backup::{BackupEntry, BackupPosition};
 use store::delta::BackupChange;
 use store::restore::RestoreId;
 
@@ -113,8 +113,8 @@ pub enum BackupReply {
     Entries {
         /// About 2 MiB at most, unless values are large. There may be none.
         entries: Vec<BackupEntry>,
-        /// The milliseconds that are left for the plain keys with a TTL.
-        left_ms: BTreeMap<Key, u64>,
+        /// The milliseconds that are left for the plain keys with a TTL, and for the TTL leases.
+        left_ms: BTreeMap<BackupPosition, u64>,
         /// Whether the backup is complete.
         is_last: bool,
     },
@@ -138,7 +138,7 @@ pub enum BackupReply {
         /// About 2 MiB at most, unless values are large. There may be none.
         changes: Vec<BackupChange>,
         /// As in [`BackupReply::Entries`].
-        left_ms: BTreeMap<Key, u64>,
+        left_ms: BTreeMap<BackupPosition, u64>,
         /// Whether the delta is complete.
         is_last: bool,
     },

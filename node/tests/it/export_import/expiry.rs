@@ -1,4 +1,4 @@
-//! The keys of a backup keep their times of expiry.
+//! The keys of a backup or an export keep their times of expiry.
 
 use super::HOUR;
 use super::site::Site;
@@ -40,4 +40,39 @@ async fn a_key_that_has_expired_since_its_backup_stays_gone_and_the_others_keep_
 
     source.kv.put("brief", Value::int(1)).await.unwrap();
     assert_eq!(source.json("import @ring.backup --overwrite --delete --yes", 0)["deleted"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn the_expired_keys_of_collections_and_exports_stay_gone() {
+    let source = Site::new().await;
+    for space in ["", "--collection c"] {
+        source.expect(&format!("put long 1 --ttl 1h {space}"), 0, "");
+        source.expect(&format!("put brief 1 --ttl {}s {space}", BRIEF.as_secs()), 0, "");
+    }
+    for line in ["backup @ring.backup", "export @all.jsonl", "export @all.csv"] {
+        source.json(line, 0);
+    }
+    wait("the keys have expired", || source.json("import @all.csv --dry-run", 0)["expired"] == 2);
+    // Each file has measured the times anew.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    for (command, file, flags, expired) in [
+        ("restore", "ring.backup", "", 2),
+        ("restore", "ring.backup", "--collection c", 1),
+        ("import", "all.jsonl", "", 2),
+        ("import", "all.csv", "", 2),
+    ] {
+        let line = format!("{command} {} {flags}", source.folder.path(file).display());
+        let target = Site::new().await;
+        assert_eq!(target.json(&line, 0)["expired"], expired, "{line}");
+        assert_eq!(target.state(Some("c")).await.into_keys().collect::<Vec<_>>(), ["long"], "{line}");
+        assert_eq!(target.run("get brief").code, 3, "{line}");
+        let again = target.run("export --collection c").out;
+        let left_ms = again.parse::<serde_json::Value>().unwrap()["ttl_ms"].as_u64().unwrap();
+        assert!((HOUR / 2..HOUR - BRIEF / 2).contains(&Duration::from_millis(left_ms)), "{line}: {again}");
+
+        let reader = Site::new().await;
+        assert!(reader.json(&format!("{line} --restart-ttls"), 0)["expired"].is_null(), "{line}");
+    }
 }

@@ -165,7 +165,7 @@ impl Pass {
                 block.for_each_timed_change(survivors.partition_count(), &mut |change, expires_at_ms| {
                     counts.add(&change);
                     if let Some(entry) = survivors.apply(change, *number) {
-                        expiries.extend(expires_at_ms.map(|at_ms| (entry.routing_key().clone(), at_ms)));
+                        expiries.extend(expires_at_ms.map(|at_ms| (entry.position(), at_ms)));
                         entries.push(entry);
                     }
                 })?;

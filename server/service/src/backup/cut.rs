@@ -13,7 +13,7 @@ use messages::chain::ChainPosition;
 use proto::error::ApiError;
 use runtime::task;
 use std::collections::BTreeMap;
-use store::Key;
+use store::backup::BackupPosition;
 use store::recovery::recovery_epoch;
 use telemetry::moment::Moment;
 
@@ -37,7 +37,7 @@ where
 }
 
 /// The times of expiry of a page that has just been read. Any delay since makes them later, and never earlier.
-pub(super) fn expiry_times(mut left_ms: BTreeMap<Key, u64>) -> ExpiryTimes {
+pub(super) fn expiry_times(mut left_ms: BTreeMap<BackupPosition, u64>) -> ExpiryTimes {
     let now_ms = Moment::now().unix_ms();
     left_ms.values_mut().for_each(|ms| *ms = ms.saturating_add(now_ms));
     left_ms

@@ -2,7 +2,7 @@ use crate::backup::{BackupEntry, BackupPosition};
 use crate::collection::CollectionItem;
 use crate::recovery::RECOVERY_EPOCH_SHIFT;
 use crate::restore::{RestoreId, RestoreStep, stage_id};
-use crate::standby::{StagedChange, StandbyStep};
+use crate::standby::{EXPIRY_MARK, StagedChange, StandbyStep};
 use crate::testing::{TestLog, key, put};
 use crate::{Action, CommandResult, IncomingSnapshot, LeaseId, Records, Value};
 use proptest::prelude::*;
@@ -222,4 +222,26 @@ fn a_promotion_outdates_the_revisions_tokens_and_leases_of_the_source_and_counts
 
     assert!(is_done(&step(&mut log, 1, PROMOTE)));
     assert_eq!(log.records.logged_ttl_ms(&key("expiring")), Some(2500), "a repetition changes nothing");
+}
+
+#[test]
+fn a_promotion_ends_the_ttl_leases_whose_time_has_passed() {
+    let timed = |id, at_ms| BackupEntry::Lease {
+        collection: key("c"),
+        lease: LeaseId(id),
+        ttl_s: EXPIRY_MARK | at_ms,
+    };
+    let mut log = standby([
+        item("c", "expired", 20, 1),
+        item("c", "expiring", 21, 2),
+        item("c", "held", 22, 3),
+        timed(1, 70_000),
+        timed(2, 72_500),
+        lease("c", 3),
+    ]);
+    assert!(is_done(&step(&mut log, 1, PROMOTE)));
+    let collection = log.records.collections().get(&key("c")).into_owned();
+    let ttls: Vec<_> = collection.leases().map(|(id, lease)| (id.0, lease.ttl_s)).collect();
+    assert_eq!(ttls, [(2, 3), (3, 9)]);
+    assert_eq!((collection.len(), collection.value(&key("expired"))), (2, None));
 }

@@ -62,7 +62,9 @@ impl Fingerprints {
                 let numbers = (item.create_revision, item.mod_revision, item.version, item.lease);
                 self.of((1_u8, collection, &item.key), (item.value.as_ref().map(Value::as_bytes), numbers))
             }
-            BackupEntry::Lease { collection, lease, ttl_s } => self.of((2_u8, collection, lease), ttl_s),
+            BackupEntry::Lease { collection, lease, ttl_s } => {
+                self.of((2_u8, collection, lease), if lease.is_for_ttl() { 0 } else { *ttl_s })
+            }
             BackupEntry::Quota { collection, .. } | BackupEntry::KeyQuota { collection, .. } => {
                 self.of((3_u8, collection), entry.quota().map(|quota| (quota.bytes, quota.keys)))
             }

@@ -10,13 +10,14 @@ use backup::{FileError, Header, Reader};
 use destination::pace::Supervision;
 use errors::Diagnostic;
 use messages::api::standby::{StandbyReply, StandbyRequest};
+use messages::compat::{Capability, Level};
 use ring::{PartitionId, Partitions};
 use runtime::budget::Class;
 use std::collections::{BTreeSet, VecDeque};
 use store::Key;
 use store::backup::{BackupEntry, BackupPosition};
 use store::delta::{BackupChange, ListedScope};
-use store::standby::{StagedChange, StandbyStep};
+use store::standby::{EXPIRY_MARK, StagedChange, StandbyStep};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -152,6 +153,8 @@ pub(super) struct Stage<'a> {
     /// The file in messages, and the Unix time of its instant.
     path: &'a str,
     time_ms: u64,
+    /// The ring's feature level, once it was needed.
+    level: Option<Level>,
     batch: Vec<StagedChange>,
     batch_bytes: usize,
     sent: VecDeque<JoinHandle<Result<usize, Diagnostic>>>,
@@ -166,18 +169,47 @@ impl<'a> Stage<'a> {
         header: &Header,
     ) -> Stage<'a> {
         let (batch, sent) = (Vec::new(), VecDeque::new());
-        Stage { ring, number, partitions, path, time_ms: header.time_ms, batch, batch_bytes: 0, sent }
+        Stage {
+            ring,
+            number,
+            partitions,
+            path,
+            time_ms: header.time_ms,
+            level: None,
+            batch,
+            batch_bytes: 0,
+            sent,
+        }
     }
 
     fn fingerprints(&self) -> Fingerprints {
         Fingerprints::new(self.ring.api.account().grant(Class::Backups))
     }
 
+    /// Whether all members can turn a lease's time of expiry back into a TTL.
+    fn can_time_leases(&mut self) -> Result<bool, Diagnostic> {
+        let level = match self.level {
+            Some(level) => level,
+            None => {
+                let status = self
+                    .ring
+                    .call(|api| async move { api.node_status().await.map_err(|e| e.diagnostic().clone()) });
+                status?.durability.feature_level
+            }
+        };
+        Ok(self.level.insert(level).has(Capability::ExpiringLeases))
+    }
+
     fn put(&mut self, mut entry: BackupEntry, expires_at_ms: Option<u64>) -> Result<(), Diagnostic> {
+        // Nothing gets more than its full TTL, whatever the source's clock says.
         if let BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } = &mut entry {
-            // Release 0.8 saves only the full TTL. No key gets more than that, whatever the source's clock says.
+            // Release 0.8 saves only the full TTL.
             let latest_ms = now_ms().saturating_add(*ttl_ms);
             *ttl_ms = expires_at_ms.unwrap_or(self.time_ms.saturating_add(*ttl_ms)).min(latest_ms);
+        } else if let (BackupEntry::Lease { ttl_s, .. }, Some(at_ms)) = (&mut entry, expires_at_ms)
+            && self.can_time_leases()?
+        {
+            *ttl_s = EXPIRY_MARK | at_ms.min(now_ms().saturating_add(ttl_s.saturating_mul(1000)));
         }
         self.push(StagedChange::Put(entry))
     }
@@ -219,7 +251,8 @@ impl<'a> Stage<'a> {
         while let Some(block) = reader.next_block().map_err(unreadable)? {
             ring.supervision.step()?;
             for (entry, expires_at_ms) in block.timed_entries().map_err(unreadable)? {
-                if !is_compared || !held.mark(held.of_entry(&entry)) {
+                // A lease that was renewed has a new time of expiry, and nothing else shows that.
+                if !is_compared || !held.mark(held.of_entry(&entry)) || entry.ttl_lease().is_some() {
                     self.put(entry, expires_at_ms)?;
                 }
             }

@@ -301,9 +301,8 @@ fn a_backup_says_what_is_left_of_each_ttl_even_if_the_key_has_ended_since_the_cu
         other => panic!("it began with {other:?}"),
     };
     let read = |h: &mut Hosts, (host, backup)| match backup_step(h, host, BackupRequest::Next { backup }) {
-        Ok(BackupReply::Entries { left_ms, .. }) => {
-            ["deleted", "expired", "running"].map(|name| left_ms[&key(name)])
-        }
+        Ok(BackupReply::Entries { left_ms, .. }) => ["deleted", "expired", "running"]
+            .map(|name| left_ms[&store::backup::BackupPosition::Key(key(name))]),
         other => panic!("a page is {other:?}"),
     };
     let delete = |h: &mut Hosts, name| {
