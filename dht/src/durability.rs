@@ -218,7 +218,9 @@ impl WalWriter {
         journal.head.batch += 1;
         journal.has_node_changed = false;
         journal.in_flight = Some((core::mem::take(&mut journal.next), ctx.now));
-        Some(WriteBatch { number, retain_from: self.retain_from, records })
+        let mut batch = WriteBatch { number, retain_from: self.retain_from, records };
+        batch.set_time(ctx.version_clock_ms().unwrap_or(0));
+        Some(batch)
     }
 
     /// Releases what waited for the batch in flight.
@@ -337,6 +339,10 @@ fn record_bytes(record: &WalRecord) -> usize {
             update.entries.iter().map(|(_, entry)| bytes(&entry.command)).sum()
         }
         WalRecord::Chunk { chunk, .. } => chunk.size_bytes(),
-        WalRecord::Node(_) | WalRecord::Checkpoint { .. } | WalRecord::Remove { .. } | WalRecord::Clear => 0,
+        WalRecord::Node(_)
+        | WalRecord::Checkpoint { .. }
+        | WalRecord::Remove { .. }
+        | WalRecord::Clear
+        | WalRecord::Times(_) => 0,
     }
 }

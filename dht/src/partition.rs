@@ -29,6 +29,7 @@
 
 mod backup;
 mod blocked;
+pub(crate) mod checksums;
 mod expiry;
 pub(crate) mod find;
 pub(crate) mod finishes;
@@ -52,6 +53,7 @@ mod reserved_prefixes;
 mod results;
 mod retention;
 mod settle;
+pub(crate) mod ttl_times;
 mod undecided;
 mod watches;
 
@@ -68,6 +70,7 @@ use health_room::HealthLimits;
 use index::Indexes;
 use key_lock_queue::LockQueue;
 use messages::backup::BackupOp;
+use messages::compat::Capability;
 use messages::history::{HistoryOp, HistoryRead};
 use messages::link::Lane;
 use messages::link::size::{log_size_estimate, size_estimate};
@@ -88,6 +91,7 @@ use store::collection::Op;
 use store::history::EventAges;
 use store::key::LAYOUT_KEY;
 use store::{Action, CollectionEdit, Command, CommandResult, Records, TxId};
+use ttl_times::{TtlTimes, is_served_while_catching_up};
 use undecided::UndecidedWork;
 use watches::{LargeWatch, ParkedWatch};
 
@@ -105,6 +109,8 @@ pub(crate) struct AttemptCaller {
     pub(crate) promise_count: u64,
     /// Whether the attempt is traced. A traced attempt always gets a reply.
     pub(crate) is_traced: bool,
+    /// Whether the caller has a replica, and so needs only the checksum of a large result (`checksums`).
+    pub(crate) wants_checksum: bool,
 }
 
 impl AttemptCaller {
@@ -117,6 +123,7 @@ impl AttemptCaller {
             waits_for_locks: false,
             promise_count: 0,
             is_traced: false,
+            wants_checksum: false,
         }
     }
 
@@ -299,6 +306,8 @@ pub struct Partition {
     event_ages: EventAges,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
+    /// What the WAL has said about the times of TTLs.
+    ttl_times: TtlTimes,
 
     // This node's leadership, and the sending of its entries.
     /// When this node's last term as the leader ended. During a term it is in the far future.
@@ -363,6 +372,7 @@ impl Partition {
             hashing: Hashing::default(),
             event_ages: EventAges::default(),
             expiry: Expiry::default(),
+            ttl_times: TtlTimes::default(),
             led_until: None,
             has_unsent: false,
             trace: None,
@@ -460,13 +470,14 @@ impl Partition {
         self.dispatch_attempt(ctx, caller, op)
     }
 
-    /// Whether a restore, or the limit on pending operations, keeps this operation out.
+    /// Whether a restore, overdue expiries or the limit on pending operations keep this operation out.
     fn is_too_busy_for(&self, ctx: &Context, op: &PartitionOp) -> bool {
         let awaits_restore = self.records.is_restoring() && !is_served_during_restore(op);
         // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
         let is_full =
             self.waiting() >= ctx.config.waiting_per_partition_max && !matches!(op, PartitionOp::Backup(_));
-        awaits_restore || is_full
+        let awaits_expiries = self.is_catching_up(ctx) && !is_served_while_catching_up(op);
+        awaits_restore || is_full || awaits_expiries
     }
 
     /// Passes an admitted attempt to the handler of its operation.
@@ -496,6 +507,14 @@ impl Partition {
             PartitionOp::TxStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),
             PartitionOp::Query(collection, query) => self.handle_query(ctx, caller, collection, query),
+            PartitionOp::ReadOrChecksum(key) => self.dispatch_attempt(
+                ctx,
+                AttemptCaller { wants_checksum: true, ..caller },
+                PartitionOp::Read(key),
+            ),
+            PartitionOp::QueryOrChecksum(collection, query) => {
+                self.handle_query(ctx, AttemptCaller { wants_checksum: true, ..caller }, collection, query)
+            }
             PartitionOp::Backup(op) => self.dispatch_backup_op(ctx, caller, *op),
             PartitionOp::Probe(probe) => {
                 self.handle_probe(ctx, caller, probe);
@@ -654,6 +673,7 @@ impl Partition {
             if !self.log.is_stale(&entry) {
                 self.records.apply(index, command);
                 self.records.settle_fully();
+                self.note_ttl_event(index, &entry, None);
             }
         }
         self.records.change_log.trim(REPLAYED_CHANGES_BYTES_MAX);
@@ -663,12 +683,13 @@ impl Partition {
     /// Applies the decided entries and replies to their callers. Returns the work that this took.
     pub(crate) fn apply_decided(&mut self, ctx: &mut Context) -> usize {
         let mut work_bytes = 0;
-        let mut have_locks_changed = false;
+        let (mut has_applied, mut have_locks_changed) = (false, false);
         // The budget for updating indexes in this call. Keys beyond it are indexed later.
         let mut index_steps = ctx.config.settle_steps();
         while let Some((index, entry)) = self.log.next_decided() {
             // The records now reflect exactly the entries before this one, which may be the state that the leader wants hashed.
             self.hash_if_due(index - 1);
+            has_applied = true;
             let EntryPayload::Apply(command) = &entry.command else { continue };
             work_bytes += self.count_decided(index, command);
             // An election has recovered this entry from a deposed leader. It was never acknowledged, and all replicas skip it.
@@ -676,6 +697,7 @@ impl Partition {
                 continue;
             }
             self.apply_and_answer(ctx, index, command, &mut index_steps);
+            self.note_ttl_event(index, &entry, Some(ctx.running_time));
             have_locks_changed |= may_change_locks(command);
         }
         self.hash_if_due(self.log.chosen());
@@ -683,6 +705,7 @@ impl Partition {
             // The requests that wait for a key which is now free go ahead.
             self.grant_locks(ctx);
         }
+        self.update_ttl_times(ctx, has_applied);
         // A new leader starts its expiry timers once it has caught up, and every replica notes the time of the history's new
         // events.
         self.start_timers(ctx);
@@ -716,7 +739,7 @@ impl Partition {
             self.start_ttls(ctx, ttl_writes);
             // The same for the timers of collections, such as those of leases.
             self.track_expiry(ctx, self.records.version_at(index), command);
-        } else if let Some(own) = self.own_entry(ctx.me.id, command, &answer) {
+        } else if let Some(own) = self.own_entry(ctx, command, &answer) {
             ctx.local_results.push_back((self.id, own, answer.clone()));
         }
         self.answer_callers(ctx, index, command, &answer);
@@ -738,13 +761,16 @@ impl Partition {
 
     /// Identifies an applied command whose result the gateway on this node can take from this replica. That saves
     /// a round trip if the replica learns decisions before the leader does.
-    fn own_entry(&self, me: NodeId, command: &Command, answer: &CommandResult) -> Option<OwnEntry> {
+    fn own_entry(&self, ctx: &Context, command: &Command, answer: &CommandResult) -> Option<OwnEntry> {
+        let me = ctx.me.id;
         if let Some(ProposalKey::OpenSession(gateway, nonce)) = ProposalKey::of(command) {
             return (gateway == me).then(|| OwnEntry::OpenSession { nonce, leader: self.log.leader() });
         }
         let Command::Execute { seq, .. } = command else { return None };
         let is_own = self.records.sessions().get(seq.session).is_some_and(|session| session.gateway == me);
-        (is_own && is_final(answer)).then_some(OwnEntry::Execute(*seq))
+        // This replica may be damaged, so what a write has read comes from the leader. One of release 0.9 would not reply.
+        let awaits_leader = || answer.has_reads() && ctx.ring_has(Capability::CheckedReads);
+        (is_own && is_final(answer) && !awaits_leader()).then_some(OwnEntry::Execute(*seq))
     }
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
@@ -800,7 +826,8 @@ impl Partition {
 /// Whether an operation reads or writes a collection, and so counts towards the partition's load.
 fn is_collection_operation(op: &PartitionOp) -> bool {
     let is_edit = matches!(op, PartitionOp::Execute(_, action) if action.edit().is_some());
-    is_edit || matches!(op, PartitionOp::Query(..) | PartitionOp::ReadIndex)
+    is_edit
+        || matches!(op, PartitionOp::Query(..) | PartitionOp::QueryOrChecksum(..) | PartitionOp::ReadIndex)
 }
 
 /// Whether applying a command may take or release a transaction's key locks.
@@ -844,7 +871,7 @@ fn learns_result_locally(
     let is_single_entry_write =
         matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
     let is_commit_step = action.accesses().is_some();
-    let is_taken_locally = is_single_entry_write || is_commit_step;
+    let is_taken_locally = (is_single_entry_write || is_commit_step) && !answer.has_reads();
     may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(caller.node.id, index)
 }
 

@@ -61,6 +61,7 @@ use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use settle::Settling;
 use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
+use store::expiry::starts::{TtlEvent, event_time_ms};
 use store::{Command, Records};
 
 /// While a TTL or lease is running, the node wakes at least this often. A jump of the clock must not count towards those, and
@@ -286,7 +287,7 @@ impl Replicas {
             && let Some(journal) = &mut ctx.journal
             && let Some(replica) = self.all.get_mut(id)
         {
-            journal.write_checkpoint(stream, &mut replica.log);
+            journal.write_checkpoint(stream, &mut replica.log, replica.records.ttl_ages(ctx.running_time));
             replica.written_in = journal.head.batch;
         }
         self.process_outputs(ctx, id);
@@ -341,6 +342,9 @@ impl Replicas {
             for (index, entry) in replica.log.undecided() {
                 if let paxos::EntryPayload::Apply(command) = &entry.command {
                     records.apply(index, command);
+                    if let Some(event) = TtlEvent::of(command) {
+                        records.note_ttl_event(event, index, event_time_ms(ctx.running_time));
+                    }
                 }
             }
             // One of those entries may have raised the versions.
@@ -680,8 +684,9 @@ impl Replicas {
         replica.start_expiry(ctx);
         // An operator may have repaired a member's damaged data directory, which can lose the end of the log. The versions of
         // values then skip ahead to `first`, so that none of the lost ones is used again.
-        if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes)
-            && replica.records.version_at(replica.log.chosen()) < first
+        let version = replica.records.version_at(replica.log.chosen());
+        if let Some(first) = ctx.version_after_repair(&replica.log.members().nodes, version)
+            && version < first
         {
             replica.propose_internal(Command::RaiseVersions { first });
         }

@@ -13,10 +13,10 @@
 //!
 //! A *round* is one bounded batch of expiries or checkpoints.
 //!
-//! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
-//! every timer from its last logged remaining time, or in full if there is none, so nothing expires early after a
-//! failover or a stall. The exception is a forward jump of the leader's clock that is too short to detect (under a
-//! second), which counts as running time.
+//! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts the
+//! timer of a lease from its last logged remaining time, or in full if there is none. It continues those of plain keys and
+//! TTL leases from what its replica knows (`starts`). So nothing expires early after a failover or a stall. The exception
+//! is a forward jump of a clock that is too short to detect (under a second), which counts as running time.
 //!
 //! Each timer has a *check* in a queue that is ordered by time. A renewal moves only the timer's deadline, so that it is cheap. For
 //! example, a lease of 10 s that is granted at 0 s and renewed at 7 s keeps its check at 10 s. That check finds the deadline of
@@ -28,6 +28,7 @@
 //! 3. Every command is bounded in bytes, and so is one round of expiries.
 
 mod key_ages;
+pub mod starts;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -39,7 +40,7 @@ use core::time::Duration;
 use key_ages::KeyStarts;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use upkeep::{StartProgress, logged_times};
+use upkeep::{StartProgress, known_times};
 
 /// A proposed expiry that has not been applied is proposed again after this interval.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -58,6 +59,9 @@ const SKIPPED_CHECKS_MAX: usize = 2048;
 /// Ending a lease is a small command that may delete many keys. So each `WORK_PER_ROUND_BYTE` of its estimated work
 /// (`Records::work_bytes`) count as one more byte towards the size of its round.
 const WORK_PER_ROUND_BYTE: usize = 32;
+
+/// The deadline of a timer that starts without any time left.
+const OVERDUE: Time = Time(0);
 
 /// The staged copy of a restore is discarded after this long without a step.
 pub const RESTORE_IDLE_MAX: Duration = Duration::from_secs(60);
@@ -179,7 +183,7 @@ impl ExpiryTimers {
     ) -> ExpiryTimers {
         let mut timers = ExpiryTimers::new(checkpoint_interval);
         if !records.expiring().is_empty() {
-            timers.key_starts = KeyStarts::resume(now, &records.key_ages, applied);
+            timers.key_starts = KeyStarts::resume(now, &records.key_ages_at(now), applied);
         }
         timers.start_missing();
         let mut steps = IMMEDIATE_STEPS;
@@ -220,6 +224,11 @@ impl ExpiryTimers {
             && self.purges.is_empty()
     }
 
+    /// Whether something may have expired before this term, and its expiry is not proposed yet.
+    pub fn may_have_overdue(&self) -> bool {
+        self.starting.is_some() || self.checks.first().is_some_and(|check| check.at == OVERDUE)
+    }
+
     /// Starts the timer of a key or lease that the last entry has written, or restarts that of a lease or a restore.
     pub fn schedule(&mut self, now: Time, records: &Records, expiring: Expiring, ttl: Duration) {
         if let Expiring::Key(_, version) = expiring {
@@ -238,7 +247,7 @@ impl ExpiryTimers {
         ttl: Duration,
         left: Duration,
     ) -> &mut ExpiryTimer {
-        let deadline = now + left;
+        let deadline = if left.is_zero() { OVERDUE } else { now + left };
         // A new leader restarts a TTL from its last logged time, so a long one has to be logged as it runs.
         if ttl > self.checkpoint_interval {
             self.next_checkpoint.get_or_insert(now + self.checkpoint_interval);
@@ -263,7 +272,7 @@ impl ExpiryTimers {
             Some(timer) if timer.is_proposed => None,
             Some(timer) => Some(timer.deadline.since(now)),
             // A new leader starts its timers a few at a time, and may not have reached this one.
-            None => logged_times(records, expiring).map(|logged| logged.remaining.unwrap_or(logged.ttl)),
+            None => known_times(now, records, expiring).map(|known| known.remaining),
         }
     }
 

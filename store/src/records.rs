@@ -50,6 +50,7 @@ use crate::change_log::ChangeLog;
 use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
+use crate::expiry::starts::TtlStarts;
 use crate::garbage::Garbage;
 use crate::history::{Cause, History};
 use crate::key::Key;
@@ -124,6 +125,8 @@ pub struct Records {
     /// The names of the latest changed keys, for watches and incremental backups. The caller trims it, and starts it again when
     /// the state comes from a snapshot.
     pub change_log: ChangeLog,
+    /// When the TTLs began, as far as this replica knows.
+    pub(crate) ttl_starts: Option<Box<TtlStarts>>,
     /// The written keys with their previous values, while `report_replaced` has switched that on.
     replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,
@@ -444,6 +447,9 @@ impl Records {
                 self.collections.checkpoint_leases(collection, leases);
                 for checkpoint in leases {
                     self.resend_lease(collection, checkpoint.lease);
+                    if checkpoint.remaining_ms.is_none() && checkpoint.lease.is_for_ttl() {
+                        self.log_renewal(collection, checkpoint.lease);
+                    }
                 }
             }
             Command::ExpireRestore { collection, restore } => self.cancel_restore(collection, *restore),

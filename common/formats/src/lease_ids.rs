@@ -15,8 +15,6 @@
 
 use store::LeaseId;
 
-const MARK: u64 = 0x7e57;
-const MARK_SHIFT: u32 = 48;
 const UNIT_SHIFT: u32 = 46;
 const COUNT_SHIFT: u32 = 32;
 const COUNT_MAX: u64 = (1 << 14) - 1;
@@ -24,8 +22,8 @@ const UNITS_S: [u64; 4] = [1, 60, 3600, 86_400];
 
 /// The ID of an ordinary lease, from 64 random bits. It has no mark.
 pub fn ordinary(random: u64) -> LeaseId {
-    let id = random >> 1;
-    LeaseId((if id >> MARK_SHIFT == MARK { id >> 1 } else { id }).cast_signed())
+    let id = LeaseId((random >> 1).cast_signed());
+    if id.is_for_ttl() { LeaseId(id.0 >> 1) } else { id }
 }
 
 /// The ID of a lease that only gives keys this TTL.
@@ -33,8 +31,7 @@ pub fn for_keys(random: u64, ttl_s: u64) -> LeaseId {
     let mut counts = (0..).zip(UNITS_S).map(|(unit, unit_s): (u64, _)| (unit, ttl_s.div_ceil(unit_s)));
     let (unit, count) = counts.find(|(_, count)| *count <= COUNT_MAX).unwrap_or((3, COUNT_MAX));
     LeaseId(
-        (MARK << MARK_SHIFT | unit << UNIT_SHIFT | count << COUNT_SHIFT | random >> COUNT_SHIFT)
-            .cast_signed(),
+        (LeaseId::TTL_MARK | unit << UNIT_SHIFT | count << COUNT_SHIFT | random >> COUNT_SHIFT).cast_signed(),
     )
 }
 
@@ -42,7 +39,7 @@ pub fn for_keys(random: u64, ttl_s: u64) -> LeaseId {
 pub fn ttl_of(lease: LeaseId) -> Option<u64> {
     let id = lease.0.cast_unsigned();
     let unit_s = UNITS_S.get(usize::try_from(id >> UNIT_SHIFT & 3).ok()?)?;
-    (id >> MARK_SHIFT == MARK).then(|| unit_s * (id >> COUNT_SHIFT & COUNT_MAX))
+    lease.is_for_ttl().then(|| unit_s * (id >> COUNT_SHIFT & COUNT_MAX))
 }
 
 #[cfg(test)]
@@ -56,6 +53,6 @@ mod tests {
         }
         assert_eq!(for_keys(u64::MAX, 600), LeaseId(0x7e57_0258_ffff_ffff));
         assert_eq!(ttl_of(for_keys(0, u32::MAX.into())), Some(COUNT_MAX * 86_400));
-        assert_eq!([0, u64::MAX, MARK << (MARK_SHIFT + 1)].map(|random| ttl_of(ordinary(random))), [None; 3]);
+        assert_eq!([0, u64::MAX, LeaseId::TTL_MARK << 1].map(|random| ttl_of(ordinary(random))), [None; 3]);
     }
 }

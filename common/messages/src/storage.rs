@@ -17,6 +17,7 @@ use paxos::{Index, LogSnapshot, LogUpdate};
 use ring::layout::Layout;
 use ring::members::MemberInfo;
 use ring::{NodeId, NodeRef, PartitionId, Position, Profile, RingId};
+use store::expiry::starts::TtlAges;
 use store::{Command, SnapshotChunk};
 
 /// The records of one group commit.
@@ -70,6 +71,28 @@ pub enum WalRecord {
     },
     /// Drops all replicas, because the node has abandoned a ring without data.
     Clear,
+    /// Precedes a `Log` or `Checkpoint` record that concerns TTLs, and says when that was written.
+    Times(Box<RecordTimes>),
+}
+
+/// The times from which a restarted node learns how much of each TTL has passed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordTimes {
+    /// The wall clock when the record was written, or 0 if that is unknown.
+    pub unix_ms: u64,
+    /// For a checkpoint, the ages of its TTLs then.
+    pub ages: TtlAges,
+}
+
+impl WriteBatch {
+    /// Says at which time of the wall clock it is written.
+    pub fn set_time(&mut self, unix_ms: u64) {
+        for record in &mut self.records {
+            if let WalRecord::Times(times) = record {
+                times.unix_ms = unix_ms;
+            }
+        }
+    }
 }
 
 /// The state of a durable node apart from its replicas.

@@ -16,12 +16,14 @@
 //!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
 //! 3. Each replica *pins* the WAL from the first chunk of its latest checkpoint.
 
+use crate::partition::ttl_times::ttl_event;
 use core::time::Duration;
 use messages::Effect;
-use messages::storage::WalRecord;
-use paxos::{Replica, SyncPoint};
+use messages::storage::{RecordTimes, WalRecord};
+use paxos::{LogUpdate, Replica, SyncPoint};
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use store::expiry::starts::TtlAges;
 use store::{Command, Records, SnapshotChunk};
 
 /// The size of the chunks of a snapshot that is written at once.
@@ -156,13 +158,28 @@ impl Journal {
     }
 
     /// Completes a stream with the state of the log at its last chunk.
-    pub(crate) fn write_checkpoint(&mut self, stream: Stream, log: &mut Replica<Command>) {
+    /// `ages` are those of the TTLs in the stream's records, if there are any.
+    pub(crate) fn write_checkpoint(
+        &mut self,
+        stream: Stream,
+        log: &mut Replica<Command>,
+        ages: Option<TtlAges>,
+    ) {
         let Stream { partition, id, start } = stream;
         let (snapshot, update, point) = log.take_checkpoint();
+        self.write_times(&update, ages);
         self.records.push(WalRecord::Checkpoint { partition, stream: id, snapshot, update });
         self.next.points.push((partition, point));
         self.rewrite.take_if(|s| s.partition == partition);
         self.pin(partition, Some(start));
+    }
+
+    /// Has the time stored with the record that follows, if that concerns TTLs.
+    pub(crate) fn write_times(&mut self, update: &LogUpdate<Command>, ages: Option<TtlAges>) {
+        if ages.is_some() || update.entries.iter().any(|(_, entry)| ttl_event(entry).is_some()) {
+            let times = RecordTimes { unix_ms: 0, ages: ages.unwrap_or_default() };
+            self.records.push(WalRecord::Times(Box::new(times)));
+        }
     }
 
     /// Writes a whole replica in this batch.
@@ -171,6 +188,7 @@ impl Journal {
         stream: Stream,
         log: &mut Replica<Command>,
         records: &mut Records,
+        ages: Option<TtlAges>,
     ) {
         // This stream supersedes an unfinished one of the same replica.
         if let Some(open) = self.rewrite.filter(|s| s.partition == stream.partition) {
@@ -180,7 +198,7 @@ impl Journal {
         while let Some(chunk) = records.next_chunk(snapshot_id(stream), CHUNK_BYTES) {
             self.write_chunk(stream, chunk);
         }
-        self.write_checkpoint(stream, log);
+        self.write_checkpoint(stream, log, ages);
     }
 
     /// Drops a replica. The node's own state is written too, because it records the log index at which the replica was removed.

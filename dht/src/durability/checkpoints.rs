@@ -59,13 +59,17 @@ pub(super) fn rewrite_oldest(
             if is_last {
                 // This record adds the Paxos state and completes the checkpoint. The replica's messages that need a sync wait for
                 // the batch `written_in`.
-                journal.write_checkpoint(stream, &mut replica.log);
+                journal.write_checkpoint(
+                    stream,
+                    &mut replica.log,
+                    replica.records.ttl_ages(ctx.running_time),
+                );
                 replica.written_in = journal.head.batch;
             }
         } else if let Some(log) = replicas.damaged.get_mut(&stream.partition) {
             // A replica whose data was lost to damage keeps only its Paxos state. Its checkpoint has no chunks, hence the
             // stream id 0.
-            journal.write_checkpoint(Stream { id: 0, ..stream }, log);
+            journal.write_checkpoint(Stream { id: 0, ..stream }, log, None);
         }
         budget = budget.saturating_sub(bytes);
     }

@@ -23,9 +23,9 @@ use crate::partition::Partition;
 use core::fmt;
 use messages::compat::Level;
 use messages::greeting::BootMark;
-use messages::storage::{NodeRecord, WalRecord, WriteBatch};
+use messages::storage::{NodeRecord, RecordTimes, WalRecord, WriteBatch};
 use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
-use ring::{NodeId, PartitionId};
+use ring::{NodeId, PartitionId, Time};
 use std::collections::BTreeMap;
 use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 
@@ -34,6 +34,9 @@ const DEFERRED_BYTES_MAX: usize = 16 << 20;
 
 /// The size of the retained logs is checked whenever this much of the WAL has been read.
 const MEASURE_INTERVAL_BYTES: u64 = 1 << 20;
+
+/// A wall clock before 2025 was not set. TTLs must not end because it is right at the next start.
+const SET_CLOCK_MS_MIN: u64 = 1_735_689_600_000;
 
 /// Why a node cannot start from its WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,16 +175,25 @@ impl Replay {
         let is_first_batch = self.last.batch == 0;
         let start_position = if is_first_batch { end_position } else { self.last.position };
         let start = WalPosition { batch: batch.number, position: start_position };
+        let mut next_times = None;
         for record in batch.records {
+            let times: Option<Box<RecordTimes>> = next_times.take();
             match record {
+                WalRecord::Times(next) => next_times = (next.unix_ms >= SET_CLOCK_MS_MIN).then_some(next),
                 WalRecord::Node(node) => self.node = Some(*node),
-                WalRecord::Log { partition, update } => self.apply_update(partition, update)?,
+                WalRecord::Log { partition, update } => {
+                    self.apply_update(partition, update, times.as_deref())?
+                }
                 WalRecord::Chunk { partition, stream, chunk } => {
                     self.apply_chunk(Stream { partition, id: stream, start }, chunk);
                 }
                 WalRecord::Checkpoint { partition, stream, snapshot, update } => {
-                    self.apply_checkpoint(Stream { partition, id: stream, start }, snapshot);
-                    self.apply_update(partition, update)?;
+                    self.apply_checkpoint(
+                        Stream { partition, id: stream, start },
+                        snapshot,
+                        times.as_deref(),
+                    );
+                    self.apply_update(partition, update, times.as_deref())?;
                 }
                 WalRecord::Remove { partition } => drop(self.replicas.remove(&partition)),
                 WalRecord::Clear => self.replicas.clear(),
@@ -244,12 +256,12 @@ impl Replay {
 
     /// Replaces the partition's replica with the stream that this checkpoint completes. `stream.start` is the start of the
     /// checkpoint's batch, and `snapshot` is the state of the Paxos log, without any data.
-    fn apply_checkpoint(&mut self, stream: Stream, snapshot: LogSnapshot) {
+    fn apply_checkpoint(&mut self, stream: Stream, snapshot: LogSnapshot, times: Option<&RecordTimes>) {
         let replayed = self
             .streams
             .remove(&(stream.partition, StreamKind::of(stream.id)))
             .filter(|open| open.stream.id == stream.id);
-        let (records, pin, is_damaged) = match replayed {
+        let (mut records, pin, is_damaged) = match replayed {
             // The WAL is needed from the first chunk on.
             Some(ReplayedStream { complete: Some(records), stream: first_chunk, .. }) => {
                 (records, first_chunk.start, false)
@@ -257,6 +269,9 @@ impl Replay {
             // Chunks are missing, so only the votes are left. The WAL is needed from the checkpoint's own batch on.
             Some(_) | None => (Records::default(), stream.start, true),
         };
+        if let Some(times) = times {
+            records.load_ttl_ages(snapshot.index, Time(times.unix_ms.saturating_mul(1000)), &times.ages);
+        }
         let partition = Partition::new(stream.partition, Replica::from_snapshot(snapshot), records);
         self.replicas.insert(
             stream.partition,
@@ -265,7 +280,12 @@ impl Replay {
     }
 
     /// Continues a replica's log, and applies or defers the entries that are decided.
-    fn apply_update(&mut self, id: PartitionId, update: LogUpdate<Command>) -> Result<(), RestoreError> {
+    fn apply_update(
+        &mut self,
+        id: PartitionId,
+        update: LogUpdate<Command>,
+        times: Option<&RecordTimes>,
+    ) -> Result<(), RestoreError> {
         // Before its first checkpoint, and after a gap, a partition has no log that this could continue.
         let Some(replica) = self.replicas.get_mut(&id).filter(|replica| !replica.ends_at_gap) else {
             return Ok(());
@@ -274,6 +294,9 @@ impl Replay {
         let bytes = entries().map(|entry| size_of_val(entry) + entry.size_bytes()).sum::<usize>();
         // Deferred puts wait until `apply_deferred`, or until an update of this replica has an entry of another kind.
         let is_deferred = !replica.is_damaged && entries().all(is_plain_put);
+        if let Some(times) = times {
+            replica.partition.note_written(&update, times.unix_ms);
+        }
         let continues_log = replica.partition.log.replay(update);
         replica.ends_at_gap = !continues_log;
         if replica.ends_at_gap && !self.has_gaps {
@@ -388,10 +411,10 @@ fn encode_replica(replica: ReplayedReplica, stream_number: u64) -> Vec<WalRecord
     let stream = journal.open_stream(partition.id, StreamKind::Local, stream_number);
     if is_damaged {
         // No stream has the ID 0, so this checkpoint has no chunks, and the replica stays damaged.
-        journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log);
+        journal.write_checkpoint(Stream { id: 0, ..stream }, &mut partition.log, None);
     } else {
         // This writes the chunks and then the checkpoint.
-        journal.write_replica(stream, &mut partition.log, &mut partition.records);
+        journal.write_replica(stream, &mut partition.log, &mut partition.records, None);
     }
     journal.records
 }

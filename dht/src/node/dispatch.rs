@@ -157,6 +157,7 @@ impl DhtNode {
                     waits_for_locks,
                     promise_count,
                     is_traced,
+                    wants_checksum: false,
                 };
                 self.replicas.on_attempt(ctx, partition, caller, op);
             }

@@ -116,6 +116,7 @@ impl DhtNode {
             if ring.independent.contains(replica.partition.id) {
                 replica.partition.provenance = Provenance::Independent;
             }
+            replica.partition.resume_ttls(ctx);
             self.replicas.restore(ctx, replica.partition, replica.is_damaged);
         }
         addresses.into_iter().for_each(|addr| greetings::greet_address(ctx, addr));

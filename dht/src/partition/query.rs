@@ -15,7 +15,7 @@ use messages::collections::{
 };
 use messages::message::{AttemptResult, Rejection};
 use ring::{NodeRef, to_u64};
-use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd};
+use store::collection::{KeyRange, LEASE_PAGE_LEN, PageBudget, RangeEnd, RangePage, RangeQuery};
 use store::{Index, Key, LeaseId, StoreError};
 
 /// The keys of a lease that a query asks for. `Lease` gets all of them, and `LeaseKeysAfter` one page. `LeaseOutside` gets at
@@ -110,8 +110,16 @@ impl Partition {
         self.handle_read(ctx, caller, ReadTarget::Query(collection, Box::new(query)))
     }
 
-    /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry.
-    pub(super) fn answer_query(&mut self, ctx: &mut Context, caller: AttemptCaller, name: Key, query: Query) {
+    /// Answers a query after the leadership check. A query of a lease that is expiring waits for the expiry. `is_logged` is
+    /// for a renewal, as in `renew`.
+    pub(super) fn answer_query(
+        &mut self,
+        ctx: &mut Context,
+        caller: AttemptCaller,
+        name: Key,
+        query: Query,
+        is_logged: bool,
+    ) {
         let is_expiring = |id| self.lease_remaining(ctx, &name, id).is_none();
         let waits = match &query {
             Query::Lease(id) | Query::LeaseOutside(id, _) | Query::LeaseKeysAfter(id, _) => is_expiring(*id),
@@ -135,22 +143,20 @@ impl Partition {
         if let Query::Renew(ids) = &query {
             // `renew` restarts the timers, and returns the log index that the reply has to wait for. Most renewals need no
             // entry.
-            match self.renew(ctx, &name, ids) {
+            match self.renew(ctx, &name, ids, is_logged) {
                 Ok(index) if index <= self.log.chosen() => {}
                 // This renewal must be in the log before it is acknowledged, or the next leader could end the lease early. The
                 // query returns here once that entry is applied.
-                Ok(index) => return self.defer_read(caller, ReadTarget::Query(name, Box::new(query)), index),
+                Ok(index) => {
+                    return self.defer_read(caller, ReadTarget::LoggedRenewal(name, Box::new(query)), index);
+                }
                 Err(rejection) => return caller.respond(ctx, AttemptResult::Rejected(rejection)),
             }
         }
         let collection = self.records.collections().get(&name);
         let bytes_max = ctx.config.payload_bytes_max();
         let data = match &query {
-            Query::Page(range, budget) => {
-                // Only half of a message is used, because the last item of a page may exceed the budget.
-                let bytes_max = budget.bytes_max.min(u64::try_from(bytes_max / 2).unwrap_or(u64::MAX));
-                collection.page(range, PageBudget { bytes_max, ..*budget }).map(QueryData::Page)
-            }
+            Query::Page(range, budget) => self.page(ctx, &name, range, *budget).map(QueryData::Page),
             Query::Versions(key, before, budget) => {
                 let bytes_max = budget.bytes_max.min(to_u64(bytes_max / 2));
                 Ok(QueryData::Versions(collection.versions(
@@ -206,39 +212,20 @@ impl Partition {
                     Ok(result)
                 }
             });
-        caller.respond(ctx, AttemptResult::Queried(Box::new(result)));
+        self.respond_to_read(ctx, caller, AttemptResult::Queried(Box::new(result)));
     }
 
-    /// Whether to serve a query by a *follower read*: the leader only names a log index, and this replica supplies the keys
-    /// once it has applied that entry. That saves transferring a range of keys from the leader.
-    pub(crate) fn prefers_follower_read(&self, query: &Query) -> bool {
-        let is_range = matches!(query, Query::Page(range, _) if range.span.until != RangeEnd::SingleKey);
-        is_range && self.keeps_up_with_leader()
-    }
-
-    /// Whether this is a follower that learns of decisions as soon as its leader does. With a quorum of two at most, the leader's
-    /// vote and its own show that an entry is decided, so it waits for no further message.
-    fn keeps_up_with_leader(&self) -> bool {
-        !self.log.is_leader() && self.log.leader().is_some() && self.log.members().quorum() <= 2
-    }
-
-    /// Whether to serve a plain key by a follower read. That is worth it only if this replica has a large value for the key.
-    #[inline]
-    pub(crate) fn prefers_follower_key_read(&self, ctx: &Context, key: &Key) -> bool {
-        // The first two conditions spare most reads the lookup.
-        if !self.keeps_up_with_leader() || !ctx.config.is_large(self.records.bytes()) {
-            return false;
-        }
-        let value = self.records.lookup(key).record.and_then(|record| record.value);
-        value.is_some_and(|value| ctx.config.is_large(value.as_bytes().len()))
-    }
-
-    /// Reads a range of a collection from this replica's state. Returns `None` for any other query, and during a restore.
-    pub(crate) fn page(&self, name: &Key, query: &Query) -> Option<Result<QueryResult, StoreError>> {
-        let (Query::Page(range, budget), false) = (query, self.records.is_restoring()) else { return None };
-        let collection = self.records.collections().get(name);
-        let page = collection.page(range, *budget).map(QueryData::Page);
-        Some(page.map(|data| QueryResult { revision: collection.revision(), data }))
+    /// Reads a page of a range from this replica's state.
+    pub(super) fn page(
+        &self,
+        ctx: &Context,
+        name: &Key,
+        range: &RangeQuery,
+        budget: PageBudget,
+    ) -> Result<RangePage, StoreError> {
+        // Only half of a message is used, because the last item of a page may exceed the budget.
+        let bytes_max = budget.bytes_max.min(to_u64(ctx.config.payload_bytes_max() / 2));
+        self.records.collections().get(name).page(range, PageBudget { bytes_max, ..budget })
     }
 }
 

@@ -77,10 +77,12 @@ pub(super) enum ReadTarget {
     CommitStatus(CommitId),
     /// A query of the collection with this name.
     Query(Key, Box<Query>),
+    /// Like `Query`, for a renewal of leases that waits for its own log entry.
+    LoggedRenewal(Key, Box<Query>),
     /// Like `Query`, for an etcd transaction that only reads. The last field is its cost in bytes. `read_cost_bytes` sums and
     /// bounds the costs of those that wait, because they all run at once when the check ends.
     Txn(Key, Box<Query>, usize),
-    /// The decided index, up to which a follower has to apply the log before it serves a read.
+    /// The decided index, up to which a follower of release 0.9 has to apply the log before it serves a read.
     ReadIndex,
     /// A backup's first read, which *pins* the state: it makes a frozen view for the backup to read.
     Pin(PinId),
@@ -227,7 +229,11 @@ impl Partition {
                 caller.respond(ctx, AttemptResult::Keys(page));
             }
             ReadTarget::Find(query) => self.begin_find(ctx, caller, *query),
-            ReadTarget::Query(collection, query) => self.answer_query(ctx, caller, collection, *query),
+            ReadTarget::Query(collection, query) => self.answer_query(ctx, caller, collection, *query, false),
+            ReadTarget::LoggedRenewal(collection, query) => {
+                let is_logged = true;
+                self.answer_query(ctx, caller, collection, *query, is_logged);
+            }
             ReadTarget::Txn(collection, query, cost_bytes) => {
                 self.pending.read_cost_bytes -= cost_bytes;
                 self.answer_read(ctx, caller, ReadTarget::Query(collection, query));
@@ -289,7 +295,9 @@ impl Partition {
             | ReadTarget::TxStatus(_)
             | ReadTarget::CommitStatus(_) => self.records.is_restoring(),
             // The cluster's own collection, which has the users, stays open.
-            ReadTarget::Query(collection, _) => self.records.is_closed(collection),
+            ReadTarget::Query(collection, _) | ReadTarget::LoggedRenewal(collection, _) => {
+                self.records.is_closed(collection)
+            }
             // `answer_read` first has to subtract its cost. It then calls itself with a `Query`, which is checked above.
             ReadTarget::Txn(..) => false,
             // A restore uses this read to learn that the partition has logged its settings for keeping changes, and cannot go on

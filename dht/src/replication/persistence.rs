@@ -56,7 +56,8 @@ pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
     let unique = ctx.next_id();
     if let Some(journal) = &mut ctx.journal {
         let stream = journal.open_stream(replica.id, StreamKind::Local, unique);
-        journal.write_replica(stream, &mut replica.log, &mut replica.records);
+        let ages = replica.records.ttl_ages(ctx.running_time);
+        journal.write_replica(stream, &mut replica.log, &mut replica.records, ages);
         // This also stores the node's own record, which lists the independent replicas (invariant 3), and holds back all messages
         // until the batch is synced.
         journal.barrier();
@@ -123,7 +124,7 @@ impl Replicas {
         self.keep_only_votes(ctx, id);
         if let (Some(journal), Some(log)) = (&mut ctx.journal, self.damaged.get_mut(&id)) {
             // No stream has the ID 0, so this checkpoint has no chunks, and a restart loads the replica as damaged.
-            journal.write_checkpoint(Stream { partition: id, id: 0, start: journal.head }, log);
+            journal.write_checkpoint(Stream { partition: id, id: 0, start: journal.head }, log, None);
         }
         // A partition in this set skips one election, and asks the other members for catch-up instead. So the repaired replica
         // finds an idle leader, which would not contact it, and does not depose that leader.
@@ -188,6 +189,7 @@ impl Replicas {
             replica.is_dirty = false;
             if let Some((update, point)) = replica.log.take_update() {
                 replica.written_in = journal.head.batch;
+                journal.write_times(&update, None);
                 journal.records.push(WalRecord::Log { partition, update });
                 // The point marks how far this update goes, and returns to `handle_synced` when the batch is on disk.
                 journal.next.points.push((partition, point));

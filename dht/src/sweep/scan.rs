@@ -66,7 +66,11 @@ impl Unread {
             // If the gateway follows this node in a partition, its request can count as its own confirmation. `promise_count`
             // shows whether it has promised another leader since its last vote.
             let caller = (gateway.id, request.promise_count);
-            Unread::Led(LeadershipProofs::begin(ctx, replicas, caller, is_wanted))
+            // The gateway reads the others separately, and retries until they are ready.
+            let is_ready = |p: &&Partition| is_wanted(p) && !p.is_catching_up(ctx);
+            let mut ready = PartitionSet::default();
+            replicas.iter().filter(is_ready).for_each(|p| ready.insert(p.id));
+            Unread::Led(LeadershipProofs::begin(ctx, replicas, caller, |p| ready.contains(p.id)))
         }
     }
 

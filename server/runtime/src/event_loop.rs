@@ -535,7 +535,9 @@ impl LoopState {
     /// Hands the core's next batch to the WAL's writer.
     fn start_write(&mut self) {
         let Some(wal) = &mut self.wal else { return };
-        if let Some(batch) = self.core.poll_write() {
+        if let Some(mut batch) = self.core.poll_write() {
+            // The core's wall clock misses the corrections since the start, and the next start compares with this one.
+            batch.set_time(platform::unix_ms());
             self.wal_grant.force(storage::codec::held_bytes(&batch.records));
             wal.send(batch);
         }

@@ -11,7 +11,7 @@ mod section;
 use crate::to_usize;
 use bytes::Bytes;
 use messages::bounded::{DecodeBudget, PostcardError, cause_of};
-use messages::storage::WalRecord;
+use messages::storage::{RecordTimes, WalRecord};
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Message, length_delimiter_len};
@@ -21,6 +21,8 @@ use section::{Section, stream_payload};
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use store::Command;
+use store::expiry::starts::TtlAges;
+use store::ttl::KeyAge;
 
 /// The two sections of a stored batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,11 +92,17 @@ pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Sectio
     let (mut out, mut chunks, mut chunks_bytes) = (Section::default(), Vec::new(), 0);
     // A buffer that grows exists twice.
     out.buffer.reserve(size_estimate(records, BUFFERED_ENTRY_BYTES_MAX));
+    // They are stored as a field of the record that they precede.
+    let mut times = None;
     for record in records {
         let (partition, kind) = match record {
+            WalRecord::Times(next) => {
+                times = Some(encode_times(next));
+                continue;
+            }
             WalRecord::Node(node) => (0, Kind::Node(Box::new(node::encode(node)))),
             WalRecord::Log { partition, update } => {
-                encode_update(&mut out, *partition, None, update);
+                encode_update(&mut out, *partition, times.take(), None, update);
                 continue;
             }
             WalRecord::Chunk { partition, stream, chunk } => {
@@ -114,13 +122,13 @@ pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Sectio
                     led_by: encode_ballot(snapshot.led_by),
                     update: None,
                 };
-                encode_update(&mut out, *partition, Some(checkpoint), update);
+                encode_update(&mut out, *partition, times.take(), Some(checkpoint), update);
                 continue;
             }
             WalRecord::Remove { partition } => (partition.0, Kind::Remove(())),
             WalRecord::Clear => (0, Kind::Clear(())),
         };
-        let record = schema::Record { partition, kind: Some(kind) };
+        let record = schema::Record { partition, kind: Some(kind), times: times.take() };
         record.encode_length_delimited(&mut out.buffer).expect("a vector grows as needed");
     }
     (out, chunks, chunks_bytes)
@@ -132,6 +140,7 @@ pub fn decode(mut records: Bytes, mut chunks: &[u8]) -> Result<DecodedBatch, Dec
     while !records.is_empty() {
         let record = schema::Record::decode_length_delimited(&mut records)?;
         let partition = PartitionId(record.partition);
+        decoded.records.extend(record.times.map(decode_times));
         decoded.records.push(match record.kind.ok_or(DecodeError::UnknownKind)? {
             Kind::Node(node) => WalRecord::Node(Box::new(node::decode(*node)?)),
             Kind::Log(update) => WalRecord::Log { partition, update: decode_update(update)? },
@@ -197,6 +206,25 @@ fn decode_ballot(ballot: schema::Ballot) -> Ballot {
     Ballot { round: ballot.round, node: NodeId(ballot.node) }
 }
 
+fn encode_times(RecordTimes { unix_ms, ages }: &RecordTimes) -> schema::Times {
+    schema::Times {
+        unix_ms: *unix_ms,
+        versions: ages.versions.iter().map(|age| age.up_to).collect(),
+        ages_ms: ages.versions.iter().map(|age| age.age_ms).collect(),
+        keys_logged_ms: ages.keys_logged_ms,
+        leases_logged_ms: ages.leases_logged_ms,
+        renewed_ms: ages.renewed_ms,
+    }
+}
+
+fn decode_times(times: schema::Times) -> WalRecord {
+    let schema::Times { unix_ms, versions, ages_ms, keys_logged_ms, leases_logged_ms, renewed_ms } = times;
+    let versions =
+        versions.into_iter().zip(ages_ms).map(|(up_to, age_ms)| KeyAge { up_to, age_ms }).collect();
+    let ages = TtlAges { versions, keys_logged_ms, leases_logged_ms, renewed_ms };
+    WalRecord::Times(Box::new(RecordTimes { unix_ms, ages }))
+}
+
 /// The size of a length-delimited field whose tag is below 16.
 fn field_bytes(content_bytes: usize) -> usize {
     1 + length_delimiter_len(content_bytes) + content_bytes
@@ -213,6 +241,7 @@ fn open_field(out: &mut Section<'_>, others: &impl Message, tag: u32, content_by
 fn encode_update<'a>(
     out: &mut Section<'a>,
     partition: PartitionId,
+    times: Option<schema::Times>,
     checkpoint: Option<schema::Checkpoint>,
     update: &'a LogUpdate<Command>,
 ) {
@@ -239,7 +268,7 @@ fn encode_update<'a>(
         Some(checkpoint) => (schema::CHECKPOINT_TAG, checkpoint.encoded_len() + field_bytes(update_bytes)),
         None => (schema::LOG_TAG, update_bytes),
     };
-    let record = schema::Record { partition: partition.0, kind: None };
+    let record = schema::Record { partition: partition.0, kind: None, times };
     encode_varint(to_u64(record.encoded_len() + field_bytes(kind_bytes)), &mut out.buffer);
     open_field(out, &record, tag, kind_bytes);
     checkpoint.inspect(|checkpoint| open_field(out, checkpoint, schema::UPDATE_TAG, update_bytes));

@@ -21,7 +21,7 @@ impl NeededStreams {
             WalRecord::Checkpoint { partition, stream, .. } => _ = self.0.insert(*partition, *stream),
             WalRecord::Remove { partition } => _ = self.0.remove(partition),
             WalRecord::Clear => self.0.clear(),
-            WalRecord::Node(_) | WalRecord::Log { .. } | WalRecord::Chunk { .. } => {}
+            WalRecord::Node(_) | WalRecord::Log { .. } | WalRecord::Chunk { .. } | WalRecord::Times(_) => {}
         }
     }
 

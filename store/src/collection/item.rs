@@ -13,6 +13,15 @@ pub struct LeaseId(pub i64);
 impl LeaseId {
     /// The ID that stands for "no lease".
     pub const NONE: LeaseId = LeaseId(0);
+    /// The upper 16 bits of the ID of a TTL lease. `formats::lease_ids` defines the others.
+    pub const TTL_MARK: u64 = 0x7e57 << 48;
+
+    /// Whether the lease only gives keys a TTL. It has a time of expiry, as a plain key has, so its time also passes during an
+    /// outage and in a backup.
+    #[inline]
+    pub fn is_for_ttl(self) -> bool {
+        self.0.cast_unsigned() >> 48 == LeaseId::TTL_MARK >> 48
+    }
 
     /// The name of the lock that `key` holds or waits for, if it is a lock key of this lease. As in etcd's lock recipe, such a
     /// key is `NAME/LEASE` with the lease ID in hex: for the lease 255, `jobs/ff` gives `jobs`.

@@ -20,7 +20,7 @@ use crate::ttl::KeyAge;
 use ring::Time;
 
 /// Writes within this time share a step.
-const STEP_MS: u64 = 50;
+const STEP_MS: i64 = 50;
 /// A merge may make a key seem younger by its age divided by this (invariant 2).
 const PRECISION: i64 = 32;
 /// Steps are merged when there are this many. Merging always helps, since ten years of writes need fewer steps.
@@ -47,7 +47,7 @@ pub(super) struct KeyStarts {
     steps: Vec<Step>,
 }
 
-fn signed(ms: u64) -> i64 {
+pub(super) fn signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
@@ -57,14 +57,22 @@ impl KeyStarts {
     pub(super) fn resume(now: Time, logged: &[KeyAge], applied: Index) -> KeyStarts {
         let now_ms = signed(now.0.div_ceil(1000));
         let step = |age: &KeyAge| Step { up_to: age.up_to, began_ms: now_ms - signed(age.age_ms) };
-        let earlier = logged.iter().filter(|age| age.up_to < applied).map(step);
-        KeyStarts { steps: earlier.chain([Step { up_to: applied, began_ms: now_ms }]).collect() }
+        let mut steps: Vec<Step> = logged.iter().filter(|age| age.up_to <= applied).map(step).collect();
+        if steps.last().is_none_or(|last| last.up_to < applied) {
+            steps.push(Step { up_to: applied, began_ms: now_ms });
+        }
+        KeyStarts { steps }
     }
 
     /// Records that the TTL of the write with this version begins now.
     pub(super) fn record(&mut self, now: Time, version: Index) {
+        self.record_at(signed(now.0.div_ceil(1000)), version);
+    }
+
+    /// The same for a time that may precede the start of this node's clock.
+    pub(super) fn record_at(&mut self, time_ms: i64, version: Index) {
         // Rounding up makes a key seem younger, so it never expires early (invariant 1).
-        let began_ms = signed(now.0.div_ceil(1000).next_multiple_of(STEP_MS));
+        let began_ms = time_ms.saturating_add(time_ms.wrapping_neg().rem_euclid(STEP_MS));
         match self.steps.last_mut() {
             // A step covers this version already.
             Some(last) if last.up_to >= version => {}
@@ -101,16 +109,43 @@ impl KeyStarts {
         kept
     }
 
-    /// The ages to log at `at`, with less precision if there would be more than `count_max`. Ages of zero are left out, since
-    /// `resume` assumes them.
-    pub(super) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
-        let now_ms = signed(at.0 / 1000);
+    /// The merged steps, with less precision if there would be more than `count_max`.
+    fn fitted(&self, now_ms: i64, count_max: usize) -> Vec<Step> {
         let mut precision = PRECISION;
         let mut steps = self.merged(now_ms, precision);
         while steps.len() > count_max && precision > 1 {
             precision /= 2;
             steps = self.merged(now_ms, precision);
         }
+        steps
+    }
+
+    /// Once there are `count_max` steps, joins those that are older than `age_max_ms`, and merges the others.
+    pub(super) fn limit(&mut self, count_max: usize, age_max_ms: i64) {
+        let Some(last) = self.steps.last().copied() else { return };
+        if self.steps.len() >= count_max {
+            let old =
+                self.steps.partition_point(|step| step.began_ms < last.began_ms.saturating_sub(age_max_ms));
+            self.steps.drain(..old.saturating_sub(1));
+            self.steps = self.fitted(last.began_ms, count_max / 4 * 3);
+        }
+    }
+
+    /// Converts the times to another clock. `convert` must keep their order.
+    pub(super) fn convert_times(&mut self, convert: impl Fn(i64) -> i64) {
+        self.steps.iter_mut().for_each(|step| step.began_ms = convert(step.began_ms));
+    }
+
+    /// The highest version of each step.
+    pub(super) fn versions(&self) -> impl Iterator<Item = Index> {
+        self.steps.iter().map(|step| step.up_to)
+    }
+
+    /// The ages to log at `at`, with less precision if there would be more than `count_max`. Ages of zero are left out, since
+    /// `resume` assumes them.
+    pub(super) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
+        let now_ms = signed(at.0 / 1000);
+        let steps = self.fitted(now_ms, count_max);
         let ages = steps.iter().map(|step| KeyAge { up_to: step.up_to, age_ms: step.age_ms(now_ms) });
         ages.take_while(|age| age.age_ms > 0).collect()
     }

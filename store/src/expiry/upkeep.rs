@@ -6,8 +6,8 @@
 //! There can be too many timers to handle at once. So the owner calls [`ExpiryTimers::settle`] with a budget of *steps*, again
 //! and again, until [`ExpiryTimers::is_settled`].
 //!
-//! Leaders log the remaining times of TTLs now and then. A timer is started with the last logged time, however late `settle`
-//! reaches it. So it can fire late, but never early.
+//! A timer is started with an upper bound of its remaining time, however late `settle` reaches it. So it can fire late, but
+//! never early.
 
 use super::{EarlierSamples, Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
 use crate::garbage::Garbage;
@@ -27,26 +27,35 @@ pub(super) enum StartProgress {
     Leases(Option<(Key, LeaseId)>),
 }
 
-/// What the log says about the TTL of a key or lease.
-pub(super) struct LoggedTimes {
+/// What a replica knows about the TTL of a key or lease, without a timer.
+pub(super) struct KnownTimes {
     pub(super) ttl: Duration,
-    /// What was last logged as remaining of it.
-    pub(super) remaining: Option<Duration>,
+    /// An upper bound of what is left of it.
+    pub(super) remaining: Duration,
+    /// Whether the log has a remaining time of the lease.
+    is_checkpointed: bool,
 }
 
 /// `None` if the key or lease is gone or has no TTL, and for the idle timeout of a restore, which is not logged.
-pub(super) fn logged_times(records: &Records, expiring: &Expiring) -> Option<LoggedTimes> {
+pub(super) fn known_times(now: Time, records: &Records, expiring: &Expiring) -> Option<KnownTimes> {
     match expiring {
         Expiring::Key(key, _) => {
-            let (_version, ttl_ms) = records.expiring().get(key)?;
-            let remaining = records.logged_ttl_ms(key).map(Duration::from_millis);
-            Some(LoggedTimes { ttl: Duration::from_millis(*ttl_ms), remaining })
+            let (version, ttl_ms) = records.expiring().get(key)?;
+            let remaining = Duration::from_millis(ttl_ms.saturating_sub(records.key_age_ms(now, *version)));
+            Some(KnownTimes { ttl: Duration::from_millis(*ttl_ms), remaining, is_checkpointed: false })
         }
         Expiring::Lease(name, id, _) => {
             let collection = records.collections().get(name);
             let lease = collection.lease(*id)?;
-            let remaining = lease.remaining_ms.map(Duration::from_millis);
-            Some(LoggedTimes { ttl: Duration::from_secs(lease.ttl_s), remaining })
+            let ttl = Duration::from_secs(lease.ttl_s);
+            // The holder of any other lease could not renew it without a leader, so that time does not count.
+            let remaining_ms = if id.is_for_ttl() {
+                Some(records.ttl_lease_left_ms(now, lease))
+            } else {
+                lease.remaining_ms
+            };
+            let remaining = remaining_ms.map_or(ttl, Duration::from_millis);
+            Some(KnownTimes { ttl, remaining, is_checkpointed: lease.remaining_ms.is_some() })
         }
         Expiring::Restore(..) => None,
     }
@@ -100,14 +109,14 @@ impl ExpiryTimers {
         }
     }
 
-    /// Starts the timer of a key or lease from what was logged, unless it is running.
+    /// Starts the timer of a key or lease from what the replica knows, unless it is running.
     pub fn resume(&mut self, now: Time, records: &Records, expiring: &Expiring) {
         if !self.timers.contains_key(expiring)
-            && let Some(LoggedTimes { ttl, remaining }) = logged_times(records, expiring)
+            && let Some(KnownTimes { ttl, remaining, is_checkpointed }) = known_times(now, records, expiring)
         {
-            let timer = self.set_timer(now, expiring.clone(), ttl, remaining.unwrap_or(ttl));
+            let timer = self.set_timer(now, expiring.clone(), ttl, remaining);
             // If the log has a remaining time, the next renewal of a lease has to be logged too, to replace that time.
-            timer.is_checkpointed = remaining.is_some();
+            timer.is_checkpointed = is_checkpointed;
         }
     }
 

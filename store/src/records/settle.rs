@@ -164,6 +164,13 @@ impl Records {
         }
     }
 
+    /// Notes that a TTL lease has a new time of expiry, which the next incremental backup has to store.
+    pub(super) fn log_renewal(&mut self, name: &Key, lease: LeaseId) {
+        if is_of_clients(name) {
+            self.change_log.record_collection(self.applied, name, Some(lease));
+        }
+    }
+
     /// Disposes of a collection that was removed or replaced as a whole. Pins keep it for as long as they need it.
     pub(super) fn retire(&mut self, name: &Key, former: Collection) {
         self.resend_collection(name, &former);

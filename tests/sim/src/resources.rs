@@ -173,7 +173,7 @@ impl ResourceChecker {
                 WalRecord::Log { update, .. } => log_bytes += encoded_bytes(&update.entries),
                 WalRecord::Checkpoint { update, .. } => checkpoint_bytes += encoded_bytes(&update.entries),
                 WalRecord::Chunk { chunk, .. } => checkpoint_bytes += encoded_bytes(chunk),
-                WalRecord::Node(_) | WalRecord::Remove { .. } | WalRecord::Clear => {}
+                WalRecord::Node(_) | WalRecord::Remove { .. } | WalRecord::Clear | WalRecord::Times(_) => {}
             }
         }
         let limit = 2 * (self.config.wal_batch_bytes_max + self.config.value_bytes_max);

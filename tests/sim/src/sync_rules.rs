@@ -103,7 +103,7 @@ impl SyncChecker {
                     synced.record = Some(*record);
                     continue;
                 }
-                WalRecord::Chunk { .. } => continue,
+                WalRecord::Chunk { .. } | WalRecord::Times(_) => continue,
                 WalRecord::Remove { partition } => {
                     synced.logs.remove(&partition);
                     continue;

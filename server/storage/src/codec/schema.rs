@@ -19,6 +19,26 @@ pub(super) struct Record {
     pub partition: u32,
     #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7")]
     pub kind: Option<Kind>,
+    /// A field instead of a kind, so that release 0.9 skips it.
+    #[prost(message, optional, tag = "8")]
+    pub times: Option<Times>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Times {
+    #[prost(uint64, tag = "1")]
+    pub unix_ms: u64,
+    /// Ascending. Each has its age in `ages_ms`.
+    #[prost(uint64, repeated, tag = "2")]
+    pub versions: Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub ages_ms: Vec<u64>,
+    #[prost(uint64, tag = "4")]
+    pub keys_logged_ms: u64,
+    #[prost(uint64, tag = "5")]
+    pub leases_logged_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub renewed_ms: u64,
 }
 
 /// A [`Record`] of which only the kinds that make up most of a log are recognised, and their contents skipped.

@@ -3,13 +3,15 @@
 
 use crate::samples::{NODE, ballot, every_record, node_record, node_ref, put};
 use crate::support::{disk_with, image, replay};
-use messages::storage::{WalRecord, WriteBatch};
+use messages::storage::{RecordTimes, WalRecord, WriteBatch};
 use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
 use ring::PartitionId;
 use ring::layout::{Layout, PlacementRule};
 use std::path::Path;
 use std::sync::Arc;
 use storage::{DataDir, OsDisk, codec};
+use store::expiry::starts::TtlAges;
+use store::ttl::KeyAge;
 use store::{Command, Data, Key, Records, SessionSeq, Value};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../server/storage/tests/format-1");
@@ -93,10 +95,34 @@ fn the_layouts_keep_their_bytes() {
 }
 
 fn assert_node_record(node: messages::storage::NodeRecord, golden: &str) {
-    let (records, golden) = (vec![WalRecord::Node(Box::new(node))], golden.trim_end());
+    assert_records(&[WalRecord::Node(Box::new(node))], golden);
+}
+
+fn assert_records(records: &[WalRecord], golden: &str) {
+    let golden = golden.trim_end();
     let byte = |at| u8::from_str_radix(&golden[at..at + 2], 16).expect("hexadecimal digits");
-    let written: String = codec::encode(&records).records.iter().map(|b| format!("{b:02x}")).collect();
+    let written: String = codec::encode(records).records.iter().map(|b| format!("{b:02x}")).collect();
     assert_eq!(written, golden);
     let bytes: Vec<u8> = (0..golden.len()).step_by(2).map(byte).collect();
     assert_eq!(codec::decode(bytes.into(), &[]).expect("a record").records, records);
+}
+
+/// Release 0.10 adds this field to format 1. Earlier releases skip it.
+#[test]
+fn the_times_of_a_record_keep_their_bytes() {
+    let versions = vec![KeyAge { up_to: 5, age_ms: 9 }, KeyAge { up_to: 6, age_ms: 8 }];
+    let ages = TtlAges { versions, keys_logged_ms: 1, leases_logged_ms: 2, renewed_ms: 3 };
+    let update = LogUpdate {
+        promised: ballot(1),
+        chosen: 2,
+        chosen_by_all: 2,
+        accepted_up_to: 2,
+        after: 2,
+        entries: Vec::new(),
+    };
+    let times = WalRecord::Times(Box::new(RecordTimes { unix_ms: 1_800_000_000_000, ages }));
+    assert_records(
+        &[times, WalRecord::Log { partition: PartitionId(9), update }],
+        include_str!("../times.txt"),
+    );
 }

@@ -58,7 +58,10 @@ impl<M: Machine> Cluster<M> {
         let fresh = NodeId::new(NodeKind::Durable, self.disk_draw.bits());
         let (clock, seed) = self.draw_clock_and_seed();
         self.volume(id);
-        let (settings, now) = (&self.settings_of(addr), clock.local(self.now));
+        let (mut settings, now) = (self.settings_of(addr), clock.local(self.now));
+        // The monotonic clock starts anywhere, but the wall clock goes on from the times in the WAL.
+        settings.config.clock_origin_ms = self.unix_ms().map(|unix_ms| unix_ms - now.0.div_ceil(1000));
+        let settings = &settings;
         let volume = self.volumes.get_mut(&id).expect("the volume was just made");
         let damaged = core::cell::Cell::new(Vec::new());
         let restore = |id, replay: dht::Replay| {
@@ -221,13 +224,19 @@ impl<M: Machine> Cluster<M> {
         if let Some(last_batch) = last_damaged {
             p.machine.rewrite_wal(last_batch);
         }
-        let Some(batch) = p.machine.poll_write() else { return Ok(()) };
+        let Some(mut batch) = p.machine.poll_write() else { return Ok(()) };
+        batch.set_time(self.unix_ms().unwrap_or(0));
         self.transcript.line(self.now, format_args!("{node} writes {batch:?}"));
         self.resources.iter().try_for_each(|r| r.check_batch(node, &batch))?;
         self.volume(id).in_flight = Some(InFlight { batch, is_written: false });
         let delay = self.disk_draw.heavy_tailed(self.settings.disk.sync_latency / 4);
         self.schedule_disk(id, delay);
         Ok(())
+    }
+
+    /// The wall clock of the hosts with a disk, if the run has one.
+    fn unix_ms(&self) -> Option<u64> {
+        self.settings.config.clock_origin_ms.map(|origin_ms| origin_ms + self.now.0 / 1000)
     }
 
     fn schedule_disk(&mut self, id: VolumeId, after: Duration) {
@@ -290,7 +299,7 @@ impl<M: Machine> Cluster<M> {
     fn count_records(&mut self, batch: &WriteBatch) {
         for record in &batch.records {
             let point = match record {
-                WalRecord::Log { .. } | WalRecord::Node(_) => continue,
+                WalRecord::Log { .. } | WalRecord::Node(_) | WalRecord::Times(_) => continue,
                 WalRecord::Chunk { chunk, .. } if chunk.number == 0 => continue,
                 WalRecord::Chunk { .. } => "checkpoint in several chunks",
                 WalRecord::Checkpoint { update, .. } if update.entries.is_empty() => "checkpoint",

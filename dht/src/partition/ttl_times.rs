@@ -1,0 +1,131 @@
+//! Tells a replica's records when the entries that concern TTLs were written (`store::expiry::starts`), also across a restart.
+//!
+//! An entry counts as written when it is applied here. One from the WAL counts from the wall-clock time of its record, so the
+//! time for which the node was down passes for its TTLs.
+//!
+//! The keys that have expired meanwhile still exist until a leader has logged their expiry. So the first leader after a restart
+//! *catches up*: it turns clients away until then, but for at most [`CATCH_UP_MAX`].
+//!
+//! Source: `docs/design/collections.md`, "Times of expiry".
+
+use super::Partition;
+use crate::context::Context;
+use core::time::Duration;
+use messages::collections::Query;
+use messages::message::PartitionOp;
+use paxos::{Ballot, Entry, EntryPayload, Index, LogUpdate};
+use ring::Time;
+use std::collections::BTreeMap;
+use store::Command;
+use store::expiry::starts::{TtlEvent, event_time_ms};
+
+const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+
+/// Whether the replica may have keys that expired while its node was down.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum CatchUp {
+    #[default]
+    Done,
+    /// It has applied no entry since the restart, so the partition may have had no leader yet.
+    Due,
+    /// It ends at this running time at the latest.
+    Until(Time),
+}
+
+/// What a replica has from its WAL.
+#[derive(Debug, Default)]
+pub(super) struct TtlTimes {
+    /// When the unapplied entries were written. The ballot tells an entry from a later one at its index.
+    written: BTreeMap<Index, (Ballot, i64)>,
+    catch_up: CatchUp,
+}
+
+/// What an entry means for the times of TTLs.
+#[inline]
+pub(crate) fn ttl_event(entry: &Entry<Command>) -> Option<TtlEvent> {
+    if let EntryPayload::Apply(command) = &entry.command { TtlEvent::of(command) } else { None }
+}
+
+impl Partition {
+    /// During a replay, notes the wall-clock time at which these entries were written.
+    pub(crate) fn note_written(&mut self, update: &LogUpdate<Command>, unix_ms: u64) {
+        let time_ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
+        let entries = (update.after.saturating_add(1)..).zip(&update.entries);
+        for (index, (_, entry)) in entries.filter(|(_, (_, entry))| ttl_event(entry).is_some()) {
+            let known = self.ttl_times.written.entry(index).or_insert((entry.created_by, time_ms));
+            if known.0 != entry.created_by {
+                *known = (entry.created_by, time_ms);
+            }
+        }
+    }
+
+    /// Notes the time of an entry that was just applied. `now` is the running time, which a replay lacks.
+    #[inline]
+    pub(super) fn note_ttl_event(&mut self, index: Index, entry: &Entry<Command>, now: Option<Time>) {
+        let Some(event) = ttl_event(entry) else { return };
+        let mut time_ms = now.map(event_time_ms);
+        while let Some(first) = self.ttl_times.written.first_entry()
+            && *first.key() <= index
+        {
+            let (written_index, (created_by, written_ms)) = first.remove_entry();
+            if (written_index, created_by) == (index, entry.created_by) {
+                time_ms = Some(written_ms);
+            }
+        }
+        match time_ms {
+            Some(time_ms) => self.records.note_ttl_event(event, index, time_ms),
+            None => self.records.forget_ttl_starts(),
+        }
+    }
+
+    /// After a replay, converts its times from the wall clock to the running time.
+    pub(crate) fn resume_ttls(&mut self, ctx: &Context) {
+        let now_ms = event_time_ms(ctx.running_time);
+        let unix_ms = ctx.version_clock_ms().and_then(|ms| i64::try_from(ms).ok()).unwrap_or(0);
+        // If the wall clock has gone back, no time has passed.
+        let convert = |time_ms: i64| now_ms - unix_ms.saturating_sub(time_ms).max(0);
+        self.records.convert_ttl_starts(convert);
+        self.ttl_times.written.values_mut().for_each(|(_, time_ms)| *time_ms = convert(*time_ms));
+        self.records.assume_ttl_starts(self.log.chosen(), now_ms);
+        if self.records.has_ttls() || !self.ttl_times.written.is_empty() {
+            self.ttl_times.catch_up = CatchUp::Due;
+        }
+    }
+
+    /// Follows up on applied entries, or on an installed snapshot. `has_applied` says whether there were any entries.
+    #[inline]
+    pub(super) fn update_ttl_times(&mut self, ctx: &Context, has_applied: bool) {
+        self.records.assume_ttl_starts(self.log.chosen(), event_time_ms(ctx.running_time));
+        self.ttl_times.catch_up = match self.ttl_times.catch_up {
+            CatchUp::Due if has_applied => CatchUp::Until(ctx.running_time + CATCH_UP_MAX),
+            CatchUp::Until(end) if end <= ctx.running_time => CatchUp::Done,
+            unchanged @ (CatchUp::Done | CatchUp::Due | CatchUp::Until(_)) => unchanged,
+        };
+    }
+
+    /// Whether this leader may still have keys that expired while its node was down.
+    #[inline]
+    pub(crate) fn is_catching_up(&self, ctx: &Context) -> bool {
+        match self.ttl_times.catch_up {
+            CatchUp::Done => false,
+            CatchUp::Until(end) if end <= ctx.running_time => false,
+            CatchUp::Due | CatchUp::Until(_) => self.may_have_overdue(),
+        }
+    }
+}
+
+/// Whether an operation is served while the leader catches up, because it sees no key, or something else waits for it.
+pub(super) fn is_served_while_catching_up(op: &PartitionOp) -> bool {
+    if let PartitionOp::Query(collection, query) = op {
+        return matches!(query, Query::Renew(_)) || collection.is_ring_collection();
+    }
+    matches!(
+        op,
+        PartitionOp::OpenSession(_)
+            | PartitionOp::OpenNamedSession(_)
+            | PartitionOp::FinishTx(..)
+            | PartitionOp::TxStatus(_)
+            | PartitionOp::CommitStatus(_)
+            | PartitionOp::Backup(_)
+    )
+}
