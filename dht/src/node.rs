@@ -786,11 +786,11 @@ impl DhtNode {
         let invalid = limits::check(&self.ctx.config, &collection, None);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
-        // In a *follower read*, the leader only names a log index, and the local replica supplies the keys. A replica refuses
+        // In a *follower read*, the leader sends a checksum, and the local replica supplies the keys. A replica refuses
         // that during a restore. The ring's internal collection of users and definitions has to stay readable even then, so it
         // is always read at the leader.
         let is_follower_read = !collection.is_ring_collection()
-            && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
+            && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&self.ctx, &query));
         let operation = if is_follower_read {
             GatewayOp::FollowerRead(collection, query)
         } else {

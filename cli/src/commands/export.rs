@@ -11,6 +11,7 @@ mod plain_keys;
 mod replaced;
 mod sink;
 
+use crate::backups::ttls::now_ms;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::lister::check_permission;
 use crate::bulk::reader::Reader;
@@ -58,7 +59,7 @@ enum ExportFormat {
 /// Write keys to a file, as JSON Lines or CSV.
 ///
 /// Without flags, writes the plain keys and all collections, with their types
-/// and remaining TTLs. The ring stays online, and the result shows one instant.
+/// and times of expiry. The ring stays online, and the result shows one instant.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode export all.jsonl\n  kvnode export --prefix user/ users.csv\n  \
     kvnode export --collection etcd | gzip > etcd.jsonl.gz")]
@@ -336,17 +337,21 @@ impl Export {
         }
         let mut next = Some(Find::prefix(&self.prefix).limit(u32::MAX));
         while let Some(find) = next {
-            let page = snapshot.find(&find).await.map_err(diagnose)?;
+            let (page, read_at_ms) = (snapshot.find(&find).await.map_err(diagnose)?, now_ms());
             for document in page.documents {
                 let Some(value) = document.value else { continue };
                 let ttl = if let Ttl::Remaining(ttl) = document.ttl { Some(ttl) } else { None };
-                sink.write(Record {
-                    collection: None,
-                    key: document.key.into_bytes(),
-                    value,
-                    ttl,
-                    flags: None,
-                })?;
+                sink.write(
+                    Record {
+                        collection: None,
+                        key: document.key.into_bytes(),
+                        value,
+                        ttl,
+                        expires_at_ms: None,
+                        flags: None,
+                    }
+                    .timed(read_at_ms),
+                )?;
                 counts.plain_keys += 1;
             }
             next = page.next;
@@ -370,22 +375,27 @@ impl Export {
                 if ttls.len() >= LEASES_MAX {
                     ttls.clear();
                 }
-                ttls.insert(item.lease, remaining_ttl(client, name, item.lease).await?);
+                ttls.insert(item.lease, (remaining_ttl(client, name, item.lease).await?, now_ms()));
             }
-            let ttl = match ttls.get(&item.lease) {
+            let (left, read_at_ms) = ttls.get(&item.lease).copied().unzip();
+            let ttl = match left {
                 // The key belongs to the snapshot, and expires as soon as it is imported.
                 Some(None) if revision != 0 => Some(Duration::ZERO),
                 // The lease has just ended, and the key with it.
                 Some(None) => continue,
-                ttl => ttl.copied().flatten(),
+                ttl => ttl.flatten(),
             };
-            sink.write(Record {
-                collection: Some(name.to_owned()),
-                key: item.key,
-                value: item.value,
-                ttl,
-                flags: None,
-            })?;
+            sink.write(
+                Record {
+                    collection: Some(name.to_owned()),
+                    key: item.key,
+                    value: item.value,
+                    ttl,
+                    expires_at_ms: None,
+                    flags: None,
+                }
+                .timed(read_at_ms.unwrap_or_default()),
+            )?;
             keys += 1;
         }
         Ok(keys)

@@ -16,7 +16,12 @@ use serde::{Deserialize, Serialize};
 
 /// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// A leader sends the checksum of a result that a follower supplies, and always replies with what a write has read.
+    CheckedReads,
+    /// A TTL lease has a time of expiry, in backups, in a standby and across an outage. Its renewals are logged.
+    ExpiringLeases,
+}
 
 /// What a capability depends on.
 #[allow(dead_code, reason = "a release may add only one kind of capability")]
@@ -29,7 +34,10 @@ enum Need {
 
 impl Capability {
     const fn need(self) -> Need {
-        match self {}
+        match self {
+            Self::CheckedReads => Need::Protocol(Protocol::V10),
+            Self::ExpiringLeases => Need::Level(Level::L8),
+        }
     }
 
     /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.

@@ -7,7 +7,7 @@
 //! passes. A sample that is older than `history_retention` says how far to compact.
 //!
 //! Only the leader has timers. They use *running time*, which leaves out the node's stalls and clock jumps, and a new leader
-//! restarts them. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full. One is logged
+//! starts them anew. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full. One is logged
 //! periodically, and one before a *handover*, a planned end of the leader's term. Expiries and checkpoints are proposed in
 //! *rounds* of bounded size.
 //!
@@ -31,12 +31,14 @@ use crate::config::Config;
 use crate::context::Context;
 use crate::context::timing::Timing;
 use core::time::Duration;
+use messages::compat::Capability;
 use messages::message::Rejection;
 use paxos::Index;
 use ring::Time;
 use ring::members::Vote;
 use store::admin::AdminStep;
 use store::collection::HistoryLimits;
+use store::expiry::starts::{TtlEvent, event_time_ms};
 use store::expiry::{EarlierSamples, Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
 use store::garbage::Garbage;
 use store::ttl::LeaseCheckpoint;
@@ -67,6 +69,8 @@ pub(super) struct Expiry {
     /// A large checkpoint takes several rounds, and `settle_timers` proposes all but the first. This is the last entry of the
     /// latest such round. The next round waits until it is decided.
     checkpoint_index: Index,
+    /// The last entry that has proposed the expiry of something that was overdue when this term began.
+    overdue_index: Index,
     /// The samples of revisions from this node's earlier terms, kept while it does not lead. Otherwise no sample would get old
     /// enough if terms are shorter than `history_retention`.
     earlier_samples: EarlierSamples,
@@ -167,11 +171,28 @@ impl Partition {
             return;
         }
         let applied = self.records.version_at(self.log.chosen());
+        if !ctx.ring_has(Capability::ExpiringLeases) {
+            // A leader of release 0.9 may have renewed a TTL lease without logging it.
+            self.records.note_ttl_event(
+                TtlEvent::Renewal,
+                self.log.chosen(),
+                event_time_ms(ctx.running_time),
+            );
+        }
         let interval = ctx.config.ttl_checkpoint_interval;
         let mut timers = ExpiryTimers::start(ctx.running_time, &self.records, applied, interval);
         timers.continue_samples(core::mem::take(&mut self.expiry.earlier_samples));
         self.expiry.is_started = true;
         self.expiry.timers = if timers.is_empty() { None } else { Some(Box::new(timers)) };
+    }
+
+    /// Whether a key or lease may have expired before this term, and still exist.
+    pub(super) fn may_have_overdue(&self) -> bool {
+        if !self.expiry.is_started {
+            return !self.records.is_restoring();
+        }
+        self.expiry.overdue_index > self.log.chosen()
+            || self.expiry.timers.as_ref().is_some_and(|timers| timers.may_have_overdue())
     }
 
     /// The remaining TTL of a plain key, if it has one. Only the leader counts it down; other replicas report
@@ -197,11 +218,20 @@ impl Partition {
             return u64::try_from(left.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         }
         // That TTL has no timer: it has ended since the cut, or the transaction that writes the key still has it locked. Its
-        // age is then estimated from the version that started it. The timers and the last checkpoint each give a lower bound
+        // age is then estimated from the version that started it. The timers and the records each give a lower bound
         // for that age, and the larger one is closer.
         let age_ms =
             self.expiry.timers.as_ref().map_or(0, |timers| timers.key_age_ms(ctx.running_time, started));
-        ttl_ms.saturating_sub(age_ms.max(self.records.logged_age_ms(started)))
+        ttl_ms.saturating_sub(age_ms.max(self.records.key_age_ms(ctx.running_time, started)))
+    }
+
+    /// The remaining time of a TTL lease by its timer, if it has one.
+    pub(crate) fn lease_timer_ms(&self, ctx: &Context, name: &Key, id: LeaseId) -> Option<u64> {
+        let has_timer = self.expiry.is_started
+            && self.log.is_serving()
+            && self.records.collections().get(name).lease(id).is_some();
+        let left = || self.lease_remaining(ctx, name, id).unwrap_or_default();
+        has_timer.then(|| u64::try_from(left().as_micros().div_ceil(1000)).unwrap_or(u64::MAX))
     }
 
     /// The remaining time of a lease, which is zero if it does not exist. `None` while its expiry is proposed.
@@ -215,8 +245,14 @@ impl Partition {
     }
 
     /// Restarts the timers of leases. Returns the index that must be applied before the renewal is acknowledged, which is 0 if
-    /// there is nothing to wait for.
-    pub(super) fn renew(&mut self, ctx: &Context, name: &Key, ids: &[LeaseId]) -> Result<Index, Rejection> {
+    /// there is nothing to wait for. `is_logged` says that the renewal has already waited for that.
+    pub(super) fn renew(
+        &mut self,
+        ctx: &Context,
+        name: &Key,
+        ids: &[LeaseId],
+        is_logged: bool,
+    ) -> Result<Index, Rejection> {
         let collection = self.records.collections().get(name);
         let mut renewals_to_log = Vec::new();
         // The latest entry that has logged an earlier renewal of these leases. It may be undecided.
@@ -229,8 +265,8 @@ impl Partition {
             awaited_index = awaited_index.max(timers.renewal_index(&expiring));
             // A renewal is logged only if a checkpoint has a remaining time for its lease, in order to clear that time. For
             // example, a checkpoint says that 2 s of 60 s are left. After a renewal, the next leader must not continue from 2
-            // s.
-            if timers.is_checkpointed(&expiring) {
+            // s. Every renewal of a TTL lease is logged, because all replicas and the backups know its time of expiry.
+            if timers.is_checkpointed(&expiring) || (id.is_for_ttl() && !is_logged) {
                 renewals_to_log.push(LeaseCheckpoint {
                     lease: id,
                     granted: lease.granted,
@@ -527,6 +563,7 @@ impl Partition {
         }
         let config = &ctx.config;
         let Some(timers) = &mut self.expiry.timers else { return };
+        let has_overdue = timers.may_have_overdue();
         let mut commands = timers.expiries(began, &self.records, round_bytes_max(config));
         if timers.take_checkpoint_due(began, &self.records) {
             // A periodic checkpoint has only the TTLs that are longer than its interval.
@@ -535,6 +572,9 @@ impl Partition {
         }
         for command in commands {
             self.propose_internal(command);
+        }
+        if has_overdue {
+            self.expiry.overdue_index = self.log.last();
         }
     }
 

@@ -5,6 +5,7 @@
 //! failure here means that the change needs a new protocol version. Renaming Rust items does not affect the bytes.
 
 mod backup;
+mod checked_reads;
 mod clock_versions;
 mod expiry_and_undo;
 mod history;
@@ -59,6 +60,7 @@ fn golden(section: &str) -> BTreeMap<&'static str, Bytes> {
         include_str!("version-7.txt"),
         include_str!("version-8.txt"),
         include_str!("version-9.txt"),
+        include_str!("version-10.txt"),
     ];
     let lines = files.into_iter().flat_map(str::lines).filter_map(|line| {
         let (label, hex) = line.strip_prefix(section)?.strip_prefix('/')?.split_once(' ')?;

@@ -5,7 +5,7 @@ use super::load::retried;
 use super::pace::Pace;
 use crate::backups::file;
 use crate::backups::retry::is_transient;
-use crate::backups::ttls::expired_note;
+use crate::backups::ttls::report_expired;
 use crate::output::Output;
 use client::{Client, v1};
 use errors::{Diagnostic, count_text};
@@ -112,10 +112,7 @@ impl Job<'_> {
         };
         let mut output = self.output(&headline).await;
         output.json["first_version"] = json!(first_version);
-        if expired > 0 {
-            output.json["expired"] = json!(expired);
-        }
-        output.notes.extend(expired_note(expired));
+        report_expired(&mut output, expired);
         self.compare_copies(&mut output).await;
         match early_users {
             Some(loaded) => self.report_users(loaded, &mut output),

@@ -9,9 +9,9 @@
 #[cfg(test)]
 mod tests;
 
-use super::{Message, PartitionOp};
+use super::{AttemptResult, Message, PartitionOp};
 use crate::collections::Query;
-use crate::compat::{LevelMin, Protocol};
+use crate::compat::{Capability, LevelMin, Protocol};
 use paxos::{Entry, EntryPayload, PaxosBody};
 use store::Command;
 
@@ -54,6 +54,9 @@ impl Wire for Message {
         match self {
             Self::Log { message, .. } => message.body.needs(),
             Self::Attempt { op, .. } => op.needs(),
+            Self::AttemptReply { result: AttemptResult::Checksum(_), .. } => {
+                Capability::CheckedReads.protocol()
+            }
             Self::Relay { messages, .. } => all(messages),
             _ => Protocol::OLDEST,
         }
@@ -87,6 +90,7 @@ impl Wire for PartitionOp {
     fn needs(&self) -> Protocol {
         match self {
             Self::Query(_, query) => query.needs(),
+            Self::ReadOrChecksum(_) | Self::QueryOrChecksum(..) => Capability::CheckedReads.protocol(),
             Self::Execute(_, action) => action.level_min().protocol_min(),
             _ => Protocol::OLDEST,
         }

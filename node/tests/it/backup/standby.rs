@@ -113,6 +113,10 @@ impl Sites {
             for mut entry in block.entries().unwrap() {
                 if let BackupEntry::Key { ttl_ms: Some(ttl_ms), .. } = &mut entry {
                     *ttl_ms = 0;
+                } else if let BackupEntry::Lease { lease, ttl_s, .. } = &mut entry
+                    && lease.is_for_ttl()
+                {
+                    *ttl_s = 0;
                 }
                 content.insert(format!("{entry:?}"));
             }
@@ -331,4 +335,22 @@ async fn a_lock_holder_a_version_and_a_watch_position_from_the_old_site_are_refu
     }
     wait("a key expires at its time", || sites.0.root(&standby, "get short").code == Some(3));
     sites.run(&standby, &["get long"]);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_key_of_a_collection_that_expires_after_the_loss_of_the_source_is_gone_after_the_promotion() {
+    let sites = Sites::new();
+    let (source, standby) = (sites.source(), sites.standby("saved"));
+    sites.run(&source, &["put long 1 --ttl 1h --collection c"]);
+    sites.wait_current(&standby);
+    sites.run(&source, &["put brief 1 --ttl 6s --collection c"]);
+    let written = std::time::Instant::now();
+    sites.wait_current(&standby);
+    drop(source);
+    std::thread::sleep(Duration::from_secs(7).saturating_sub(written.elapsed()));
+    sites.promote(&standby);
+    assert_eq!(sites.0.root(&standby, "ls --collection c").ok(), "long\n");
+    let exported: Json = sites.0.root(&standby, "export --collection c").out.parse().unwrap();
+    assert!(exported["ttl_ms"].as_u64().is_some_and(|ms| (3_000_000..3_595_000).contains(&ms)), "{exported}");
 }

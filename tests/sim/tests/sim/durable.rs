@@ -33,6 +33,7 @@ mod sick_nodes;
 mod slow_disks;
 mod standbys;
 mod support;
+mod times_of_expiry;
 mod transfers;
 mod upgrades;
 mod votes;

@@ -108,8 +108,8 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
     check::<Message>(MESSAGES_RELEASED, &[]);
-    check::<crate::message::PartitionOp>(18, &[]);
-    check::<crate::message::AttemptResult>(14, &[]);
+    check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum"]);
+    check::<crate::message::AttemptResult>(14, &["Checksum"]);
     check::<crate::message::Rejection>(7, &[]);
     check::<crate::message::JoinRefusal>(5, &[]);
     check::<crate::message::ReplicaKeyState>(4, &[]);
