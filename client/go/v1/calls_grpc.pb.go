@@ -36,6 +36,13 @@ type CallsClient interface {
 	// it has taken, and ends the stream with OK. It also does so if the client closes
 	// its sending side first.
 	//
+	// Proxies. A proxy may limit the size of a request, so end a stream before it has
+	// carried 1 MB. That is not needed if the response has the header
+	// "x-kvnode-direct". The node sets it if the request's header of that name has the
+	// address and port from which it sees the connection come. Also end a stream after
+	// a GOAWAY, and if a call has had no response for about two seconds: a load
+	// balancer leaves an open stream at a node that has fallen silent.
+	//
 	// Failure. If the stream ends in any way while a call has no result, the outcome
 	// of that call is unknown, unless "taken" has excluded it. The stream's status
 	// says nothing about its calls.
@@ -105,6 +112,13 @@ type CallsServer interface {
 	// send the calls that were not taken on a new stream. The node answers those that
 	// it has taken, and ends the stream with OK. It also does so if the client closes
 	// its sending side first.
+	//
+	// Proxies. A proxy may limit the size of a request, so end a stream before it has
+	// carried 1 MB. That is not needed if the response has the header
+	// "x-kvnode-direct". The node sets it if the request's header of that name has the
+	// address and port from which it sees the connection come. Also end a stream after
+	// a GOAWAY, and if a call has had no response for about two seconds: a load
+	// balancer leaves an open stream at a node that has fallen silent.
 	//
 	// Failure. If the stream ends in any way while a call has no result, the outcome
 	// of that call is unknown, unless "taken" has excluded it. The stream's status
