@@ -12,6 +12,7 @@ import (
 	statuspb "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -27,8 +28,15 @@ const (
 	callOverheadBytes = 24
 	// By default, nginx resets a request whose body exceeds 1 MiB, even if that is a stream.
 	proxiedBytesMax = 1_000_000
+	// In a request, it has the client's own address. A node that sees the same address repeats the header.
+	directHeader = "x-kvnode-direct"
 	// An opening that gets no answer in this time is given up.
 	openingTimeout = 5 * time.Second
+	// A stream takes no more calls if it has owed a response for this long. A load balancer leaves it at a
+	// silent node, and passes the health checks to the other nodes.
+	unansweredMax = 2 * time.Second
+	// A node ends a stream after ten seconds, unless it is silent.
+	streamLifetimeMax = 12 * time.Second
 )
 
 // streamedCall is one attempt of a call on one stream.
@@ -84,6 +92,8 @@ type callStream struct {
 	// The calls without a result by their numbers, and the next number.
 	sent map[uint64]*streamedCall
 	next uint64
+	// When the first call after the last response was sent, if one was.
+	askedAt time.Time
 	// The callers that have neither got a result nor left.
 	waiting int
 	// It cancels an ending stream that the node leaves open.
@@ -121,11 +131,20 @@ func openCallStream(c *combiner, l *link, a attempt, headers metadata.MD) *callS
 func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 	n := s.combiner.node
 	streams := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
+	if address := s.link.localAddress.Load(); address != nil {
+		ctx = metadata.AppendToOutgoingContext(ctx, directHeader, *address)
+	}
 	stream, err := n.newStream(ctx, s.cancel, s.link, streams, exchangeMethod, s.attempt.connectTimeout)
 	if err != nil {
 		s.refusal = n.cannotOpen(s.link, err)
 		return nil
 	}
+	go func() {
+		// This is how gRPC reports a GOAWAY, after which a proxy waits only for its grace period.
+		if s.link.conn.WaitForStateChange(ctx, connectivity.Ready) {
+			s.retire()
+		}
+	}()
 	unanswered := time.AfterFunc(openingTimeout, s.cancel)
 	// If this fails, the response has the reason.
 	_ = stream.SendMsg(&pb.CallsRequest{})
@@ -145,10 +164,9 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 	if err != nil || isUnanswered {
 		return nil
 	}
-	s.bytesLeft = math.MaxInt64
-	// A node does not name itself, but such a proxy does.
-	if headers, _ := stream.Header(); len(headers.Get("server")) > 0 {
-		s.bytesLeft = proxiedBytesMax
+	s.bytesLeft = proxiedBytesMax
+	if headers, _ := stream.Header(); len(headers.Get(directHeader)) > 0 {
+		s.bytesLeft = math.MaxInt64
 	}
 	return stream
 }
@@ -180,6 +198,15 @@ func (s *callStream) awaitOpening(ctx context.Context) {
 	case <-timer.C:
 	case <-ctx.Done():
 	}
+}
+
+// isUsable returns whether it takes calls, and its node is not overdue.
+func (s *callStream) isUsable() bool {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	now := time.Now()
+	isOverdue := !s.askedAt.IsZero() && now.Sub(s.askedAt) > unansweredMax
+	return !s.isEnding.Load() && !isOverdue && !(s.isOpen && now.Sub(s.began) > streamLifetimeMax)
 }
 
 // add queues a call, unless the stream takes none.
@@ -303,6 +330,9 @@ func (s *callStream) take() (request *pb.CallsRequest, isLast bool) {
 		request.Calls = append(request.Calls, wire)
 		call.isSent, s.sent[s.next] = true, call
 		s.next++
+		if s.askedAt.IsZero() {
+			s.askedAt = now
+		}
 	}
 	s.queue = nil
 	return request, s.isEnding.Load()
@@ -329,6 +359,7 @@ func (s *callStream) receive(stream grpc.ClientStream) error {
 func (s *callStream) deliver(results []*pb.CallResult) (isValid bool) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+	s.askedAt = time.Time{}
 	for _, result := range results {
 		call := s.sent[result.Call]
 		if call == nil {

@@ -136,7 +136,7 @@ func (c *combiner) stream(ctx context.Context, l *link, a attempt, isShared bool
 	case !isShared:
 		headers, _ := metadata.FromOutgoingContext(ctx)
 		return openCallStream(c, l, a, headers), true
-	case c.shared == nil || c.shared.link != l || c.shared.attempt.token != a.token || c.shared.isEnding.Load():
+	case c.shared == nil || c.shared.link != l || c.shared.attempt.token != a.token || !c.shared.isUsable():
 		if c.shared != nil {
 			c.shared.retire()
 		}

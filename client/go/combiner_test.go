@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -132,7 +133,7 @@ type mock struct {
 	singles, tickets atomic.Int64
 	// If set, it replaces the opening of a stream.
 	refusal atomic.Pointer[func(context.Context) error]
-	// Whether it names a server in its responses, as a proxy does.
+	// Whether the client's address is hidden from it, as a proxy does. No other header reveals that.
 	isProxy atomic.Bool
 	// A health check waits while it is locked.
 	health sync.RWMutex
@@ -189,8 +190,10 @@ func (m *mock) Exchange(stream pb.Calls_ExchangeServer) error {
 	if refusal := m.refusal.Load(); refusal != nil {
 		return (*refusal)(stream.Context())
 	}
-	if m.isProxy.Load() {
-		ok(stream.SetHeader(metadata.Pairs("server", "nginx")))
+	headers, _ := metadata.FromIncomingContext(stream.Context())
+	client, _ := peer.FromContext(stream.Context())
+	if !m.isProxy.Load() && strings.Join(headers.Get(directHeader), "") == client.Addr.String() {
+		ok(stream.SetHeader(metadata.Pairs(directHeader, "true")))
 	}
 	end := make(chan error, 1)
 	_ = stream.Send(&pb.CallsResponse{})
@@ -333,20 +336,69 @@ func TestARequestKeepsTheNodesLimit(t *testing.T) {
 	m.hasGot(t, 0)
 }
 
-func TestAStreamThroughAProxyStaysBelowOneMebibyte(t *testing.T) {
-	m, kv := newMock(t, Config{})
-	m.isProxy.Store(true)
-	const calls = 100
-	outcomes, bytes := kv.together(kv.puts(calls, make([]byte, 15_000))...), map[pb.Calls_ExchangeServer]int{}
-	for written := 0; written < calls; {
-		r := <-m.requests
-		bytes[r.stream] += proto.Size(r.CallsRequest)
-		equal(t, bytes[r.stream] < 1<<20, true)
-		written += len(r.writeAll())
+func TestAStreamStaysBelowOneMebibyteUnlessTheNodeSaysThatItIsDirect(t *testing.T) {
+	for isProxy, streams := range map[bool]int{true: 2, false: 1} {
+		m, kv := newMock(t, Config{})
+		m.isProxy.Store(isProxy)
+		// The first stream may begin before the client has an address.
+		kv.stream().retire()
+		const calls = 100
+		outcomes, bytes := kv.together(kv.puts(calls, make([]byte, 15_000))...), map[pb.Calls_ExchangeServer]int{}
+		for written := 0; written < calls; {
+			r := <-m.requests
+			bytes[r.stream] += proto.Size(r.CallsRequest)
+			equal(t, !isProxy || bytes[r.stream] < 1<<20, true)
+			written += len(r.writeAll())
+		}
+		allSucceed(outcomes)
+		equal(t, len(bytes), streams)
+		m.hasGot(t, 0)
 	}
-	allSucceed(outcomes)
-	equal(t, len(bytes), 2)
+}
+
+// The mock passes its health checks, as a load balancer with other nodes does.
+func TestLaterCallsLeaveAStreamThatOwesAResponseOrHasOutlivedItsTime(t *testing.T) {
+	t.Parallel()
+	m, kv := newMock(t, Config{})
+	put := func() *mockRequest {
+		o := inBackground(kv.put(ctx, "later", 1))
+		r := <-m.requests
+		r.writeAll()
+		ok(<-o)
+		return r
+	}
+	held := kv.together(kv.put(ctx, "held", 1))
+	silent := <-m.requests
+	time.Sleep(unansweredMax + time.Millisecond)
+	second := put()
+	equal(t, second.stream != silent.stream, true)
+	// The node may only have been slow.
+	silent.writeAll()
+	allSucceed(held)
+
+	time.Sleep(unansweredMax + time.Millisecond)
+	equal(t, put().stream == second.stream, true)
+	s := kv.stream()
+	s.mutex.Lock()
+	s.began = s.began.Add(-streamLifetimeMax)
+	s.mutex.Unlock()
+	equal(t, put().stream != second.stream, true)
 	m.hasGot(t, 0)
+}
+
+func TestAGoAwayEndsAStreamAfterItsCalls(t *testing.T) {
+	m, kv := newMock(t, Config{})
+	outcomes := kv.together(kv.put(ctx, "sent", 1))
+	r, s := <-m.requests, kv.stream()
+	stopped := inBackground(func() error {
+		m.server.GracefulStop()
+		return nil
+	})
+	until(t, "the stream takes no more calls", s.isEnding.Load)
+	r.writeAll()
+	allSucceed(outcomes)
+	// The server waits for the end of the stream.
+	ok(<-stopped)
 }
 
 func TestEachCallKeepsItsDeadlineAndItsCancellation(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"math"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -57,6 +58,8 @@ type link struct {
 	conn *grpc.ClientConn
 	// The calls in progress. A link that was replaced is closed after the last of them.
 	users sync.WaitGroup
+	// The client's own end of the latest socket.
+	localAddress atomic.Pointer[string]
 
 	mutex sync.Mutex
 	// When bytes last arrived, or until when an upload may delay them.
@@ -155,7 +158,8 @@ type handshaker struct {
 func (h handshaker) ClientHandshake(ctx context.Context, _ string, raw net.Conn) (
 	net.Conn, credentials.AuthInfo, error,
 ) {
-	observed := observedConn{raw, h.link}
+	observed, address := observedConn{raw, h.link}, raw.LocalAddr().String()
+	h.link.localAddress.Store(&address)
 	if !h.to.isTLS {
 		return observed, plaintext{}, nil
 	}

@@ -1,5 +1,7 @@
 //! Opens the connections to a node: the lookup, TCP, and TLS with an optional fallback to plaintext.
 
+pub(crate) mod socket_state;
+
 use crate::authorization::Authorization;
 use crate::link::Link;
 use crate::provider::Provider;
@@ -8,6 +10,7 @@ use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use socket_state::{FrameReader, SocketState};
 use std::error::Error as StdError;
 use std::io;
 use std::net::SocketAddr;
@@ -120,6 +123,7 @@ pub(crate) struct Connector {
     pub(crate) refusal: LastTlsError,
     pub(crate) link: Arc<Link>,
     pub(crate) ring: PinnedRing,
+    pub(crate) socket: Arc<SocketState>,
     /// The addresses of its name that stand for this node; none if any will do.
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) step_timeout: Duration,
@@ -200,21 +204,31 @@ impl Service<Uri> for Connector {
         self.first_step_timeout = None;
         Box::pin(async move {
             let stream = connector.connect(&uri).await?;
-            let Connector { security, refusal, link, .. } = connector;
+            let Connector { security, refusal, link, socket, .. } = connector;
+            socket.set_local_address(stream.socket().local_addr()?);
             let ended = Arc::default();
             *refusal.0.lock() = Arc::clone(&ended);
-            Ok(TokioIo::new(MonitoredStream { stream, security, ended, link }))
+            Ok(TokioIo::new(MonitoredStream {
+                stream,
+                security,
+                ended,
+                link,
+                socket,
+                frames: FrameReader::default(),
+            }))
         })
     }
 }
 
-/// A connection that records its traffic, and the TLS error that closed it.
+/// A connection that records its traffic, each GOAWAY, and the TLS error that closed it.
 #[derive(Debug)]
 pub(crate) struct MonitoredStream {
     stream: MaybeTlsStream,
     security: ClientTlsOptions,
     ended: Arc<OnceLock<tls::Error>>,
     link: Arc<Link>,
+    socket: Arc<SocketState>,
+    frames: FrameReader,
 }
 
 impl AsyncRead for MonitoredStream {
@@ -225,7 +239,9 @@ impl AsyncRead for MonitoredStream {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        self.link.count(buffer.filled().len() - before);
+        let (this, data) = (&mut *self, &buffer.filled()[before..]);
+        this.link.count(data.len());
+        this.frames.read(data, &this.socket);
         if let Err(e) = &read
             && let Some(problem) = self.security.find_tls_error(e)
         {

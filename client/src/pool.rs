@@ -75,6 +75,7 @@ impl Node {
             refusal: LastTlsError::default(),
             link: Arc::default(),
             ring: config.ring.clone(),
+            socket: Arc::default(),
             addresses: Vec::new(),
             step_timeout: config.connect_timeout.unwrap_or(STEP_TIMEOUT),
             first_step_timeout: None,
@@ -307,9 +308,12 @@ impl Node {
         };
         let mut opened = Vec::with_capacity(self.options.count);
         for _ in 0..self.options.count {
-            let inner = endpoint.connect_with_connector(connector.clone()).await.map_err(failed)?;
+            let own = Connector { socket: Arc::default(), ..connector.clone() };
+            let socket = Arc::clone(&own.socket);
+            let inner = endpoint.connect_with_connector(own).await.map_err(failed)?;
             let (authorization, ring) = (self.authorization.clone(), self.connector.ring.clone());
-            opened.push(Channel::new(Transport { inner, authorization, ring }, self.options.combines_calls));
+            let transport = Transport { inner, authorization, ring, socket };
+            opened.push(Channel::new(transport, self.options.combines_calls));
         }
         let first = opened.first().cloned().ok_or_else(|| self.cannot_connect("no connection".into()))?;
         let mut channels = self.channels.lock();

@@ -1,6 +1,7 @@
 //! A connection that adds the `Authorization` header to each request, and for an agent or a discovered member the ID of its ring.
 
 use crate::authorization::Authorization;
+use crate::connector::socket_state::SocketState;
 use core::task::{Context, Poll};
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response};
@@ -42,6 +43,7 @@ pub(crate) struct Transport {
     pub(crate) inner: tonic::transport::Channel,
     pub(crate) authorization: Option<Authorization>,
     pub(crate) ring: PinnedRing,
+    pub(crate) socket: Arc<SocketState>,
 }
 
 /// What can change in the headers that a transport adds.

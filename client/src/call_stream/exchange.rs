@@ -7,10 +7,11 @@ use bytes::{Bytes, BytesMut};
 use core::future::{poll_fn, ready};
 use core::pin::pin;
 use futures_util::{StreamExt, stream};
-use http::header::{CONTENT_TYPE, SERVER, TE};
+use http::header::{CONTENT_TYPE, TE};
 use http::{HeaderValue, Method, Request, StatusCode, Uri, Version};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use proto::DIRECT_HEADER;
 use proto::framing::{PREFIX_BYTES, take_message};
 use proto::packed::{self, EXCHANGE};
 use std::collections::BTreeMap;
@@ -23,8 +24,8 @@ use tower_service::Service;
 
 /// How long writes wait for a stream to open. A proxy that buffers requests never lets it.
 const OPENING_WAIT_MAX: Duration = Duration::from_millis(500);
-/// A node ends a stream much sooner, unless it is silent.
-const LIFETIME_MAX: Duration = Duration::from_secs(30);
+/// A node ends a stream after ten seconds, unless it is silent.
+const LIFETIME_MAX: Duration = Duration::from_secs(12);
 /// How long the end of a stream is awaited after its last call. Dropping it sooner would reset it.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -43,11 +44,15 @@ pub(super) fn run(
     transport: Transport,
     queue: &Arc<Queue>,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let guard = FailOnDrop(Arc::clone(queue));
+    let (guard, mut goaways) = (FailOnDrop(Arc::clone(queue)), transport.socket.goaways());
     async move {
         let FailOnDrop(queue) = &guard;
         let abandoned = async {
-            _ = timeout(LIFETIME_MAX, queue.abandoned()).await;
+            tokio::select! {
+                _ = timeout(LIFETIME_MAX, queue.abandoned()) => {}
+                // A proxy waits for the open streams only for its grace period.
+                Ok(()) = goaways.changed() => {}
+            }
             queue.close();
             queue.abandoned().await;
             sleep(END_TIMEOUT).await;
@@ -110,6 +115,9 @@ async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, 
     *request.uri_mut() = Uri::from_static(EXCHANGE);
     request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+    if let Some(address) = transport.socket.local_address() {
+        request.headers_mut().insert(DIRECT_HEADER, address);
+    }
     let response = async {
         poll_fn(|context| transport.poll_ready(context)).await?;
         transport.call(request).await
@@ -122,9 +130,8 @@ async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, 
     } else if head.status != StatusCode::OK {
         return Err(Status::unimplemented(head.status.to_string()));
     }
-    // A node does not name itself, but nginx does.
-    let is_proxied = head.headers.contains_key(SERVER);
-    let mut responses = Responses { body, buffer: BytesMut::new(), is_proxied };
+    let is_direct = head.headers.contains_key(DIRECT_HEADER);
+    let mut responses = Responses { body, buffer: BytesMut::new(), is_direct };
     if responses.next().await?.is_empty() {
         Ok(responses)
     } else {
@@ -136,7 +143,7 @@ async fn open(mut transport: Transport, queue: Arc<Queue>) -> Result<Responses, 
 struct Responses {
     body: Body,
     buffer: BytesMut,
-    is_proxied: bool,
+    is_direct: bool,
 }
 
 impl Responses {
@@ -159,7 +166,7 @@ impl Responses {
 
     /// Lets the queue send, and passes on the results until the stream ends. Returns why it has.
     async fn pass_on(mut self, queue: &Queue) -> Status {
-        queue.set_open(self.is_proxied);
+        queue.set_open(self.is_direct);
         let (mut parts, mut answers) = (BTreeMap::new(), Vec::new());
         loop {
             let read = self.next().await.and_then(|message| read_answers(&message, &mut parts, &mut answers));

@@ -9,13 +9,18 @@ use proto::framing::{PREFIX_BYTES, put_prefix};
 use proto::packed::{OPEN_CALLS_MAX, REQUEST_BYTES_MAX, call_bytes, put_call_head};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 use tonic::Status;
 
 /// With so many messages that the connection has not taken, further calls get another stream.
 const UNSENT_MESSAGES_MAX: usize = 64;
 /// By default, nginx resets a request whose body exceeds 1 MiB, even if that is a stream.
 const PROXIED_BYTES_MAX: usize = 1_000_000;
+/// A stream takes no more calls if it has owed a response for this long. A load balancer leaves it at a silent
+/// node, and passes the health checks to the other nodes.
+const UNANSWERED_MAX: Duration = Duration::from_secs(2);
 /// The room that a new message has.
 const FIRST_BYTES: usize = 1 << 10;
 
@@ -69,6 +74,8 @@ struct State {
     numbered: u64,
     sent: u64,
     waiting: BTreeMap<u64, oneshot::Sender<Answer>>,
+    /// When the first call after the last response was sent, if one was.
+    asked_at: Option<Instant>,
     /// Whether the last message had several calls.
     was_busy: bool,
     sender: Option<Waker>,
@@ -106,6 +113,7 @@ impl Queue {
             numbered: 0,
             sent: 0,
             waiting: BTreeMap::new(),
+            asked_at: None,
             was_busy: false,
             sender: None,
         };
@@ -140,6 +148,7 @@ impl Queue {
             if state.is_closed
                 || state.waiting.len() >= OPEN_CALLS_MAX
                 || state.unsent.len() >= UNSENT_MESSAGES_MAX
+                || state.asked_at.is_some_and(|at| at.elapsed() > UNANSWERED_MAX)
             {
                 return Err(Refusal::Closed);
             } else if matches!(state.phase, Phase::Opening { writes_wait } if !(writes_wait && is_write)) {
@@ -185,16 +194,17 @@ impl Queue {
         let state = &mut *self.state.lock();
         let Message { mut bytes, calls } = state.unsent.pop_front()?;
         (state.sent, state.was_busy) = (state.sent + calls, calls > 1);
+        state.asked_at.get_or_insert_with(Instant::now);
         let message_bytes = bytes.len() - PREFIX_BYTES;
         put_prefix(&mut &mut bytes[..PREFIX_BYTES], message_bytes);
         Some(bytes.into())
     }
 
     /// The response has begun.
-    pub(super) fn set_open(&self, is_proxied: bool) {
+    pub(super) fn set_open(&self, is_direct: bool) {
         self.update(|state| {
             state.phase = Phase::Open;
-            if !is_proxied {
+            if is_direct {
                 state.bytes_left = None;
             }
         });
@@ -238,8 +248,10 @@ impl Queue {
 
     /// Passes on the answers to the calls with these numbers.
     pub(super) fn answer(&self, answers: &mut Vec<(u64, Answer)>) {
-        let callers: Vec<_> =
-            self.update(|state| answers.iter().map(|(number, _)| state.waiting.remove(number)).collect());
+        let callers: Vec<_> = self.update(|state| {
+            state.asked_at = None;
+            answers.iter().map(|(number, _)| state.waiting.remove(number)).collect()
+        });
         for (caller, (_, answer)) in callers.into_iter().zip(answers.drain(..)) {
             if let Some(caller) = caller {
                 // It may have stopped waiting.

@@ -13,6 +13,7 @@
 use crate::body::{BodyError, ClientBody, Source};
 use crate::outbox::{Message, Outbox, ResultSlot};
 use crate::protocol::{PackedCall, Packing};
+use crate::repetition;
 use crate::request_stream::RequestStream;
 use crate::router::{Router, uncounted_head_bytes};
 use crate::unary::{Responder, wait_for_capacity};
@@ -35,6 +36,7 @@ use proto::packed::{self, Call, OPEN_CALLS_MAX, REQUEST_BYTES_MAX};
 use runtime::budget::{Account, Class};
 use runtime::event_loop::{AdmissionTicket, CoreHandle};
 use runtime::task;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use telemetry::traces::parent_from_text;
 use tokio::time::{sleep, timeout};
@@ -117,7 +119,13 @@ impl CallStream {
     }
 
     /// Serves the stream. It takes no more calls after `closing`, with which its connection is asked to end.
-    pub(crate) async fn serve(self, body: RequestStream, responder: Responder, closing: CancellationToken) {
+    pub(crate) async fn serve(
+        self,
+        body: RequestStream,
+        responder: Responder,
+        peer: Option<SocketAddr>,
+        closing: CancellationToken,
+    ) {
         let admitted = self.account.log_in(self.authenticate());
         let _waiter =
             match admitted.and_then(|_| self.account.reserve_waiter(uncounted_head_bytes(&self.head))) {
@@ -133,7 +141,11 @@ impl CallStream {
         if !matches!(select(pin!(requests.read_more()), &mut expired).await, Either::Left((Ok(()), _))) {
             return responder.send_status(Status::ok(""));
         }
-        let Ok(mut responses) = responder.into_stream() else { return };
+        let mut headers = HeaderMap::new();
+        if peer.is_some_and(|peer| repetition::is_direct_from(peer, self.head.headers())) {
+            repetition::mark_direct(&mut headers);
+        }
+        let Ok(mut responses) = responder.into_stream_with(headers) else { return };
         if responses.send_data(Message::new().into_framed(), false).is_err() {
             return;
         }

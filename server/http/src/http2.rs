@@ -35,6 +35,7 @@ use runtime::budget::{Account, Class};
 use runtime::event_loop::{AdmissionTicket, CoreHandle};
 use runtime::{offload, task};
 use service::drain::DrainGuard;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use telemetry::traces::parent_from_headers;
@@ -67,6 +68,8 @@ type StreamingCall = Pin<Box<dyn Future<Output = ()>>>;
 struct Http2Connection {
     router: Arc<Router>,
     core: CoreHandle,
+    /// The other end of the socket.
+    peer: Option<SocketAddr>,
     /// Long-lived streams. Polling them here lets simultaneous responses share one write.
     streaming: RefCell<FuturesUnordered<StreamingCall>>,
     /// The request bodies that are still arriving.
@@ -85,7 +88,8 @@ pub(super) async fn serve(
     core: CoreHandle,
 ) -> Result<(), h2::Error> {
     let (streaming, pumps, drain_guard, closing) = Default::default();
-    let calls = Rc::new(Http2Connection { router, core, streaming, pumps, drain_guard, closing });
+    let peer = stream.transport().socket().peer_addr().ok();
+    let calls = Rc::new(Http2Connection { router, core, peer, streaming, pumps, drain_guard, closing });
     // Calls that wait for their message share `calls`. Dropping the pumps ends that wait.
     let _pumps = ClearOnDrop(&calls.pumps);
     let (inbound, socket) = Inbound::new(stream);
@@ -272,7 +276,7 @@ impl Http2Connection {
         detach_uri(request.uri_mut());
         let (body, responder) = (self.buffer(body, &account), self.responder(respond, account.clone()));
         let stream = CallStream::new(Arc::clone(&self.router), self.core.clone(), protocol, request, account);
-        task::spawn_local(stream.serve(body, responder, self.closing.clone()));
+        task::spawn_local(stream.serve(body, responder, self.peer, self.closing.clone()));
     }
 
     fn responder(&self, respond: SendResponse<Bytes>, account: Account) -> Responder {

@@ -213,8 +213,13 @@ impl Responder {
 
     /// Begins a response of several messages, each of which must be attached to the account.
     pub fn into_stream(self) -> Result<SendStream<Bytes>, h2::Error> {
+        self.into_stream_with(HeaderMap::new())
+    }
+
+    /// Like [`Responder::into_stream`], with further headers.
+    pub(crate) fn into_stream_with(self, headers: HeaderMap) -> Result<SendStream<Bytes>, h2::Error> {
         match self.destination {
-            Destination::Stream(mut respond) => send_head(&mut respond),
+            Destination::Stream(mut respond) => send_head_with(&mut respond, headers),
             Destination::Packed(_) => Err(h2::Reason::INTERNAL_ERROR.into()),
         }
     }
@@ -237,7 +242,15 @@ pub fn ok_trailers() -> HeaderMap {
 }
 
 fn send_head(respond: &mut SendResponse<Bytes>) -> Result<SendStream<Bytes>, h2::Error> {
+    send_head_with(respond, HeaderMap::new())
+}
+
+fn send_head_with(
+    respond: &mut SendResponse<Bytes>,
+    headers: HeaderMap,
+) -> Result<SendStream<Bytes>, h2::Error> {
     let mut head = Response::new(());
+    *head.headers_mut() = headers;
     head.headers_mut().insert(CONTENT_TYPE, GRPC);
     respond.send_response(head, false)
 }

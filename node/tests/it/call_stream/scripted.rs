@@ -1,5 +1,6 @@
 //! The Rust client against a server that treats its streams as a test says, and has memory only for small batches.
 
+use crate::common::faulty::FaultyNode;
 use crate::common::launch::eventually;
 use bytes::{Bytes, BytesMut};
 use client::{Client, Error, Outcome, Value};
@@ -15,11 +16,12 @@ use proto::error::ApiError;
 use proto::framing::{framed, take_message};
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::{self, CallResult, CallsRequest, CallsResponse, OperationResult, PutResponse};
-use proto::{TICKET_HEADER, TICKET_USED_HEADER};
+use proto::{DIRECT_HEADER, TICKET_HEADER, TICKET_USED_HEADER};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 use tonic::Status;
 
 const WRITTEN: PutResponse = PutResponse { version: 1 };
@@ -28,8 +30,10 @@ const WRITTEN: PutResponse = PutResponse { version: 1 };
 #[derive(Clone)]
 enum Script {
     Answer,
-    /// Answers as nginx does, which resets a request of more than 1 MiB.
+    /// Answers as nginx does, which resets a request of more than 1 MiB. It does not name itself.
     Nginx,
+    /// Opens, and answers no call.
+    Silent,
     Refuse(Status),
     /// Responds as a proxy does, with this HTTP status and a page.
     Page(u16),
@@ -52,6 +56,8 @@ struct Server {
     delay: Option<Duration>,
     /// The ticket of each single write.
     tickets: Vec<Option<String>>,
+    /// Makes it send GOAWAY.
+    drain: Arc<Notify>,
 }
 
 type Shared = Arc<Mutex<Server>>;
@@ -106,11 +112,13 @@ async fn serve_stream(mut body: RecvStream, mut respond: SendResponse<Bytes>, se
             return respond.send_response(head, false).unwrap().send_data("<html>".into(), true).unwrap();
         }
         Script::Buffer => None,
-        Script::Nginx => {
-            let head = http::Response::builder().header("server", "nginx");
+        Script::Answer => {
+            let head = http::Response::builder().header(DIRECT_HEADER, "true");
             Some(send_with(&mut respond, head, &CallsResponse::default()))
         }
-        Script::Answer | Script::End(..) => Some(send(&mut respond, &CallsResponse::default())),
+        Script::Nginx | Script::Silent | Script::End(..) => {
+            Some(send(&mut respond, &CallsResponse::default()))
+        }
     };
     let (mut numbers, mut bytes) = (0.., 0);
     while let Some(request) = next_message::<CallsRequest>(&mut body, &mut buffer).await {
@@ -121,6 +129,9 @@ async fn serve_stream(mut body: RecvStream, mut respond: SendResponse<Bytes>, se
         let calls = request.calls;
         server.lock().streams[index].push(calls.len());
         let Some(responses) = &mut responses else { continue };
+        if matches!(script, Script::Silent) {
+            continue;
+        }
         if let Script::End(response, status) = &script {
             let mut trailers = HeaderMap::new();
             status.add_header(&mut trailers).unwrap();
@@ -196,8 +207,15 @@ async fn start_with(
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
         let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
-        while let Some(Ok((request, respond))) = connection.accept().await {
-            tokio::spawn(serve(request, respond, Arc::clone(&shared)));
+        let drain = Arc::clone(&shared.lock().drain);
+        loop {
+            tokio::select! {
+                () = drain.notified() => connection.graceful_shutdown(),
+                accepted = connection.accept() => {
+                    let Some(Ok((request, respond))) = accepted else { return };
+                    tokio::spawn(serve(request, respond, Arc::clone(&shared)));
+                }
+            }
         }
     });
     (configure(Client::builder([address]).route_to_leader(false)).connect().await.unwrap(), server)
@@ -287,6 +305,30 @@ async fn writes_go_on_their_own_with_tickets_where_no_stream_opens() {
 }
 
 #[tokio::test]
+async fn a_node_calls_a_stream_direct_only_if_it_comes_from_the_address_that_it_names() {
+    let node = FaultyNode::start().await;
+    let socket = tokio::net::TcpStream::connect(node.addr).await.unwrap();
+    let own = socket.local_addr().unwrap();
+    let (sender, connection) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+    let (other, own) = (format!("{}:{}", own.ip(), own.port() - 1), own.to_string());
+    for (headers, is_direct) in [
+        (vec![(DIRECT_HEADER, &own)], true),
+        (vec![(DIRECT_HEADER, &other)], false),
+        (vec![(DIRECT_HEADER, &own), ("x-forwarded-for", &own)], false),
+        (vec![], false),
+    ] {
+        let request = http::Request::post(format!("http://{}{}", node.addr, proto::packed::EXCHANGE));
+        let request = request.header("content-type", "application/grpc");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let mut sender = sender.clone().ready().await.unwrap();
+        let (response, mut body) = sender.send_request(request.body(()).unwrap(), false).unwrap();
+        body.send_data(framed(&CallsRequest::default()), false).unwrap();
+        assert_eq!(response.await.unwrap().headers().contains_key(DIRECT_HEADER), is_direct);
+    }
+}
+
+#[tokio::test]
 async fn a_stream_through_nginx_ends_before_its_limit_on_a_request() {
     for (script, bursts, calls, streams) in
         [(Script::Nginx, 4, 10, 2), (Script::Nginx, 1, 40, 2), (Script::Answer, 4, 10, 1)]
@@ -298,6 +340,28 @@ async fn a_stream_through_nginx_ends_before_its_limit_on_a_request() {
         let (messages, single_writes) = seen(&server);
         assert_eq!((messages.len(), single_writes), (streams, 0));
     }
+}
+
+#[tokio::test]
+#[ignore = "slow, but in the gate"]
+async fn later_calls_leave_a_stream_that_owes_a_response_and_not_one_that_is_idle() {
+    let (kv, server) =
+        start_with(vec![Script::Silent, Script::Answer], |b| b.deadline(Duration::from_millis(2100))).await;
+    assert_eq!(burst(&kv, 1, 1).await, [Err(Outcome::Unknown)]);
+    for pause_ms in [500, 2100] {
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        assert_eq!(burst(&kv, 1, 1).await, [Ok(1)]);
+    }
+    assert_eq!(seen(&server), (vec![vec![1], vec![1, 1]], 0));
+}
+
+#[tokio::test]
+async fn a_goaway_ends_a_stream_long_before_its_time() {
+    let (kv, server) = start(vec![Script::Answer]).await;
+    assert_eq!(burst(&kv, 1, 1).await, [Ok(1)]);
+    server.lock().drain.notify_one();
+    let closed = eventually("the stream is closed", async || server.lock().closed_streams == 1);
+    tokio::time::timeout(Duration::from_secs(8), closed).await.unwrap();
 }
 
 #[tokio::test]
