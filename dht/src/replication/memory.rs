@@ -211,14 +211,17 @@ impl Replicas {
         ctx.data_bytes_max().saturating_sub(live_bytes + ctx.memory.in_flight_bytes())
     }
 
-    /// The budget for history and retained log. They get what indexes and pins leave of the unused memory, minus a margin for
-    /// the writes that arrive during a compaction. The margin is a quarter of the memory limit, but at most half of what is left.
+    /// The budget for history and retained log. They get what indexes and pins leave of the headroom, minus a margin for the
+    /// writes that arrive during a compaction. The margin is a quarter of the memory limit, but at most half of what is left.
+    /// Calls may borrow the margin at no cost to history, because many of them write nothing.
     ///
     /// For example, with a limit of 1000 MB, the budget is 550 MB if 800 MB are left, and 100 MB if 200 MB are left.
     pub(crate) fn reclaimable_bytes_max(&self, ctx: &Context) -> usize {
         let ReplicaUsage { index_bytes, cut_bytes, pinned_bytes, .. } = self.usage;
-        let left_bytes = self.unused_bytes(ctx).saturating_sub(index_bytes + cut_bytes + pinned_bytes);
-        let allowance = (left_bytes / 2).max(left_bytes.saturating_sub(ctx.config.memory_bytes_max / 4));
+        let taken_bytes = self.deferred_bytes + index_bytes + cut_bytes + pinned_bytes;
+        let left_bytes = self.headroom_bytes(ctx).saturating_sub(taken_bytes);
+        let margin_bytes = left_bytes.div_ceil(2).min(ctx.config.memory_bytes_max / 4);
+        let allowance = left_bytes.saturating_sub(margin_bytes.max(ctx.memory.borrowed_bytes()));
         // A request or a transaction that lacks memory may have asked for a lower budget.
         let asked_for = [ctx.memory.external.history_bytes_max, ctx.memory.history_bytes_max];
         asked_for.into_iter().flatten().fold(allowance, usize::min)

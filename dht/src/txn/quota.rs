@@ -45,6 +45,8 @@ const LARGE_OPERATIONS_DIVISOR: usize = 8;
 pub(super) struct Charge {
     bytes: usize,
     operations: usize,
+    /// Whether the call's transaction certainly writes nothing, so that no history is discarded for it.
+    only_reads: bool,
 }
 
 impl Charge {
@@ -56,6 +58,7 @@ impl Charge {
         Charge {
             bytes: key_bytes + item_bytes + CALL_VALUE_BYTES + STEP_VALUE_BYTES * request.steps.len(),
             operations: request.keys_len().min(READS_IN_FLIGHT_MAX),
+            only_reads: (request.commit || request.is_read_only) && !request.may_write_any_key(),
         }
     }
 
@@ -120,7 +123,7 @@ impl Quota {
         if fits {
             return Ok(());
         }
-        if is_only_large_call {
+        if is_only_large_call && !charge.only_reads {
             // No other large call will return memory. So the node's *history*, its old revisions and events, has to make room for
             // the retry.
             let lacking_bytes =
@@ -128,8 +131,10 @@ impl Quota {
             // This asks `reclaim` to shrink the history by that much. It is `None` if all history would not be enough.
             ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
         }
-        // Other calls end and history can be discarded, so only the current (live) data limits what a retry can get.
-        let limit_bytes = ctx.call_bytes_max(self.core.live_bytes).saturating_add(UNCOUNTED_BYTES);
+        // Other calls end, so only the current (live) data and the history that stays limit what a retry can get.
+        let staying_bytes =
+            self.core.live_bytes + if charge.only_reads { self.core.history_bytes } else { 0 };
+        let limit_bytes = ctx.call_bytes_max(staying_bytes).saturating_add(UNCOUNTED_BYTES);
         if charge.bytes > limit_bytes {
             return Err(Failure::TooMuchRead { size_bytes: charge.bytes, limit_bytes });
         }

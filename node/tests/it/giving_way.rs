@@ -4,7 +4,7 @@
 use crate::common::folder::Folder;
 use crate::common::http2::{self, DATA, END_STREAM, HEADERS, RST_STREAM, SETTINGS, frame};
 use crate::common::launch::{self, Requests, TIMEOUT};
-use client::{Client, Value};
+use client::{Client, Condition, Operation, Value};
 use harness::process::Node;
 use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -46,11 +46,14 @@ async fn put(kv: &Client, place: Place, bytes: usize) {
     };
 }
 
-fn history_mib(node: &Node) -> usize {
+fn class_mib(node: &Node, class: &str) -> usize {
     let page = node.http("GET", "/metrics", &[], "").body;
-    let bytes =
-        page.lines().find_map(|line| line.strip_prefix(r#"kvnode_memory_class_bytes{class="history"} "#));
-    bytes.unwrap().parse::<usize>().unwrap() / MIB
+    let name = format!(r#"kvnode_memory_class_bytes{{class="{class}"}} "#);
+    page.lines().find_map(|line| line.strip_prefix(&name)).unwrap().parse::<usize>().unwrap() / MIB
+}
+
+fn history_mib(node: &Node) -> usize {
+    class_mib(node, "history")
 }
 
 /// Writes a text that takes more than half of the node's memory while it is decoded. Nothing retries it.
@@ -68,6 +71,46 @@ async fn a_history_gives_way_to_a_large_request() {
         fill_history(&node, &kv, place).await;
         put_large_json(&node);
     }
+}
+
+async fn kept_changes(kv: &Client) -> u64 {
+    kv.history_rules().await.unwrap().histories[0].events
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_history_stays_for_stalled_uploads_and_reads_and_gives_way_to_a_write_that_arrives() {
+    let (node, kv) = small_node().await;
+    for _ in 0..46 {
+        put(&kv, Place::Plain, MIB).await;
+    }
+    let uploads = (0..16).flat_map(|n| {
+        let length = 24_000_000_u32 >> (n / 4);
+        let start = frame(DATA, 0, 1, &[&[0][..], &length.to_be_bytes(), &[0; 4000]].concat());
+        let head = "POST /kvnode/v1/kv/put HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json";
+        [
+            [http2::preface(), http2::call(1, "/kvnode.v1.Transactions/Commit"), start].concat(),
+            format!("{head}\r\nContent-Length: {}\r\n\r\n{{", 3 * length).into_bytes(),
+        ]
+    });
+    let get = v1::GetRequest { key: "a/hot".into(), stale: None };
+    let reads = vec![call("/kvnode.v1.Kv/Get", END_STREAM, &get, 1); 80];
+    for requests in [uploads.collect(), reads] {
+        let mut sockets = Vec::new();
+        for request in requests {
+            sockets.push(http2::send(node.ip(), &request));
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        let held_mib = || class_mib(&node, "requests") + class_mib(&node, "responses");
+        launch::eventually("the calls hold memory", async || held_mib() >= 30).await;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        drop(sockets);
+        launch::eventually("the calls have ended", async || held_mib() == 0).await;
+        assert_eq!(kept_changes(&kv).await, 46);
+    }
+    let value = Value::bytes(&vec![7; 11 * MIB]);
+    kv.commit(&["x", "y"].map(|key| Operation::put(key, &value, Condition::Always))).await.unwrap();
+    assert!(kept_changes(&kv).await < 46);
 }
 
 async fn fill_history(node: &Node, kv: &Client, place: Place) {

@@ -63,6 +63,7 @@ impl ClientBody {
     /// Reads the whole body, of at most `bytes_max`. It is held until the call is answered, and a large one offloads the call.
     pub async fn read_to_end(&mut self, bytes_max: usize) -> Result<Bytes, BodyError> {
         let (mut bytes, mut data, began) = (Vec::new(), Bytes::new(), Instant::now());
+        let mut grant = self.account.grant(Class::Requests);
         loop {
             // All that is announced is paid for at once. Otherwise concurrent uploads take each other's memory, and all fail halfway.
             let needed = self.announced_bytes.max(bytes.len() + data.len());
@@ -73,8 +74,7 @@ impl ClientBody {
                 if offload::is_large(capacity) {
                     self.account.charge_to_uploads();
                 }
-                let (account, more_bytes) = (&self.account, capacity - bytes.capacity());
-                let held = account.with_room(|| account.hold(Class::Requests, more_bytes));
+                let held = self.account.with_room(|| grant.resize_ahead(capacity, capacity));
                 held.await.map_err(BodyError::OverBudget)?;
                 bytes.reserve_exact(capacity - bytes.len());
             }
@@ -84,6 +84,7 @@ impl ClientBody {
             let Some(next) = next.await.map_err(|_| BodyError::Late(TIME_MAX))? else { break };
             data = next?;
         }
+        grant.hand_over();
         offload::charge(bytes.len()).await;
         Ok(bytes.into())
     }

@@ -65,7 +65,11 @@ impl GrpcRequestBody {
 
     fn poll_pay(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Diagnostic>> {
         let Some(bytes) = self.unpaid_bytes else { return Poll::Ready(Ok(())) };
-        let resize = || self.grant.resize(bytes.max(self.buffer_bytes));
+        let (all_bytes, is_arriving) = (bytes.max(self.buffer_bytes), self.framing.missing_bytes().is_some());
+        let resize = || match is_arriving {
+            true => self.grant.resize_ahead(all_bytes, self.buffer_bytes),
+            false => self.grant.resize(all_bytes),
+        };
         ready!(self.room.poll(&self.body.account, context, resize))?;
         self.unpaid_bytes = None;
         self.body.set_prepaid(self.framing.missing_bytes().unwrap_or(0).min(bytes));

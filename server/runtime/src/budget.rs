@@ -33,7 +33,7 @@ use dht::{ExternalMemory, MemoryUsage};
 use errors::{Diagnostic, rounded_size_text};
 use parking_lot::Mutex;
 use ring::to_u64;
-use room::Shortage;
+use room::{Prospect, Shortage};
 use rustc_hash::FxHashMap;
 use slots::SlotPools;
 use std::sync::OnceLock;
@@ -164,8 +164,13 @@ enum Claim {
     Response { held_bytes: usize, is_text: bool },
     /// Whether they fit or not.
     Forced,
-    /// Like `Shared`, for a request that has waited for the stalled watches to end.
-    Urgent,
+    /// Like `Shared`, for a request that waits for room.
+    Patient {
+        /// Whether it has waited for the stalled watches to end.
+        is_urgent: bool,
+        /// Whether a part of it is only announced, and may never come.
+        is_arriving: bool,
+    },
 }
 
 /// Bytes that a call asks for.
@@ -186,13 +191,15 @@ struct Demand {
 struct Freed {
     history_bytes: usize,
     watch_bytes: usize,
+    /// The messages of other calls, which end by themselves.
+    message_bytes: usize,
 }
 
 /// Why a demand was not met.
 #[derive(Debug)]
 struct Refusal {
     report: Diagnostic,
-    is_making_room: bool,
+    prospect: Prospect,
 }
 
 fn is_of_watch(holders: Holders) -> bool {
@@ -367,9 +374,10 @@ impl Budget {
     /// The narrowest holder whose share a demand exceeds, with that share.
     fn exceeded_share(&self, holdings: &Holdings, demand: Demand, freed: Freed) -> Option<(Holder, usize)> {
         let Demand { holders, class, bytes, call_bytes, claim, .. } = demand;
-        let held = self.held().saturating_sub(freed.watch_bytes);
+        let held = self.held().saturating_sub(freed.watch_bytes + freed.message_bytes);
         let own = |holder| {
             let own = holdings.get(&holder).copied().unwrap_or(0);
+            let own = own.saturating_sub(freed.message_bytes).max(own.min(call_bytes));
             match holder {
                 Holder::Connection(..) | Holder::Tenant(_) => own,
                 Holder::Watchers(_) | Holder::Watches(_) | Holder::User(_) => {
@@ -377,12 +385,13 @@ impl Budget {
                 }
             }
         };
-        let capacity =
-            self.capacity_for(class, call_bytes + freed.watch_bytes).saturating_add(freed.history_bytes);
+        let capacity = self
+            .capacity_for(class, call_bytes + freed.watch_bytes + freed.message_bytes)
+            .saturating_add(freed.history_bytes);
         let (message_bytes, is_text) = match claim {
             Claim::Response { held_bytes, is_text } => (held_bytes, is_text),
             // A request is one message, in however many steps it is decoded.
-            Claim::Shared | Claim::Reply | Claim::Forced | Claim::Urgent => {
+            Claim::Shared | Claim::Reply | Claim::Forced | Claim::Patient { .. } => {
                 (if class == Class::Requests { call_bytes } else { 0 }, false)
             }
         };
@@ -419,7 +428,7 @@ impl Budget {
             } else if claim != Claim::Forced {
                 return Err(Refusal {
                     report: class.refusal(holder.refusal_cause(own(holder), bytes, share)),
-                    is_making_room: self.make_room(all, demand, claim == Claim::Urgent),
+                    prospect: self.make_room(all, demand),
                 });
             }
         }

@@ -126,14 +126,12 @@ impl Frames {
         let start = self.buffer.split_to(length.min(self.buffer.len()));
         let envelope = Envelope::parse(&start, &connection.node).unwrap_or_default();
         let bytes_max = connection.server.frame_bytes_max;
-        let admitted = if length > bytes_max {
+        let mut grant = call.account.grant(Class::Requests);
+        let mut admitted = if length > bytes_max {
             Err(too_large("it has", length, bytes_max))
         } else {
             // The decoder holds the value. The other copy is the one that the core sends.
-            call.account
-                .with_room(|| call.account.hold(Class::Requests, 2 * length))
-                .await
-                .map_err(ApiError::from)
+            call.account.with_room(|| grant.resize_ahead(2 * length, length)).await.map_err(ApiError::from)
         };
         let is_kept = admitted.is_ok() && envelope.call.is_some();
         let mut frame = Vec::with_capacity(if is_kept { length } else { 0 });
@@ -147,6 +145,10 @@ impl Frames {
         if rest.limit() > 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+        if admitted.is_ok() {
+            admitted = call.account.with_room(|| grant.resize(2 * length)).await.map_err(ApiError::from);
+        }
+        grant.hand_over();
         connection.dispatch_large(call, envelope, admitted.map(|()| frame));
         Ok(())
     }

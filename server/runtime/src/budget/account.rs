@@ -1,7 +1,8 @@
 //! What one call, and one connection, have taken from the budget.
 
+use super::room::{Awaited, Prospect};
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
-use super::{Budget, Claim, Class, Demand, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use super::{Budget, Claim, Class, Demand, Holder, Holders, Limits, Refusal, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use auth::audit::{AuditSource, AuditedRequest, MemoryMeter};
@@ -171,8 +172,8 @@ struct CallState {
     waited: Duration,
     /// What is left of the client's own deadline for such waits.
     patience: Duration,
-    /// The last refusal, if room is being made for it.
-    awaited: Option<(Class, usize)>,
+    /// The last refusal, if there may be room for it later.
+    awaited: Option<Awaited>,
     /// Whether the caller has no permission to write, or has yet to log in.
     is_read_only: bool,
     builds_value_trees: bool,
@@ -219,9 +220,15 @@ impl Call {
             let (bytes, is_read_only) = (new - old, state.is_read_only);
             match budget.take(Demand { holders, class, bytes, call_bytes, claim, is_read_only }) {
                 Ok(overdrawn) => state.overdrawn += overdrawn,
-                Err(refusal) => {
-                    state.awaited = refusal.is_making_room.then_some((class, bytes));
-                    return Err(refusal.report);
+                Err(Refusal { report, prospect }) => {
+                    let is_arriving = matches!(claim, Claim::Patient { is_arriving: true, .. });
+                    state.awaited = (prospect != Prospect::None).then_some(Awaited {
+                        class,
+                        bytes,
+                        is_arriving,
+                        prospect,
+                    });
+                    return Err(report);
                 }
             }
         } else if new < old {
@@ -422,15 +429,16 @@ impl Account {
         grant.resize(bytes).map(|()| grant)
     }
 
-    /// The class and the bytes of the last refusal, if room is being made for them.
-    pub(super) fn take_awaited(&self) -> Option<(Class, usize)> {
+    /// The last refusal, if there may be room for it later.
+    pub(super) fn take_awaited(&self) -> Option<Awaited> {
         self.0.state.lock().awaited.take()
     }
 
     /// Whether these bytes would be refused although room is being made for them, which then continues.
-    pub(super) fn lacks_room(&self, class: Class, bytes: usize, is_urgent: bool) -> bool {
-        let claim = if is_urgent { Claim::Urgent } else { Claim::Shared };
-        self.grant(class).set(bytes, claim).is_err() && self.take_awaited().is_some()
+    pub(super) fn lacks_room(&self, awaited: Awaited, is_urgent: bool) -> bool {
+        let Awaited { class, bytes, is_arriving, .. } = awaited;
+        self.grant(class).set(bytes, Claim::Patient { is_urgent, is_arriving }).is_err()
+            && self.take_awaited().is_some_and(|again| again.prospect == Prospect::Soon)
     }
 
     /// Counts memory that is used regardless. The caller must bound it.
@@ -604,6 +612,16 @@ impl Grant {
     #[inline]
     pub fn resize(&mut self, bytes: usize) -> Result<(), Diagnostic> {
         self.set(bytes, Claim::Shared)
+    }
+
+    /// Like [`Grant::resize`], for a request that has yet to arrive, and for which no history is discarded so far.
+    ///
+    /// If history would have to give way to `bytes`, it takes only the `buffer_bytes` that receive the request.
+    pub fn resize_ahead(&mut self, bytes: usize, buffer_bytes: usize) -> Result<(), Diagnostic> {
+        let claim = Claim::Patient { is_urgent: false, is_arriving: true };
+        let Err(report) = self.set(bytes, claim) else { return Ok(()) };
+        let awaited = self.account.0.state.lock().awaited.take_if(|a| a.prospect == Prospect::AfterArrival);
+        if awaited.is_some() { self.set(buffer_bytes, claim) } else { Err(report) }
     }
 
     /// Like [`Grant::resize`], for one of the core's replies to a call.

@@ -5,10 +5,11 @@
 //!
 //! Invariants:
 //! 1. Nothing gives way to a call that would not fit anyway.
-//! 2. History gives way only to the requests of callers that may write. Watches give way first, because they resume without loss.
+//! 2. History gives way only to a request that has arrived whole, from a caller that may write, and only as far as that request
+//!    would need if it were alone. Watches give way first, because they resume without loss.
 
 use super::stall::STALL_TIME;
-use super::{Account, Budget, Class, Demand, Freed, Holdings, wait_max};
+use super::{Account, Budget, Claim, Class, Demand, Freed, Holdings, wait_max};
 use core::future::poll_fn;
 use core::pin::Pin;
 use core::sync::atomic::Ordering;
@@ -25,6 +26,25 @@ const URGENCY_TIME: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// A request asks for a multiple of this fraction of the history.
 const HISTORY_STEPS: usize = 8;
+
+/// Whether a demand that was refused can be met later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Prospect {
+    None,
+    /// When history or watches have given way, or when the calls that take what history leaves have ended.
+    Soon,
+    /// Only history can make room for it, so its request has to arrive first.
+    AfterArrival,
+}
+
+/// A demand that was refused, and has a prospect.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Awaited {
+    pub(super) class: Class,
+    pub(super) bytes: usize,
+    pub(super) is_arriving: bool,
+    pub(super) prospect: Prospect,
+}
 
 /// What has to give way, and until when.
 #[derive(Debug, Default)]
@@ -51,29 +71,42 @@ impl Shortage {
 }
 
 impl Budget {
-    /// Starts or extends a shortage for a demand that was refused. Returns whether that can make it fit.
+    /// Starts or extends a shortage for a demand that was refused, if that can make it fit.
     ///
     /// A request is urgent when the stalled watches have had their time to end, and it still does not fit.
     #[cold]
-    pub(super) fn make_room(&self, holdings: &Holdings, demand: Demand, is_urgent: bool) -> bool {
-        // Five bytes announce a message of any size. A caller that may write could displace history with data anyway.
+    pub(super) fn make_room(&self, holdings: &Holdings, demand: Demand) -> Prospect {
+        let is_urgent = matches!(demand.claim, Claim::Patient { is_urgent: true, .. });
+        let is_arriving = matches!(demand.claim, Claim::Patient { is_arriving: true, .. });
         let may_be_write = demand.class == Class::Requests && !demand.is_read_only;
         let history_bytes = if may_be_write { self.core.lock().history_bytes } else { 0 };
         let watch_bytes = self.watch_bytes.load(Ordering::Relaxed);
-        let history_needed = |watch_bytes| {
+        let history_needed = |watch_bytes, message_bytes| {
             let fits = |history_bytes: &usize| {
-                self.exceeded_share(holdings, demand, Freed { history_bytes: *history_bytes, watch_bytes })
-                    .is_none()
+                let freed = Freed { history_bytes: *history_bytes, watch_bytes, message_bytes };
+                self.exceeded_share(holdings, demand, freed).is_none()
             };
             (0..=HISTORY_STEPS).map(|step| history_bytes * step / HISTORY_STEPS).find(fits)
         };
-        let Some(mut needed_bytes) = history_needed(watch_bytes) else { return false };
+        let Some(beside_others_bytes) = history_needed(watch_bytes, 0) else { return Prospect::None };
+        // The other calls may be reads, or may have stalled. Each trim for their sake would admit more of them.
+        let watch_response_bytes = watch_bytes.saturating_sub(self.held_by(Class::Events));
+        let others_bytes = (self.held_by(Class::Requests) + self.held_by(Class::Responses))
+            .saturating_sub(demand.call_bytes + watch_response_bytes);
+        let mut needed_bytes = history_needed(watch_bytes, others_bytes).unwrap_or(0);
+        if is_arriving && needed_bytes > 0 {
+            return Prospect::AfterArrival;
+        }
         let (shortage, now) = (&mut *self.shortage.lock(), Instant::now());
         shortage.stalled_watches_until = Some(now + SHORTAGE_TIME);
         if may_be_write && is_urgent {
-            match history_needed(0) {
-                Some(bytes) => needed_bytes = bytes,
-                None => shortage.slow_watches_until = Some(now + URGENCY_TIME),
+            match history_needed(0, others_bytes) {
+                Some(bytes @ 1..) if !is_arriving => needed_bytes = bytes,
+                _ if needed_bytes == beside_others_bytes => {
+                    shortage.slow_watches_until = Some(now + URGENCY_TIME)
+                }
+                // It would not fit even without them.
+                _ => {}
             }
         }
         if needed_bytes > 0 {
@@ -82,7 +115,7 @@ impl Budget {
             shortage.history_bytes_max = Some((bytes_max, now + SHORTAGE_TIME));
             self.trim_wanted.notify_one();
         }
-        true
+        Prospect::Soon
     }
 
     /// Completes when the core has to learn of a shortage.
@@ -99,8 +132,7 @@ pub struct RoomWait(Option<Waiting>);
 struct Waiting {
     began: Instant,
     pause: Pin<Box<Sleep>>,
-    class: Class,
-    bytes: usize,
+    awaited: Awaited,
 }
 
 impl RoomWait {
@@ -113,20 +145,20 @@ impl RoomWait {
     ) -> Poll<Result<T, E>> {
         loop {
             let mut is_late = false;
-            if let Some(Waiting { began, pause, class, bytes }) = &mut self.0 {
+            if let Some(Waiting { began, pause, awaited }) = &mut self.0 {
                 ready!(pause.as_mut().poll(context));
                 pause.as_mut().reset(Instant::now() + RETRY_INTERVAL);
                 is_late = began.elapsed() >= wait_max(account.budget().limits().operation_deadline);
                 // `take` may be expensive, so it runs again only when it is likely to succeed.
-                if !is_late && account.lacks_room(*class, *bytes, began.elapsed() >= URGENT_AFTER) {
+                if !is_late && account.lacks_room(*awaited, began.elapsed() >= URGENT_AFTER) {
                     continue;
                 }
             }
             let taken = take();
             match account.take_awaited() {
-                Some((class, bytes)) if taken.is_err() && !is_late => {
+                Some(awaited) if awaited.prospect == Prospect::Soon && taken.is_err() && !is_late => {
                     let began = self.0.as_ref().map_or_else(Instant::now, |waiting| waiting.began);
-                    self.0 = Some(Waiting { began, pause: Box::pin(sleep(RETRY_INTERVAL)), class, bytes });
+                    self.0 = Some(Waiting { began, pause: Box::pin(sleep(RETRY_INTERVAL)), awaited });
                 }
                 Some(_) | None => {
                     self.0 = None;

@@ -111,6 +111,42 @@ fn history_stays_for_a_caller_that_may_not_write() {
     }
 }
 
+#[test]
+fn history_stays_until_a_request_has_arrived() {
+    let budget = budget_of(128 * MIB);
+    budget.exchange_usage(with_history(64 * MIB));
+    let is_trimmed = || budget.exchange_usage(with_history(64 * MIB)).history_bytes_max.is_some();
+    let mut grant = call(&budget, "jobs").grant(Class::Requests);
+    for (mib, buffer_mib, taken_mib) in
+        [(72, 72, None), (120, 40, None), (30, 10, Some(30)), (72, 24, Some(24))]
+    {
+        grant.force(0);
+        let taken = grant.resize_ahead(mib * MIB, buffer_mib * MIB).map(|()| grant.bytes() / MIB);
+        assert_eq!((taken.ok(), is_trimmed()), (taken_mib, false), "{mib} MiB");
+    }
+    assert!(grant.resize(72 * MIB).is_err() && is_trimmed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_waits_for_other_calls_instead_of_displacing_history() {
+    for class in [Class::Requests, Class::Responses] {
+        let budget = budget_of(128 * MIB);
+        budget.exchange_usage(with_history(64 * MIB));
+        let (other, account) = (call(&budget, "jobs").force(class, 30 * MIB), call(&budget, "jobs"));
+        let end_other = async {
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert_eq!(budget.exchange_usage(with_history(64 * MIB)).history_bytes_max, None);
+            drop(other);
+            Instant::now()
+        };
+        let take = async {
+            account.with_room(|| account.hold(Class::Requests, 30 * MIB)).await.map(|()| Instant::now())
+        };
+        let (taken_at, ended_at) = tokio::join!(take, end_other);
+        assert!(taken_at.is_ok_and(|at| at >= ended_at));
+    }
+}
+
 /// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns whether it has ended.
 fn watch(budget: &Arc<Budget>, bytes: usize, pause: Duration) -> impl Future<Output = bool> + use<> {
     let connection = Connection::new(budget);

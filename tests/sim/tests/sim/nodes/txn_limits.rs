@@ -98,16 +98,23 @@ fn one_transaction_may_use_all_free_memory_but_no_more() {
 }
 
 #[test]
-fn history_gives_way_to_the_retry_of_a_large_transaction() {
+fn history_gives_way_to_the_retry_of_a_large_transaction_that_writes() {
     let mut h = with_values(Release::Current, 64 * MIB, 28);
     for _ in 0..16 {
         let id = h.submit(1, put_in("c", "hot", MIB - 64));
         assert!(matches!(h.reply(id), Some(Reply::Edited(_))));
     }
     h.advance_ms(2000);
-    assert_eq!(call(&mut h, 3, one_call(steps(28, get))), BUSY);
+    let history_bytes = h.node(3).memory_usage().history_bytes;
+    let refusal = call(&mut h, 3, one_call(steps(28, get)));
+    assert!(matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. })), "{refusal:?}");
     h.advance_ms(1000);
-    assert!(is_committed(&call(&mut h, 3, one_call(steps(28, get)))));
+    assert_eq!(h.node(3).memory_usage().history_bytes, history_bytes);
+
+    let writing = || one_call([steps(28, get), vec![add("a", 1)]].concat());
+    assert_eq!(call(&mut h, 3, writing()), BUSY);
+    h.advance_ms(1000);
+    assert!(is_committed(&call(&mut h, 3, writing())));
 }
 
 #[test]
