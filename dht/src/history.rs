@@ -6,7 +6,8 @@
 //!
 //! A timer runs a *pass* over the node's replicas. In it, each leader logs the rules that its node has been given, and the
 //! trims that are due by age. A rule's limit on bytes applies to all its queues at one node together, so any node that exceeds
-//! it asks the leaders for trims. [`crate::reclaim`] does the same when memory is short.
+//! it asks the leaders for trims, and for compactions of the collections that the rule holds. [`crate::reclaim`] does the same when
+//! memory is short.
 //!
 //! Invariants:
 //! 1. A node without rules has no timer here.
@@ -16,13 +17,13 @@
 
 use crate::context::Context;
 use crate::gateway::Gateway;
-use crate::reclaim::Reclaim;
 use crate::reclaim::events::RuleQueues;
+use crate::reclaim::{Reclaim, fair_share};
 use crate::replication::Replicas;
 use core::time::Duration;
 use messages::api::Phase;
 use ring::Time;
-use store::history::{Loss, Rules};
+use store::history::{Loss, Rules, Scope};
 
 /// The usual time between two passes.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -42,6 +43,8 @@ pub(crate) struct HistoryKeeper {
     /// When the events of all rules together exceed this size, the next pass comes soon. Below it, no rule can have passed its
     /// limit by much.
     unchecked_bytes_max: usize,
+    /// The same for the events and the histories of collections together, if a rule selects collections.
+    unchecked_history_bytes_max: Option<usize>,
 }
 
 impl HistoryKeeper {
@@ -58,7 +61,9 @@ impl HistoryKeeper {
         if !has_rules || !matches!(ctx.phase, Phase::Member | Phase::Leaving) {
             return None;
         }
-        let is_busy = self.has_work || replicas.event_bytes() > self.unchecked_bytes_max;
+        let is_busy = self.has_work
+            || replicas.event_bytes() > self.unchecked_bytes_max
+            || self.unchecked_history_bytes_max.is_some_and(|bytes| replicas.history_bytes() > bytes);
         let interval = if is_busy { BUSY_INTERVAL } else { INTERVAL };
         Some((self.last_pass + interval).max(ctx.now))
     }
@@ -84,13 +89,24 @@ impl HistoryKeeper {
         // Each `queues` has the queues of one rule in all replicas of this node.
         for queues in RuleQueues::of(replicas.iter().filter(|p| p.log.is_member(&ctx.process))) {
             let bytes_max = queues.bytes_max();
-            let room = bytes_max.saturating_sub(queues.bytes);
+            let (mut held, mut held_bytes) = (Vec::new(), queues.held_bytes_max());
+            if queues.bytes + held_bytes > bytes_max {
+                held = queues.held_collections(ctx);
+                held_bytes = held.iter().map(|held| held.collection.history_bytes()).sum();
+            }
+            let room = bytes_max.saturating_sub(queues.bytes + held_bytes);
             growth_max = growth_max.min(room.max(bytes_max / RECHECK_DIVISOR));
-            if queues.bytes > bytes_max {
+            if queues.bytes + held_bytes > bytes_max {
                 // Going a quarter below the limit makes the trims of each partition rare.
-                self.has_work |= reclaim.trim(ctx, gateway, queues.trims(bytes_max / 4 * 3, Loss::Bytes));
+                let ascending = [queues.bytes.min(held_bytes), queues.bytes.max(held_bytes)];
+                let share = fair_share(ascending.into_iter(), bytes_max / 4 * 3);
+                self.has_work |= reclaim.compact_held(ctx, gateway, held, share);
+                self.has_work |= reclaim.trim(ctx, gateway, queues.trims(share, Loss::Bytes));
             }
         }
+        let holds_collections = ctx.history_rules.all.iter().any(|rule| rule.scope == Scope::Collections);
+        self.unchecked_history_bytes_max =
+            holds_collections.then(|| replicas.history_bytes().saturating_add(growth_max));
         self.unchecked_bytes_max = replicas.event_bytes().saturating_add(growth_max);
     }
 }

@@ -24,6 +24,7 @@
 //! Source: `docs/design/memory.md`.
 
 pub(crate) mod events;
+pub(crate) mod held;
 
 use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
@@ -33,9 +34,12 @@ use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
 use events::RuleQueues;
+use held::HeldCollection;
 use messages::api::Phase;
 use messages::history::HistoryOp;
+use paxos::Index;
 use ring::{PartitionId, Time};
+use store::collection::Collection;
 use store::history::{Loss, Trim};
 use store::{Action, CollectionEdit, Key};
 
@@ -153,17 +157,55 @@ impl Reclaim {
                 .get(id)
                 .and_then(|p| p.records.collections().get(&name).compaction_point(excess_bytes));
             match point {
-                Some(revision) => {
-                    self.in_flight.push(id);
-                    let action =
-                        Action::Edit { collection: name, edit: CollectionEdit::Compact { revision } };
-                    gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
-                }
+                Some(revision) => self.ask_to_compact(ctx, gateway, id, name, revision),
                 // No revision is left to compact, but the replica may still hold the values that the latest revision has
                 // replaced.
                 None => replicas.release_history(id, &name),
             }
         }
+    }
+
+    fn ask_to_compact(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        id: PartitionId,
+        name: Key,
+        revision: Index,
+    ) {
+        self.in_flight.push(id);
+        let action = Action::Edit { collection: name, edit: CollectionEdit::Compact { revision } };
+        gateway.begin(ctx, Waiter::Compaction(id), id, GatewayOp::Execute(action));
+    }
+
+    /// Starts compactions that bring the histories which a rule holds towards `bytes_max` in total, but none below its
+    /// collection's own limits. Returns whether there were any.
+    pub(crate) fn compact_held(
+        &mut self,
+        ctx: &mut Context,
+        gateway: &mut Gateway,
+        mut all: Vec<HeldCollection<'_>>,
+        bytes_max: usize,
+    ) -> bool {
+        all.sort_by_key(|held| Reverse(held.collection.history_bytes()));
+        let share = fair_share(all.iter().rev().map(|held| held.collection.history_bytes()), bytes_max);
+        let due: Vec<_> = (all.iter().take_while(|held| held.collection.history_bytes() > share))
+            .filter(|held| self.may_compact(held.partition, held.collection))
+            .take(COMPACTIONS_MAX)
+            .filter_map(|held| {
+                Some((held, held.collection.compaction_point(held.collection.history_bytes() - share)?))
+            })
+            .collect();
+        for (held, first) in &due {
+            self.ask_to_compact(ctx, gateway, held.partition, held.name.clone(), held.own_first.min(*first));
+        }
+        !due.is_empty()
+    }
+
+    /// A collection has to wait while its last compaction is under way: unanswered, or with versions left to discard
+    /// (`needs_purge`) or to free (`is_settled`, which also covers a large deletion).
+    fn may_compact(&self, id: PartitionId, collection: &Collection) -> bool {
+        !self.in_flight.contains(&id) && !collection.needs_purge() && collection.is_settled()
     }
 
     /// Asks for the first [`COMPACTIONS_MAX`] of these trims whose partitions have no request under way. Returns whether there
@@ -194,11 +236,7 @@ impl Reclaim {
             .collect();
         all.sort_by_key(|(bytes, ..)| Reverse(*bytes));
         all.into_iter()
-            // A collection has to wait while its last compaction is under way: unanswered, or with versions left to discard
-            // (`needs_purge`) or to free (`is_settled`, which also covers a large deletion).
-            .filter(|(_, id, _, collection)| {
-                !self.in_flight.contains(id) && !collection.needs_purge() && collection.is_settled()
-            })
+            .filter(|(_, id, _, collection)| self.may_compact(*id, collection))
             .take(COMPACTIONS_MAX)
             .map(|(bytes, partition, name, _)| Oversized {
                 partition,
@@ -229,7 +267,7 @@ fn trim_change_logs(ctx: &Context, replicas: &mut Replicas, bytes_max: usize) {
 /// The highest cap under which sizes, given in ascending order, add up to at most `total` (max-min fairness).
 ///
 /// For example, the sizes 10, 50 and 90 with a total of 100 get the cap 45: the first keeps its 10, and the others share the rest.
-fn fair_share(ascending: impl ExactSizeIterator<Item = usize>, total: usize) -> usize {
+pub(crate) fn fair_share(ascending: impl ExactSizeIterator<Item = usize>, total: usize) -> usize {
     let (mut left, count) = (total, ascending.len());
     for (done, size) in ascending.enumerate() {
         let share = left / (count - done);

@@ -98,8 +98,13 @@ fn kept_row(kept: &v1::KeptHistory, rule: &v1::HistoryRule) -> Vec<String> {
 /// Why a rule does not keep all that it should.
 fn shortfalls(kept: &v1::KeptHistory, rule: &v1::HistoryRule) -> Vec<String> {
     let selection = selection_text(&rule.prefix, rule.collections);
+    let (cut, more_bytes) = if rule.collections {
+        ("was cut short", "raise --max-bytes, unless memory was short or a client has compacted a collection")
+    } else {
+        ("was cut short at its limit in bytes", "raise --max-bytes")
+    };
     let all = [
-        (kept.partitions_cut_by_bytes, "was cut short at its limit in bytes", "raise --max-bytes"),
+        (kept.partitions_cut_by_bytes, cut, more_bytes),
         (kept.partitions_cut_by_memory, "was cut short for lack of memory", "add memory or nodes"),
         (kept.partitions_pending, "has not begun", "check 'kvnode status'"),
     ];

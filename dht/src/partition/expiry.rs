@@ -30,13 +30,13 @@ use super::{AttemptCaller, Partition, ReadTarget};
 use crate::config::Config;
 use crate::context::Context;
 use crate::context::timing::Timing;
+use crate::reclaim::held::own_limits;
 use core::time::Duration;
 use messages::message::Rejection;
 use paxos::Index;
 use ring::Time;
 use ring::members::Vote;
 use store::admin::AdminStep;
-use store::collection::HistoryLimits;
 use store::expiry::{EarlierSamples, Expiring, ExpiryTimers, RESTORE_IDLE_MAX, lease_checkpoints};
 use store::garbage::Garbage;
 use store::ttl::LeaseCheckpoint;
@@ -135,22 +135,24 @@ fn round_bytes_max(config: &Config) -> usize {
     ROUND_BYTES_MAX.min(config.batch_bytes_max)
 }
 
-/// The compactions of the revisions that are older than `history_retention`, apart from those that a client's snapshot reads.
+/// The compactions of the revisions that are older than `history_retention`, apart from those that a snapshot or a rule needs.
 fn due_compactions(ctx: &Context, timers: &mut ExpiryTimers, records: &Records) -> Vec<Command> {
     let (now, retention) = (ctx.running_time, ctx.config.history_retention);
     let mut compactions = timers.compactions(now, records, retention);
-    for command in &mut compactions {
+    compactions.retain_mut(|command| {
         // `first` is the first revision that the compaction keeps.
         if let Command::Compact { collection: name, first } = command
-            && let Some(oldest_read) = records.oldest_cut_revision().filter(|read| *read < *first)
+            && let Some(needed) = records.oldest_needed_revision(name).filter(|needed| *needed < *first)
         {
-            // A snapshot still reads `oldest_read`, so the compaction stops there. The sample that made it due is used up, so a
-            // new one is taken, which brings another compaction one retention period later.
+            // The compaction stops there. The sample that made it due is used up, so a new one is taken, which brings another
+            // compaction one retention period later.
             let collection = records.collections().get(name);
             timers.sample_revision(now, name, collection.revision(), retention);
-            *first = oldest_read.max(collection.compacted());
+            *first = needed.max(collection.compacted());
+            return *first > collection.compacted() || collection.needs_purge();
         }
-    }
+        true
+    });
     compactions
 }
 
@@ -441,7 +443,7 @@ impl Partition {
     }
 
     /// Samples a collection's revision if the entry at `index` has changed it. Proposes a compaction if the history exceeds its
-    /// limits, but keeps the revisions that a client's snapshot still reads.
+    /// limits, but keeps the revisions that a snapshot or a rule needs.
     fn track_history(&mut self, ctx: &Context, index: Index, name: &Key) {
         let (collection, config) = (self.records.collections().get(name), &ctx.config);
         // Such a collection has neither keys nor history.
@@ -456,18 +458,18 @@ impl Partition {
                 config.history_retention,
             );
         }
-        let bytes = config
-            .collection_history_bytes_max(collection.quota_bytes(), ring::to_u64(collection.data_bytes()));
-        let max = HistoryLimits { revisions: config.history_revisions_max, bytes };
+        let needed = self.records.oldest_needed_revision(name).unwrap_or(Index::MAX);
         if collection.needs_purge() {
             // A compaction only marks old versions as gone, and a *purge* then frees them batch by batch. Until then they count
             // towards the limits, so the purge comes before any further compaction.
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
-        } else if let Some(first_within_limits) = collection.retention_compaction_point(max) {
-            let oldest_read = self.records.oldest_cut_revision().unwrap_or(Index::MAX);
-            let first = first_within_limits.min(oldest_read);
+        } else if needed > collection.compacted()
+            && let Some(first_within_limits) =
+                collection.retention_compaction_point(own_limits(config, collection))
+        {
+            let first = first_within_limits.min(needed);
             // The compaction also waits for a watcher that is still getting a large revision.
-            if first > collection.compacted() && !self.delays_compaction(name) {
+            if !self.delays_compaction(name) {
                 self.propose_internal(Command::Compact { collection: name.clone(), first });
             }
         }

@@ -38,6 +38,11 @@ impl Partition {
         self.event_ages.age(ctx.running_time, index)
     }
 
+    /// The last entry whose events are known to be at least this old.
+    pub(crate) fn last_entry_older_than(&self, ctx: &Context, age: Duration) -> Option<Index> {
+        self.event_ages.last_older_than(ctx.running_time, age)
+    }
+
     /// Starts the ages of the events that were applied since the last call.
     #[inline]
     pub(super) fn note_events(&mut self, ctx: &Context) {
@@ -77,7 +82,7 @@ impl Partition {
         if self.event_age(ctx, queue.oldest()?.index) < retention + retention / OVERDUE_DIVISOR {
             return None;
         }
-        let up_to = self.event_ages.last_older_than(ctx.running_time, retention)?;
+        let up_to = self.last_entry_older_than(ctx, retention)?;
         Some(Trim { queue: queue.id(), up_to, loss: Loss::Age, hot_keys: Vec::new() })
     }
 
@@ -112,15 +117,28 @@ impl Partition {
 
     /// What each rule keeps in this replica.
     pub(crate) fn rule_usages<'a>(&'a self, ctx: &'a Context) -> impl Iterator<Item = RuleUsage> + use<'a> {
-        self.records.history().queues().iter().map(move |queue| RuleUsage {
+        self.records.history().queues().iter().map(move |queue| self.rule_usage(ctx, queue))
+    }
+
+    /// It counts only the events that a watch can get without a gap.
+    fn rule_usage(&self, ctx: &Context, queue: &Queue) -> RuleUsage {
+        let age_ms = |index| milliseconds(self.event_age(ctx, index));
+        let compacted = self.last_compacted_event(queue);
+        let is_compacted_early = compacted.is_some_and(|index| age_ms(index) < queue.rule().retention_ms);
+        let complete_after = compacted.unwrap_or(0);
+        let held = self.held_collections(ctx, queue);
+        RuleUsage {
             rule: queue.rule().clone(),
             partitions: 1,
-            events: to_u64(queue.len()),
-            bytes: to_u64(queue.bytes()),
-            oldest_age_ms: queue.oldest().map_or(0, |event| milliseconds(self.event_age(ctx, event.index))),
-            cut_by_bytes: u32::from(queue.floor().loss == Loss::Bytes),
+            events: queue.count_after(complete_after),
+            bytes: to_u64(
+                queue.bytes() + held.iter().map(|held| held.collection.history_bytes()).sum::<usize>(),
+            ),
+            oldest_age_ms: queue.first_after(complete_after).map_or(0, |event| age_ms(event.index)),
+            // A collection does not record why it was compacted.
+            cut_by_bytes: u32::from(queue.floor().loss == Loss::Bytes || is_compacted_early),
             cut_by_memory: u32::from(queue.floor().loss == Loss::Memory),
-        })
+        }
     }
 
     /// A page of one key's events, newest first, each with its age in milliseconds. `None` if no rule covers the key.

@@ -6,7 +6,9 @@
 //! leaders.
 
 use super::fair_share;
+use crate::context::Context;
 use crate::partition::Partition;
+use crate::reclaim::held::HeldCollection;
 use core::cmp::Reverse;
 use ring::PartitionId;
 use std::collections::BTreeMap;
@@ -16,7 +18,7 @@ use store::history::{Loss, Queue, Scope, Trim};
 /// The queues of one rule that have events.
 #[derive(Debug, Default)]
 pub(crate) struct RuleQueues<'a> {
-    queues: Vec<(PartitionId, &'a Queue)>,
+    queues: Vec<(&'a Partition, &'a Queue)>,
     pub(crate) bytes: usize,
 }
 
@@ -27,7 +29,7 @@ impl<'a> RuleQueues<'a> {
         for p in partitions {
             for queue in p.records.history().queues().iter().filter(|queue| !queue.is_empty()) {
                 let of_rule = rules.entry(queue.rule().name()).or_default();
-                of_rule.queues.push((p.id, queue));
+                of_rule.queues.push((p, queue));
                 of_rule.bytes += queue.bytes();
             }
         }
@@ -39,6 +41,17 @@ impl<'a> RuleQueues<'a> {
     pub(crate) fn bytes_max(&self) -> usize {
         let newest = self.queues.iter().map(|(_, queue)| queue.rule()).max_by_key(|rule| rule.changed);
         newest.and_then(|rule| usize::try_from(rule.bytes_max).ok()).unwrap_or(usize::MAX)
+    }
+
+    /// An upper bound for the history of [`RuleQueues::held_collections`], which visits no collection.
+    pub(crate) fn held_bytes_max(&self) -> usize {
+        let of_collections = self.queues.iter().filter(|(_, queue)| queue.rule().scope == Scope::Collections);
+        of_collections.map(|(p, _)| p.records.collections().history_bytes()).sum()
+    }
+
+    /// The collections whose compaction the rule holds back.
+    pub(crate) fn held_collections(&self, ctx: &Context) -> Vec<HeldCollection<'a>> {
+        self.queues.iter().flat_map(|(p, queue)| p.held_collections(ctx, queue)).collect()
     }
 
     /// The trims after which the queues fit into `bytes_max`, largest queue first. `loss` is the reason that readers will be
@@ -56,6 +69,6 @@ impl<'a> RuleQueues<'a> {
         self.queues
             .into_iter()
             .take_while(move |(_, queue)| queue.bytes() > share)
-            .filter_map(move |(id, queue)| Some((id, queue.trim_for(queue.bytes() - share, loss)?)))
+            .filter_map(move |(p, queue)| Some((p.id, queue.trim_for(queue.bytes() - share, loss)?)))
     }
 }

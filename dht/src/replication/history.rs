@@ -19,6 +19,11 @@ impl Replicas {
         self.usage.event_bytes
     }
 
+    /// The memory of all events, and of the old revisions of all collections.
+    pub(crate) fn history_bytes(&self) -> usize {
+        self.usage.history_bytes
+    }
+
     /// What each rule keeps at this node.
     pub(crate) fn rule_usages(&self, ctx: &Context) -> Vec<RuleUsage> {
         RuleUsage::totals(self.iter().flat_map(|replica| replica.rule_usages(ctx)))

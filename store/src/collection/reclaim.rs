@@ -36,6 +36,11 @@ impl Collection {
         self.bytes().saturating_sub(self.data_bytes() + KEY_BYTES * self.histories.unstored().keys)
     }
 
+    /// Its first revision from `first` on whose changes it still has.
+    pub fn revision_from(&self, first: Index) -> Option<Index> {
+        self.changes.since(first).next().map(|change| change.revision)
+    }
+
     /// The revision to compact at in order to free about `bytes`. None if it is compacted up to its latest revision.
     pub fn compaction_point(&self, bytes: usize) -> Option<Index> {
         let mut freed = 0;
@@ -49,7 +54,7 @@ impl Collection {
                 // A compaction has an effect only above the present compaction revision.
                 let first_kept = first_uncounted.max(self.compacted + 1);
                 // Revisions are not consecutive, so this finds the first one that exists.
-                return self.changes.since(first_kept).next().map(|next| next.revision);
+                return self.revision_from(first_kept);
             }
             // Purging a change frees its entry in `changes`, and the version that it has replaced.
             freed += CHANGE_BYTES;

@@ -142,6 +142,22 @@ impl Queue {
         self.events.back_from(index).chain(self.spared.back_from(index))
     }
 
+    /// Like [`Queue::back_from`] for a rule of collections, from the last event with at most this revision.
+    pub fn back_from_version(&self, version: Index) -> impl Iterator<Item = &Event> + use<'_> {
+        let index = self.events.index_at_version(version).or_else(|| self.spared.index_at_version(version));
+        self.back_from(index.unwrap_or(0))
+    }
+
+    /// Its first event of an entry after `index`.
+    pub fn first_after(&self, index: Index) -> Option<&Event> {
+        self.spared.after(index).next().or_else(|| self.events.after(index).next())
+    }
+
+    /// The number of its events of the entries after `index`.
+    pub fn count_after(&self, index: Index) -> u64 {
+        [&self.spared, &self.events].into_iter().map(|list| list.end() - list.number_after(index)).sum()
+    }
+
     /// Its two lists, each with a number that no other list of the partition has had.
     pub(crate) fn lists(&self) -> [(u64, &Events); 2] {
         let [spared, events] = list_ids(self.id);

@@ -114,6 +114,13 @@ impl Events {
         (self.first..self.number_after(index)).rev().filter_map(|number| self.get(number))
     }
 
+    /// The log index of the last event with at most this version. The versions must ascend, as those of collections do.
+    pub(crate) fn index_at_version(&self, version: Index) -> Option<Index> {
+        let has_begun = |segment: &Segment| segment.events.front().is_some_and(|e| e.version <= version);
+        let events = &self.segments.get(self.segments.partition_point(has_begun).checked_sub(1)?)?.events;
+        Some(events.get(events.partition_point(|event| event.version <= version).checked_sub(1)?)?.index)
+    }
+
     /// The first event at which the sizes, summed from the oldest on, reach `bytes`. The newest event if they never do.
     pub(crate) fn at_bytes(&self, bytes: usize) -> Option<&Event> {
         let mut left = bytes;

@@ -46,6 +46,15 @@ impl Records {
         self.collections.history_bytes() + self.history.bytes()
     }
 
+    /// The oldest revision that the leader keeps when it compacts a collection: one that a snapshot reads, or one that an
+    /// event of a rule may name.
+    pub fn oldest_needed_revision(&self, name: &Key) -> Option<Index> {
+        let queue = if is_of_clients(name) { self.history.queue(Scope::Collections, name) } else { None };
+        // The revisions of all collections of a partition come from one sequence.
+        let named = queue.and_then(|queue| queue.first_after(queue.floor_of(name).index));
+        named.map(|event| event.version).into_iter().chain(self.oldest_cut_revision()).min()
+    }
+
     /// About how much the events of an action exceed its own size: a small change of a large value records the whole value.
     #[inline]
     pub fn recorded_bytes(&self, action: &Action) -> usize {

@@ -3,13 +3,15 @@
 //! The simulator compares the replicas' digests, which include their histories, at every index.
 
 use super::support::{ALL, back_up, config, restore};
+use core::time::Duration;
 use dht::Config;
 use dht::partition::Partition;
 use messages::history::{HistoryAnswer, HistoryRead, KeyEvents, KeyEventsQuery, RuleUsage, SearchEnd};
 use messages::{Failure, Reply, Request};
 use sim::hosts::{Hosts, PARTITIONS, durable_config};
+use store::collection::{Op, Put, Txn};
 use store::history::{Loss, Queue, Rule, Rules, Scope};
-use store::{Change, Condition, Key, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const HOUR_MS: u64 = 3_600_000;
 const MEMORY_BYTES: usize = 1 << 20;
@@ -162,6 +164,96 @@ fn the_limit_in_bytes_holds_for_a_node_and_a_hot_key_costs_only_its_own_partitio
         assert!(ring::to_u64(bytes) < LIMIT + LIMIT / 4, "{bytes} bytes after {n} writes");
     }
     assert_eq!(usage(&mut h, 2).cut_by_bytes, PARTITIONS);
+}
+
+/// A ring of one partition, with a rule for the collections `h/`.
+fn ring_with_held_collections(config: Config, retention_ms: u64, bytes_max: u64) -> Hosts {
+    let mut h = Hosts::with(1, Config { partitions: 1, ..config }).formed(3);
+    let mut rules = rules(5, retention_ms, bytes_max);
+    rules.all[0].scope = Scope::Collections;
+    keep(&mut h, &ALL, &rules);
+    h
+}
+
+fn edit(h: &mut Hosts, name: &str, edit: CollectionEdit) {
+    let reply = h.call(1, Request::Edit { collection: Key::new(name.as_bytes()), edit });
+    assert!(matches!(reply, Reply::Edited(_)), "{reply:?}");
+}
+
+/// Overwrites a key of a collection, and returns the revision.
+fn write_in(h: &mut Hosts, name: &str, bytes: usize) -> u64 {
+    let (value, lease) = (Some(Value::bytes(&vec![7; bytes])), Some(LeaseId::NONE));
+    let put = Put { key: Key::new(b"k"), value, lease, include_previous: false };
+    edit(h, name, CollectionEdit::Txn(Txn::unconditional(Op::Put(put))));
+    h.advance_ms(20);
+    let revision = |p: &Partition| p.records.collections().get(&Key::new(name.as_bytes())).revision();
+    replicas(h).map(revision).max().expect("it has replicas")
+}
+
+/// How many of these revisions can still be read.
+fn readable(h: &Hosts, name: &str, revisions: &[u64]) -> u64 {
+    let compacted = |p: &Partition| p.records.collections().get(&Key::new(name.as_bytes())).compacted();
+    let first = replicas(h).map(compacted).max().expect("it has replicas");
+    ring::to_u64(revisions.iter().filter(|revision| **revision >= first).count())
+}
+
+#[test]
+fn a_rule_holds_back_the_compaction_of_its_collections_for_its_time() {
+    let limits = [
+        Config { history_retention: Duration::from_secs(1), ..Config::default() },
+        Config { history_bytes_max: 4000, ..Config::default() },
+        Config { history_revisions_max: 10, ..Config::default() },
+    ];
+    for config in limits {
+        let mut h = ring_with_held_collections(config, 30_000, 1 << 30);
+        let (held, other): (Vec<_>, Vec<_>) =
+            (0..30).map(|_| (write_in(&mut h, "h/a", 1000), write_in(&mut h, "other", 1000))).unzip();
+        let [leader, ..] = h.roles();
+        h.advance_ms(8000);
+        let last = h.log(leader).last();
+        h.advance_ms(10_000);
+        assert_eq!(h.log(leader).last(), last, "a compaction that is held back is not logged");
+        assert!(readable(&h, "h/a", &held) == 30 && readable(&h, "other", &other) < 15);
+        let kept = usage(&mut h, 2);
+        assert!(kept.events == 30 && kept.bytes > 30_000 && kept.cut_by_bytes == 0, "{kept:?}");
+
+        h.advance_ms(20_000);
+        write_in(&mut h, "h/a", 1000);
+        assert!(readable(&h, "h/a", &held) < 20);
+        assert_eq!(usage(&mut h, 2).cut_by_bytes, 0);
+    }
+}
+
+#[test]
+fn held_collections_share_the_rule_s_bytes_and_only_what_can_be_delivered_is_reported() {
+    const LIMIT: u64 = 200_000;
+    let mut h =
+        ring_with_held_collections(Config { history_bytes_max: 4000, ..Config::default() }, HOUR_MS, LIMIT);
+    let quiet: Vec<u64> = (0..20).map(|_| write_in(&mut h, "h/quiet", 1000)).collect();
+    h.advance_ms(10_000);
+    let mut busy = Vec::new();
+    for _ in 0..100 {
+        busy.push(write_in(&mut h, "h/busy", 5000));
+        let bytes = usage(&mut h, 3).bytes;
+        assert!(bytes < LIMIT + LIMIT / 8, "{bytes} bytes");
+    }
+    h.advance_ms(1500);
+    let (kept, left) = (usage(&mut h, 3), readable(&h, "h/busy", &busy));
+    assert!((15..40).contains(&left) && readable(&h, "h/quiet", &quiet) == 20, "{left}");
+    assert!(kept.events == left && kept.cut_by_bytes == 1 && kept.oldest_age_ms < 5000, "{kept:?}");
+}
+
+#[test]
+fn a_small_rule_takes_nothing_from_a_collection_s_own_history_and_reports_a_client_s_compaction() {
+    let mut h = ring_with_held_collections(Config::default(), HOUR_MS, 20_000);
+    let written: Vec<u64> = (0..30).map(|_| write_in(&mut h, "h/a", 5000)).collect();
+    h.advance_ms(2000);
+    let summary =
+        |h: &mut Hosts| (readable(h, "h/a", &written), usage(h, 2).events, usage(h, 2).cut_by_bytes);
+    assert_eq!(summary(&mut h), (30, 30, 0));
+    edit(&mut h, "h/a", CollectionEdit::Compact { revision: written[20] });
+    h.advance_ms(1000);
+    assert_eq!(summary(&mut h), (10, 10, 1));
 }
 
 fn small_ring() -> Hosts {

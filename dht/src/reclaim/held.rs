@@ -1,0 +1,91 @@
+//! The revisions of collections that a rule needs. Its events only name them, so the leader holds back their compaction.
+//!
+//! Invariants:
+//! 1. A collection's history counts towards a rule only while it exceeds the collection's own limits.
+//! 2. A rule never makes a collection keep less than those limits allow.
+//!
+//! Source: `docs/design/history.md`, "The revisions of collections".
+
+use crate::config::Config;
+use crate::context::Context;
+use crate::partition::Partition;
+use core::time::Duration;
+use paxos::Index;
+use ring::{PartitionId, to_u64};
+use store::Key;
+use store::collection::{Collection, HistoryLimits};
+use store::history::{Cause, Queue, Rule, Scope};
+
+/// How many events are searched for the one that precedes a collection's oldest revision.
+const SEARCHED_EVENTS_MAX: usize = 64;
+
+/// A collection that would have been compacted without a rule.
+#[derive(Debug)]
+pub(crate) struct HeldCollection<'a> {
+    pub(crate) partition: PartitionId,
+    pub(crate) name: &'a Key,
+    pub(crate) collection: &'a Collection,
+    /// The revision at which its own limits would compact it.
+    pub(crate) own_first: Index,
+}
+
+/// The limits on the size of a collection's history, where no rule holds it.
+pub(crate) fn own_limits(config: &Config, collection: &Collection) -> HistoryLimits {
+    let bytes =
+        config.collection_history_bytes_max(collection.quota_bytes(), to_u64(collection.data_bytes()));
+    HistoryLimits { revisions: config.history_revisions_max, bytes }
+}
+
+impl Partition {
+    fn collections_under<'a>(&'a self, rule: &'a Rule) -> impl Iterator<Item = (&'a Key, &'a Collection)> {
+        let from_prefix = self.records.collections().of_clients_from(&rule.prefix);
+        from_prefix.take_while(|(name, _)| rule.covers(Scope::Collections, name))
+    }
+
+    /// The collections whose compaction this queue holds back.
+    pub(crate) fn held_collections<'a>(&'a self, ctx: &Context, queue: &'a Queue) -> Vec<HeldCollection<'a>> {
+        if queue.is_empty() {
+            return Vec::new();
+        }
+        let own_retention = ctx.config.history_retention;
+        let mut young_from = None;
+        if own_retention < Duration::from_millis(queue.rule().retention_ms)
+            && let Some(old) = self.last_entry_older_than(ctx, own_retention)
+        {
+            young_from = Some(queue.first_after(old).map_or(Index::MAX, |event| event.version));
+        }
+        let oldest_read = self.records.oldest_cut_revision().unwrap_or(Index::MAX);
+        let held = |(name, collection): (&'a Key, &'a Collection)| {
+            let by_size = collection.retention_compaction_point(own_limits(&ctx.config, collection));
+            let by_age =
+                young_from.map(|from| collection.revision_from(from).unwrap_or(collection.revision()));
+            let own_first = by_size.max(by_age)?.min(oldest_read);
+            let is_held = collection.revision_from(collection.compacted())? < own_first;
+            is_held.then_some(HeldCollection { partition: self.id, name, collection, own_first })
+        };
+        self.collections_under(queue.rule()).filter_map(held).collect()
+    }
+
+    /// The log index of the last event that a watch cannot get any more, because its revision was compacted.
+    pub(crate) fn last_compacted_event(&self, queue: &Queue) -> Option<Index> {
+        let oldest = queue.oldest()?.version;
+        let last_lost = |(name, collection): (&Key, &Collection)| {
+            let first = collection.compacted();
+            // A new collection counts as compacted too, but hardly ever at a revision of its own.
+            if first <= oldest || collection.revision_from(first) != Some(first) {
+                return None;
+            }
+            let mut earlier = queue.back_from_version(first);
+            let previous = (earlier.by_ref().take(SEARCHED_EVENTS_MAX)).find(|event| {
+                event.key == *name && (event.version < first || event.cause != Cause::CollectionChanged)
+            });
+            match previous {
+                // A deletion or a restore discards the earlier revisions by design.
+                Some(event) => (event.cause == Cause::CollectionChanged).then_some(event.index),
+                // It may be any of the remaining ones.
+                None => earlier.next().map(|event| event.index),
+            }
+        };
+        self.collections_under(queue.rule()).filter_map(last_lost).max()
+    }
+}
