@@ -9,7 +9,17 @@ import (
 	"strings"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "kvnode/v1"
+)
+
+const (
+	changesLimitDefault = 1000
+	// Responses are merged into one batch up to this size.
+	mergedBytesMax = 1 << 20
+	// A batch that has waited for less has the node's lag, so that a consumer which keeps up sees 0.
+	countedWaitMin = time.Second
 )
 
 // ChangeQuery selects what [Client.WatchChanges] follows. [Client.KeepHistory] must cover it.
@@ -52,13 +62,43 @@ type Changes struct {
 	Position []byte
 	// IsListing means that more of the initial values follow.
 	IsListing bool
-	// Lag is a lower bound for the age of the oldest change that is still to be delivered.
+	// Lag is a lower bound for how far the consumer is behind, or 0 if it has caught up.
+	// It includes the time for which the batch has waited for the consumer.
 	Lag time.Duration
 }
 
 // ChangeWatch delivers each change once, and those of one plain key or one collection in order.
 // It resumes at another node, and outlasts outages.
-type ChangeWatch struct{ stream[Changes] }
+//
+// It reads ahead, and merges the changes that arrive while the consumer is busy into one batch.
+type ChangeWatch struct {
+	ctx    context.Context
+	cancel context.CancelFunc
+	// The next batch. It is closed when the watch has ended, and err may then be read.
+	ready chan changeBatch
+	err   error
+}
+
+// changeBatch is the changes of one or more responses.
+type changeBatch struct {
+	Changes
+	bytes int
+	// Nothing may be added to it, because it is the first one or has a partial revision.
+	isSealed bool
+	// The node has made its last response no later than this.
+	madeAt time.Time
+}
+
+// merge appends the next batch, if that fits.
+func (b *changeBatch) merge(next changeBatch, limit int) (fits bool) {
+	isTooLarge := len(b.Events)+len(next.Events) > limit || b.bytes+next.bytes > mergedBytesMax
+	if b.isSealed || isTooLarge && len(b.Events) > 0 && len(next.Events) > 0 {
+		return false
+	}
+	next.Events, next.bytes = append(b.Events, next.Events...), b.bytes+next.bytes
+	*b = next
+	return true
+}
 
 // WatchChanges follows every change of the selected keys or collections. It lasts until ctx ends or it is closed.
 func (c *Client) WatchChanges(ctx context.Context, q ChangeQuery) (*ChangeWatch, error) {
@@ -75,11 +115,51 @@ func (c *Client) WatchChanges(ctx context.Context, q ChangeQuery) (*ChangeWatch,
 		}
 	}
 	request.WithValues = q.Initial && len(request.Positions) == 0
-	w := &ChangeWatch{}
-	if err := w.start(ctx, c.transport, &changeFeed{request: request}); err != nil {
+	w, s := &ChangeWatch{ready: make(chan changeBatch, 1)}, &stream[changeBatch]{}
+	w.ctx, w.cancel = context.WithCancel(ctx)
+	if err := s.start(w.ctx, c.transport, &changeFeed{request: request}); err != nil {
+		w.cancel()
 		return nil, err
 	}
+	limit := int(q.Limit)
+	if limit == 0 {
+		limit = changesLimitDefault
+	}
+	go w.readAhead(s, limit)
 	return w, nil
+}
+
+// readAhead passes on the batches of a stream until it ends. It holds one more than is ready, and the rest wait at the node.
+func (w *ChangeWatch) readAhead(s *stream[changeBatch], limit int) {
+	defer close(w.ready)
+	for isOpen := true; ; {
+		var batches []changeBatch
+		if batches, w.err = s.next(); w.err != nil {
+			return
+		}
+		// After a batch was dropped, no later one may be delivered. The stream then soon fails.
+		isOpen = isOpen && w.offer(batches[0], limit, s.transport.pool.closed)
+	}
+}
+
+// offer adds a batch to the ready one, or else waits until it can be ready itself. It fails if the watch or its client has ended.
+func (w *ChangeWatch) offer(next changeBatch, limit int, closed <-chan struct{}) bool {
+	select {
+	case held := <-w.ready:
+		isMerged := held.merge(next, limit)
+		w.ready <- held
+		if isMerged {
+			return true
+		}
+	default:
+	}
+	select {
+	case w.ready <- next:
+		return true
+	case <-w.ctx.Done():
+	case <-closed:
+	}
+	return false
 }
 
 // Next waits for a batch. The first one has only the starting position, and an idle watch has an empty one every few seconds.
@@ -87,11 +167,17 @@ func (c *Client) WatchChanges(ctx context.Context, q ChangeQuery) (*ChangeWatch,
 //
 // An error ends the watch. It matches [ErrHistoryGone] if changes were missed, and [context.Canceled] after Close.
 func (w *ChangeWatch) Next() (Changes, error) {
-	batches, err := w.next()
-	if err != nil {
-		return Changes{}, err
+	for batch := range w.ready {
+		if w.ctx.Err() != nil {
+			continue
+		}
+		if waited := time.Since(batch.madeAt); waited >= countedWaitMin && (len(batch.Events) > 0 || batch.Lag > 0) {
+			batch.Lag += waited
+		}
+		return batch.Changes, nil
 	}
-	return batches[0], nil
+	w.cancel()
+	return Changes{}, w.err
 }
 
 // Close ends the watch. Any goroutine may call it.
@@ -102,9 +188,11 @@ type changeFeed struct {
 	// It has the last position.
 	request *pb.WatchChangesRequest
 	reach   reach
+	// The date of the last response.
+	madeAt time.Time
 }
 
-func (f *changeFeed) open(ctx context.Context, t *transport) (*exchange, []Changes, error) {
+func (f *changeFeed) open(ctx context.Context, t *transport) (*exchange, []changeBatch, error) {
 	first := &pb.WatchChangesResponse{}
 	e, err := t.open(ctx, call{method: "/kvnode.v1.Documents/WatchChanges", request: f.request, response: first, isStream: true})
 	if err != nil {
@@ -119,7 +207,7 @@ func (f *changeFeed) open(ctx context.Context, t *transport) (*exchange, []Chang
 	return e, batches, nil
 }
 
-func (f *changeFeed) read(e *exchange) ([]Changes, *Error) {
+func (f *changeFeed) read(e *exchange) ([]changeBatch, *Error) {
 	response := &pb.WatchChangesResponse{}
 	if failure := e.receive(response); failure != nil {
 		return nil, failure
@@ -131,7 +219,7 @@ func (f *changeFeed) read(e *exchange) ([]Changes, *Error) {
 	return batches, f.reach.check(e, response.PartitionsUnreachable)
 }
 
-func (f *changeFeed) accept(response *pb.WatchChangesResponse) ([]Changes, *Error) {
+func (f *changeFeed) accept(response *pb.WatchChangesResponse) ([]changeBatch, *Error) {
 	position := response.Position
 	if len(position) == 0 && len(f.request.Positions) == 1 {
 		position = f.request.Positions[0]
@@ -146,14 +234,20 @@ func (f *changeFeed) accept(response *pb.WatchChangesResponse) ([]Changes, *Erro
 		copy(position[patch.Offset:], patch.Data)
 	}
 	f.request.Positions, f.request.WithValues = [][]byte{position}, false
-	batch := Changes{
+	batch := changeBatch{isSealed: f.madeAt.IsZero(), madeAt: time.Now(), Changes: Changes{
 		Position: append([]byte(nil), position...), IsListing: response.IsListing,
 		Lag: time.Duration(response.LagMilliseconds) * time.Millisecond,
+	}}
+	if interval := time.Duration(response.IntervalMicroseconds) * time.Microsecond; interval > 0 && interval < time.Since(f.madeAt) {
+		batch.madeAt = f.madeAt.Add(interval)
 	}
+	f.madeAt = batch.madeAt
 	for _, e := range response.Events {
 		batch.Events = append(batch.Events, newChange(e))
+		batch.bytes += proto.Size(e)
+		batch.isSealed = batch.isSealed || e.IsPartial
 	}
-	return []Changes{batch}, nil
+	return []changeBatch{batch}, nil
 }
 
 func newChange(e *pb.ChangeEvent) Change {

@@ -1,7 +1,11 @@
 package kvnode
 
 import (
+	"context"
 	"fmt"
+	"io"
+	"net/http"
+	"strings"
 	"testing"
 	"time"
 )
@@ -13,6 +17,24 @@ func awaitChanges(w *ChangeWatch, count int) (changes []Change, position []byte)
 		changes, position = append(changes, batch.Events...), batch.Position
 	}
 	return changes, position
+}
+
+// nodeWithWatch waits until only one node serves a watch, and returns its index.
+func nodeWithWatch(t *testing.T, r *ring) int {
+	var serving []int
+	until(t, "one node serves a watch", func() bool {
+		serving = nil
+		for i, address := range r.addresses {
+			response := must(http.Get("http://" + address + ":8000/metrics"))
+			page := string(must(io.ReadAll(response.Body)))
+			ok(response.Body.Close())
+			if !strings.Contains(page, `kvnode_watchers{kind="plain"} 0`) {
+				serving = append(serving, i)
+			}
+		}
+		return len(serving) == 1
+	})
+	return serving[0]
 }
 
 func TestEveryChangeArrivesOnceThroughAKillAndANewNumberOfConsumers(t *testing.T) {
@@ -60,12 +82,7 @@ func TestEveryChangeArrivesOnceThroughAKillAndANewNumberOfConsumers(t *testing.T
 	w := must(kv.WatchChanges(limited, ChangeQuery{Prefix: "k/", Initial: true, Positions: positions}))
 	defer w.Close()
 	consume(w, keys)
-	for i, address := range r.addresses {
-		if w.exchange.node.address == address+":8000" {
-			r.kill(i)
-		}
-	}
-	equal(t, r.nodes[0] == nil || r.nodes[1] == nil || r.nodes[2] == nil, true)
+	r.kill(nodeWithWatch(t, r))
 	write()
 	write()
 	consume(w, 2*keys)
@@ -95,4 +112,50 @@ func TestCollectionsThatAreCreatedLaterAreFollowed(t *testing.T) {
 	must(tenant.Delete(ctx, "key"))
 	changes, _ := awaitChanges(w, 2)
 	equal(t, []any{changes[0].Collection, changes[0].Value, changes[1].Key, changes[1].Deleted}, []any{prefix + "a", int64(1), "key", true})
+}
+
+func TestASlowConsumerGetsFullBatchesAndItsLag(t *testing.T) {
+	t.Parallel()
+	kv, key := sharedClient(t), t.Name()
+	ok(kv.KeepHistory(ctx, HistoryRule{Prefix: key}))
+	const limit, writes = 10, 60
+	w := must(kv.WatchChanges(within(t, patience), ChangeQuery{Prefix: key, Limit: limit}))
+	defer w.Close()
+	for i := 0; i < writes; i++ {
+		must(kv.Put(ctx, key, i))
+		time.Sleep(10 * time.Millisecond)
+	}
+	time.Sleep(2 * countedWaitMin)
+	equal(t, len(must(w.Next()).Events), 0)
+	var position []byte
+	batches := 0
+	for next := int64(0); next < writes; batches++ {
+		time.Sleep(100 * time.Millisecond)
+		batch := must(w.Next())
+		equal(t, len(batch.Events) <= limit, true)
+		// Most of these have waited in the connection. The last one may end with a later, empty response.
+		equal(t, batch.Lag >= countedWaitMin || next+int64(len(batch.Events)) == writes, true)
+		for _, change := range batch.Events {
+			equal(t, change.Value, next)
+			next++
+		}
+		position = batch.Position
+	}
+	equal(t, batches < writes/3, true)
+	until(t, "it has caught up", func() bool { return must(w.Next()).Lag == 0 })
+
+	must(kv.Put(ctx, key, writes))
+	resumed := must(kv.WatchChanges(within(t, patience), ChangeQuery{Prefix: key, Positions: [][]byte{position}}))
+	changes, _ := awaitChanges(resumed, 1)
+	equal(t, changes[0].Value, int64(writes))
+	resumed.Close()
+	fails(t, errorOf(resumed.Next()), "", context.Canceled)
+}
+
+func TestABatchTakesNoMoreAfterAPartialRevisionOrBeyondItsBytes(t *testing.T) {
+	one := changeBatch{Changes: Changes{Events: []Change{{}}}, bytes: mergedBytesMax / 2}
+	merged, partial := one, one
+	equal(t, []bool{merged.merge(one, 9), merged.merge(one, 9), merged.merge(changeBatch{}, 1)}, []bool{true, false, true})
+	partial.isSealed, merged = true, one
+	equal(t, []bool{merged.merge(partial, 9), merged.merge(changeBatch{}, 9)}, []bool{true, false})
 }

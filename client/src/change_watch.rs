@@ -7,10 +7,18 @@ use crate::find::{Filter, documents, optional_value};
 use crate::route::Target;
 use crate::stream::{HEDGE_DELAY, Stream};
 use crate::{Client, Error, Value};
+use prost::Message;
 use proto::v1;
 pub use proto::v1::change_event::{Action as ChangeAction, Cause as ChangeCause};
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::Status;
+
+const LIMIT_DEFAULT: usize = 1000;
+/// Responses are merged into one batch up to this size.
+const MERGED_BYTES_MAX: usize = 1 << 20;
+/// A batch that has waited for less has the node's lag, so that a consumer which keeps up sees 0.
+const COUNTED_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// One change; see [`Client::watch_changes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +54,8 @@ pub struct ChangeBatch {
     pub is_listing: bool,
     /// The number of partitions that the node cannot reach. Their changes follow when it can.
     pub partitions_unreachable: u32,
-    /// A lower bound for the age of the oldest change that the watch has yet to pass.
+    /// A lower bound for how far the consumer is behind, or zero if it has caught up. It includes the time for which the
+    /// batch has waited for the consumer.
     pub lag: Duration,
 }
 
@@ -66,6 +75,8 @@ pub struct ChangeWatch {
     /// The request for a new stream. Once the watch has started, `position` replaces its start.
     request: v1::WatchChangesRequest,
     position: Vec<u8>,
+    /// The node has made the last response no later than this.
+    made_at: Instant,
     stream: Option<Stream<v1::WatchChangesResponse>>,
 }
 
@@ -138,8 +149,13 @@ impl WatchChanges {
             let fix = "pass the last position of each former consumer, or start with the current values";
             return Err(Error::misuse("the watch cannot resume", "no position was given", fix));
         }
-        let mut watch =
-            ChangeWatch { client: self.client, request: self.request, position: Vec::new(), stream: None };
+        let mut watch = ChangeWatch {
+            client: self.client,
+            request: self.request,
+            position: Vec::new(),
+            made_at: Instant::now(),
+            stream: None,
+        };
         watch.connect().await?;
         Ok(watch)
     }
@@ -170,12 +186,13 @@ impl ChangeWatch {
         if first.position.is_empty() {
             return Err(Error::malformed_response(&node.address, "a watch has begun without a position"));
         }
-        self.position = first.position.to_vec();
+        (self.position, self.made_at) = (first.position.to_vec(), Instant::now());
         self.stream = Some(Stream::new(&self.client, node, messages));
         Ok(())
     }
 
-    /// Waits for changes. Every few seconds it returns without any. It is cancel safe: dropping the future loses nothing.
+    /// Waits for changes, and returns those that have arrived, up to the limit. Every few seconds it returns without any.
+    /// It is cancel safe: dropping the future loses nothing.
     ///
     /// # Errors
     ///
@@ -188,16 +205,49 @@ impl ChangeWatch {
                 self.connect().await?;
             }
             let Some((message, node)) = Stream::next(&mut self.stream, &self.client).await? else { continue };
-            let accepted = self.accept(message, &node.address);
-            if accepted.is_err() {
-                // Later responses would continue from a position that this one has not reached.
-                self.stream = None;
+            let bytes = message.encoded_len();
+            let mut batch = self.accept(message, &node.address)?;
+            self.add_arrived(&mut batch, bytes, &node.address);
+            let waited = self.made_at.elapsed();
+            if waited >= COUNTED_WAIT_MIN && !(batch.events.is_empty() && batch.lag.is_zero()) {
+                batch.lag += waited;
             }
-            return accepted;
+            return Ok(batch);
         }
     }
 
+    /// Merges the responses that have arrived into a batch of `bytes`, while they fit.
+    fn add_arrived(&mut self, batch: &mut ChangeBatch, mut bytes: usize, endpoint: &str) {
+        let limit = usize::try_from(self.request.limit).ok().filter(|n| *n > 0).unwrap_or(LIMIT_DEFAULT);
+        let has_partial = |batch: &ChangeBatch| batch.events.iter().any(|event| event.is_partial);
+        // The rest of a partial revision is promised for a later batch.
+        let mut is_sealed = has_partial(batch);
+        while !is_sealed && let Some(stream) = &mut self.stream {
+            let fits = |next: &v1::WatchChangesResponse| {
+                bytes += next.encoded_len();
+                let has_room = batch.events.len() + next.events.len() <= limit && bytes <= MERGED_BYTES_MAX;
+                has_room || batch.events.is_empty() || next.events.is_empty()
+            };
+            let Some(message) = stream.next_if(fits) else { return };
+            // The next call meets the error again, on a new stream.
+            let Ok(mut next) = self.accept(message, endpoint) else { return };
+            is_sealed = has_partial(&next);
+            batch.events.append(&mut next.events);
+            *batch = ChangeBatch { events: core::mem::take(&mut batch.events), ..next };
+        }
+    }
+
+    /// Moves the position past a response.
     fn accept(&mut self, message: v1::WatchChangesResponse, endpoint: &str) -> Result<ChangeBatch, Error> {
+        let interval = Duration::from_micros(message.interval_microseconds);
+        // After an error, later responses would continue from a position that this one has not reached.
+        let batch = self.convert(message, endpoint).inspect_err(|_| self.stream = None)?;
+        let has_waited = !interval.is_zero() && interval < self.made_at.elapsed();
+        self.made_at = if has_waited { self.made_at + interval } else { Instant::now() };
+        Ok(batch)
+    }
+
+    fn convert(&mut self, message: v1::WatchChangesResponse, endpoint: &str) -> Result<ChangeBatch, Error> {
         let malformed = |problem| Error::malformed_response(endpoint, problem);
         let event = |event: v1::ChangeEvent| {
             Ok(ChangeEvent {

@@ -5,9 +5,11 @@ use crate::error::{Detail, Error, failed};
 use crate::link::timeout_moving;
 use crate::pool::Node;
 use crate::pool::probe::Probe;
+use futures_util::FutureExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, Streaming};
 
@@ -21,6 +23,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Stream<T> {
     messages: Streaming<T>,
+    /// What `next_if` has read and left.
+    peeked: Option<Result<Option<T>, Status>>,
     node: Arc<Node>,
     last_message: Instant,
     stalls: watch::Receiver<()>,
@@ -30,7 +34,7 @@ pub(crate) struct Stream<T> {
 impl<T> Stream<T> {
     pub(crate) fn new(client: &Client, node: Arc<Node>, messages: Streaming<T>) -> Stream<T> {
         let (stalls, probe) = (node.stalls(), client.can_fail_over().then(|| node.probe()));
-        Stream { messages, node, last_message: Instant::now(), stalls, _probe: probe }
+        Stream { messages, peeked: None, node, last_message: Instant::now(), stalls, _probe: probe }
     }
 
     /// The next message and its node. If the stream has ended and another may be opened, it empties `slot`. Cancel safe.
@@ -57,8 +61,25 @@ impl<T> Stream<T> {
         Ok(None)
     }
 
+    /// The next message, if it has arrived already and is wanted.
+    pub(crate) fn next_if(&mut self, is_wanted: impl FnOnce(&T) -> bool) -> Option<T> {
+        if self.peeked.is_none() {
+            self.peeked = unconstrained(self.messages.message()).now_or_never();
+        }
+        self.peeked
+            .as_mut()?
+            .as_mut()
+            .ok()?
+            .take_if(|message| is_wanted(message))
+            .inspect(|_| self.peeked = None)
+    }
+
     /// The next message, or `None` if the stream has ended or the node has stalled.
     async fn receive(&mut self) -> Result<Option<T>, Status> {
+        if let Some(message) = self.peeked.take() {
+            self.last_message = Instant::now();
+            return message;
+        }
         let deadline = || self.node.link().postpone(self.last_message, self.last_message + SILENCE_MAX);
         let message = tokio::select! {
             biased;

@@ -56,6 +56,11 @@ pub fn encode(position: &WatchPosition, scope: Scope, prefixes: &[Key], share: S
     out
 }
 
+/// Whether a position belongs to a watch of every change, if it is valid at all.
+pub fn is_of_every_change(position: &[u8]) -> bool {
+    position.first() == Some(&FORMAT)
+}
+
 fn decode(bytes: &[u8], scope: Scope, prefixes: &[Key]) -> Option<Token> {
     let (content, _) =
         bytes.split_last_chunk().filter(|(content, sum)| checksum(content, prefixes) == **sum)?;

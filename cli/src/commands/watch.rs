@@ -14,6 +14,7 @@ use client::{Client, Error, Filter, Listed, Span, Start};
 use errors::{Diagnostic, Exit};
 use every_change::{EveryChange, parse_share};
 use printer::{Printer, decode_position, keys_json, warn_of_reach};
+use proto::watch_token::is_of_every_change;
 use std::time::Duration;
 
 /// The pause before a watch tries again to reach a node.
@@ -26,11 +27,11 @@ const SHORT_OF_MEMORY: [&errors::Code; 2] =
 /// Stream the changes to plain keys or to collections.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("history").args(["every_change", "collections"]).conflicts_with("collection")))]
-#[command(after_help = "In a collection, it prints each change once and in order. Of a plain key, it\n\
-    prints the newest state after each change, and may skip or repeat one.\n\
-    With --every-change or --collections, it prints each change once, from the\n\
-    history that 'kvnode keep-history' keeps. With -o json, each line then has the\n\
-    position after its events.\n\
+#[command(after_help = "It prints each change once: in a collection, and wherever 'kvnode keep-history'\n\
+    keeps a history, which --every-change and --collections require. With a\n\
+    history, each line of -o json has the position after its events.\n\
+    Of other plain keys, it prints the newest state after each change, and may skip\n\
+    or repeat one.\n\
     With --where, a key that does not match any more is printed as deleted.\n\
     It fails over between the endpoints, and exits with 4 if it has missed changes.\n\n\
     Examples:\n  kvnode watch cfg/ --initial\n  kvnode watch job/ --where 'state == \"failed\"'\n  \
@@ -43,9 +44,12 @@ pub(crate) struct Watch {
     /// Use this collection instead of the plain key space
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
-    /// Print every change of the plain keys exactly once
+    /// Print every change of the plain keys exactly once, and fail if they have no history
     #[arg(long)]
     every_change: bool,
+    /// Print only the newest state of each plain key, even if it has a history
+    #[arg(long, conflicts_with_all = ["history", "collection"])]
+    latest: bool,
     /// Print every change of all collections whose names have the prefix
     #[arg(long)]
     collections: bool,
@@ -100,21 +104,42 @@ impl Watch {
         let (filter, kv) = (self.filter.filter(format)?, target.connect().await?);
         match &self.collection {
             Some(name) => self.follow_collection(&kv, name, filter, format).await?,
-            None if self.every_change || self.collections => {
-                self.every_change(&kv, filter).follow(format).await?
-            }
-            None => self.follow_keys(&kv, filter, format).await?,
+            None => self.follow_prefix(&kv, filter, format).await?,
         }
         Ok(Exit::Done)
     }
 
-    fn every_change(&self, kv: &Client, filter: Option<Filter>) -> EveryChange<'_> {
+    /// Follows a history if one is required or covers the prefix, and otherwise the newest states.
+    async fn follow_prefix(
+        &self,
+        kv: &Client,
+        filter: Option<Filter>,
+        format: Format,
+    ) -> Result<(), Diagnostic> {
+        let every_change = self.every_change(kv, filter.clone());
+        let positions: Vec<Vec<u8>> =
+            self.position.iter().map(|token| decode_position(token)).collect::<Result<_, _>>()?;
+        // A watch stays of the kind that its position is from.
+        let is_resumed = !positions.is_empty();
+        let may_use_history = !self.latest && positions.iter().all(|position| is_of_every_change(position));
+        if every_change.is_requested || may_use_history {
+            match every_change.start(positions).await {
+                Ok(watch) => return every_change.follow(watch, format).await,
+                // No rule covers the prefix. Any other refusal either concerns only histories, or follows again.
+                Err(Error::Rejected(_)) if !every_change.is_requested && !is_resumed => {}
+                Err(error) => return Err(diagnose(error)),
+            }
+        }
+        self.follow_keys(kv, filter, format).await
+    }
+
+    fn every_change(&self, kv: &Client, filter: Option<Filter>) -> EveryChange {
         let (share, shares) = self.share.unwrap_or((1, 1));
         let options = kv.watch_changes(&self.prefix).share(share, shares);
         EveryChange {
             options: filter.into_iter().fold(options, client::WatchChanges::filter),
             is_of_collections: self.collections,
-            positions: &self.position,
+            is_requested: self.every_change || self.collections,
             is_initial: self.initial,
             events_max: self.events,
         }

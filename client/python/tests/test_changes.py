@@ -104,6 +104,29 @@ class Changes(Case):
         self.assertEqual([event.cause for event in events].count("listing"), 20)
         self.assertGreater(batches, 15)
 
+    @slow
+    def test_a_slow_consumer_gets_full_batches_and_its_lag(self):
+        self.keep()
+        with self.kv.watch_changes(self.p, limit=10) as watch:
+            for number in range(60):
+                self.kv.put(self.p, number)
+                time.sleep(0.01)
+            time.sleep(2)
+            self.assertEqual(next(watch).events, [])
+            batches = []
+            while sum(len(batch.events) for batch in batches) < 60:
+                time.sleep(0.1)
+                batches.append(next(watch))
+            until(lambda: next(watch).lag == 0)
+        self.assertEqual([event.value for batch in batches for event in batch.events], list(range(60)))
+        self.assertLess(len(batches), 20)
+        self.assertLessEqual(max(len(batch.events) for batch in batches), 10)
+        # Most have waited in the connection. The last one may end with a later, empty response.
+        self.assertGreaterEqual(min(batch.lag for batch in batches[:-1]), 1)
+        self.kv.put(self.p, 60)
+        with self.kv.watch_changes(self.p, position=batches[-1].position) as watch:
+            self.assertEqual(take(watch, 1)[0].value, 60)
+
     def test_it_reconnects_by_itself_and_repeats_nothing(self):
         self.keep()
         proxy, events = self.closing(Proxy(shared_ring().endpoints[0])), []

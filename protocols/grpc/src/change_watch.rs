@@ -3,6 +3,7 @@
 use crate::documents::{count, malformed};
 use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
+use core::time::Duration;
 use messages::key_watch::{EventKind, Share, WatchEvent};
 use proto::client_api::{ValueForm, wire_tree_bytes};
 use proto::error::ApiError;
@@ -11,11 +12,34 @@ use proto::{v1, watch_token};
 use runtime::handle::HandleError;
 use service::documents::{ChangeBatch, ChangeQuery, ChangeWatcher, DeliveredEvent};
 use service::error::closed;
+use std::time::{Instant, SystemTime};
 use store::Key;
 use store::history::{self, Scope};
 use tokio::sync::mpsc;
 use tokio_stream::Empty;
 use tonic::Status;
+
+/// An interval is lengthened by this fraction, which covers a client whose clock runs faster.
+const DRIFT_DIVISOR: u32 = 1000;
+
+/// Measures the intervals between the responses of a stream. If their sum fell behind the client's clock, the client
+/// would report a lag that it does not have.
+struct Intervals(Instant, SystemTime);
+
+impl Intervals {
+    fn start() -> Intervals {
+        Intervals(Instant::now(), SystemTime::now())
+    }
+
+    /// An upper bound for the time since the last call.
+    fn next_us(&mut self) -> u64 {
+        let last = core::mem::replace(self, Intervals::start());
+        // Only the time of day includes a pause of the machine.
+        let interval = (self.0 - last.0).max(self.1.duration_since(last.1).unwrap_or_default());
+        let bound = interval + interval / DRIFT_DIVISOR + Duration::from_micros(1);
+        u64::try_from(bound.as_micros()).unwrap_or(u64::MAX)
+    }
+}
 
 /// A batch, with the patches that replace its position.
 type Patched = (ChangeBatch, Option<Vec<v1::PositionPatch>>);
@@ -45,7 +69,7 @@ fn event_to_wire(delivered: DeliveredEvent, form: ValueForm) -> v1::ChangeEvent 
     wire
 }
 
-fn batch_to_wire((batch, patches): Patched, form: ValueForm) -> v1::WatchChangesResponse {
+fn batch_to_wire((batch, patches): Patched, interval_us: u64, form: ValueForm) -> v1::WatchChangesResponse {
     v1::WatchChangesResponse {
         events: batch.events.into_iter().map(|event| event_to_wire(event, form)).collect(),
         position: (if patches.is_some() { Vec::new() } else { batch.position }).into(),
@@ -53,6 +77,7 @@ fn batch_to_wire((batch, patches): Patched, form: ValueForm) -> v1::WatchChanges
         is_listing: batch.is_listing,
         partitions_unreachable: u32::try_from(batch.unreachable).unwrap_or(u32::MAX),
         lag_milliseconds: u64::try_from(batch.lag.as_millis()).unwrap_or(u64::MAX),
+        interval_microseconds: interval_us,
     }
 }
 
@@ -94,6 +119,7 @@ impl GrpcApi {
         responses: &mpsc::Sender<Result<Encoded, Status>>,
     ) -> Result<!, ApiError> {
         let (mut batch, mut sent_position) = (watcher.first(), Vec::new());
+        let (mut intervals, mut interval_us) = (Intervals::start(), 0);
         loop {
             let place = responses.reserve().await.map_err(|_| closed(HandleError::NotSubmitted))?;
             let patches = watch_token::patches(&sent_position, &batch.position);
@@ -108,11 +134,12 @@ impl GrpcApi {
                 batch.events.iter().flat_map(|delivered| &delivered.event.value).map(wire_tree_bytes).sum()
             };
             let form = self.value_form();
-            let to_wire = move |patched| batch_to_wire(patched, form);
+            let to_wire = move |patched| batch_to_wire(patched, interval_us, form);
             let encoded =
                 encoded_stream::encode(self.account(), grant, bytes, (batch, patches), tree_bytes, to_wire);
             place.send(Ok(encoded.await?));
             batch = watcher.next().await?;
+            interval_us = intervals.next_us();
         }
     }
 }

@@ -1,10 +1,11 @@
-//! `watch --every-change` and `watch --collections`.
+//! `watch` where a history is kept.
 
-use super::printer::{Printer, decode_position, keys_json, warn_of_reach};
+use super::printer::{Printer, keys_json, warn_of_reach};
+use super::recover;
 use crate::client_error::diagnose;
 use crate::keys::show::value_json;
 use crate::output::{Format, print_stderr};
-use client::{ChangeAction, ChangeBatch, ChangeEvent, Error, WatchChanges};
+use client::{ChangeAction, ChangeBatch, ChangeEvent, ChangeWatch, Error, WatchChanges};
 use errors::Diagnostic;
 use serde_json::{Value as Json, json};
 use std::time::Duration;
@@ -55,23 +56,22 @@ fn batch_json(batch: &ChangeBatch, position: &[u8]) -> Json {
 }
 
 /// How a watch of every change starts and ends.
-pub(super) struct EveryChange<'a> {
+pub(super) struct EveryChange {
     pub(super) options: WatchChanges,
     pub(super) is_of_collections: bool,
-    pub(super) positions: &'a [String],
+    /// Whether a flag has asked for it. Otherwise it prints and ends like a watch without a history.
+    pub(super) is_requested: bool,
     pub(super) is_initial: bool,
     pub(super) events_max: Option<u64>,
 }
 
-impl EveryChange<'_> {
-    pub(super) async fn follow(self, format: Format) -> Result<(), Diagnostic> {
-        let positions: Vec<Vec<u8>> =
-            self.positions.iter().map(|token| decode_position(token)).collect::<Result<_, _>>()?;
+impl EveryChange {
+    pub(super) async fn start(&self, positions: Vec<Vec<u8>>) -> Result<ChangeWatch, Error> {
         let limit = self
             .events_max
             .and_then(|max| u32::try_from(max).ok())
             .map_or(BATCH_EVENTS, |max| max.clamp(1, BATCH_EVENTS));
-        let mut options = self.options.limit(limit);
+        let mut options = self.options.clone().limit(limit);
         if !positions.is_empty() {
             options = options.resume(positions);
         }
@@ -81,7 +81,10 @@ impl EveryChange<'_> {
         if self.is_of_collections {
             options = options.collections();
         }
-        let mut watch = options.start().await.map_err(diagnose)?;
+        options.start().await
+    }
+
+    pub(super) async fn follow(&self, mut watch: ChangeWatch, format: Format) -> Result<(), Diagnostic> {
         print_stderr(if self.is_of_collections { "watching collections" } else { "watching every change" });
         let mut printer = Printer::new(
             format,
@@ -89,15 +92,20 @@ impl EveryChange<'_> {
             if self.is_of_collections { "REVISION" } else { "VERSION" },
         )?;
         // Only this line has a position if no change ever follows.
-        if format == Format::Json {
+        if format == Format::Json && (self.is_requested || self.events_max == Some(0) && !self.is_initial) {
             let mut first = keys_json(&[], self.is_initial, Some(watch.position()), 0);
             first["lag_milliseconds"] = 0.into();
             printer.print(&[], || first)?;
         }
         let (mut printed, mut unreachable) = (watch.position().to_vec(), 0);
+        let mut was_listing = self.is_initial;
         while printer.events_left > 0 {
             let batch = match watch.next().await {
                 Ok(batch) => batch,
+                Err(error) if !self.is_requested => {
+                    recover(error, "resume with the last --position, or start again with --initial").await?;
+                    continue;
+                }
                 // Its position stays valid during an outage, so it waits.
                 Err(error @ (Error::Unavailable(_) | Error::CannotConnect { .. })) => {
                     print_stderr(format!("no node serves the watch; retrying: {error}"));
@@ -107,10 +115,12 @@ impl EveryChange<'_> {
                 Err(error) => return Err(diagnose(error)),
             };
             let has_reach_changed = warn_of_reach(&mut unreachable, batch.partitions_unreachable);
+            let has_listed = core::mem::replace(&mut was_listing, batch.is_listing) && !batch.is_listing;
+            let has_progress = watch.position() != printed || !batch.lag.is_zero();
             if !batch.events.is_empty()
-                || watch.position() != printed
                 || has_reach_changed
-                || !batch.lag.is_zero()
+                || has_listed
+                || self.is_requested && has_progress
             {
                 printer.print_changes(&batch.events, || batch_json(&batch, watch.position()))?;
                 printed = watch.position().to_vec();

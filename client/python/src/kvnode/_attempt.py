@@ -203,6 +203,8 @@ class Stream:
     def __init__(self, attempt: Attempt, first: Message) -> None:
         self.node = attempt.node
         self.first = first
+        # The size of the message that `read` has last returned.
+        self.message_bytes = 0
         self.on_message: Callable[[], None] = lambda: None
         self._nodes = attempt.nodes
         self._opened_at = time.monotonic()
@@ -224,7 +226,8 @@ class Stream:
         """Waits for the next message."""
         try:
             with _awaiting_response(self.node):
-                message = parse(self.node, await self._connection.read_line())
+                line = await self._connection.read_line()
+                message, self.message_bytes = parse(self.node, line), len(line)
         except OutcomeUnknownError as error:
             raise of_read(error) from error
         self.on_message()

@@ -5,8 +5,9 @@ client neither drops nor repeats an event.
 """
 
 import base64
+import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 from ._attempt import Stream
@@ -15,6 +16,12 @@ from ._listing import ttl_of
 from ._transport import Transport
 from ._wire import Message
 from .errors import RejectedError
+
+LIMIT_DEFAULT = 1000
+# Responses are merged into one batch up to this size.
+MERGED_BYTES_MAX = 1 << 20
+# A batch that has waited for less has the node's lag, so that a consumer which keeps up sees 0.
+COUNTED_WAIT_MIN_S = 1.0
 
 
 @dataclass(frozen=True)
@@ -60,7 +67,8 @@ class Changes:
         position: From where a new watch continues exactly after these events. Store it together with their effects,
             outside the watched prefix. Store that of an empty batch too.
         is_listing: Whether more of the initial values follow.
-        lag: The oldest change that is still to come is at least so many seconds old; 0 if the watch has caught up.
+        lag: The consumer is at least so many seconds behind; 0 if it has caught up. It includes the time for which
+            the batch has waited for the consumer.
         partitions_unreachable: How many partitions have no quorum for now. Their changes follow later.
     """
 
@@ -119,8 +127,10 @@ class ChangeFeed(Feed):
         return await self.transport.stream("documents/watch_changes", {**self._request, **self._start})
 
     async def _read(self, stream: Stream, deliver: Deliver) -> None:
-        message = stream.first
+        message, made_at = stream.first, 0.0
         while not self.closed.is_set():
+            interval_s, now = int(message.get("interval_microseconds", 0)) / 1e6, time.monotonic()
+            made_at = min(now, made_at + interval_s) if interval_s else now
             changes = Changes(
                 [change_of(event) for event in message["events"]],
                 self._advance(message),
@@ -129,9 +139,31 @@ class ChangeFeed(Feed):
                 message["partitions_unreachable"],
             )
             self._start = {"positions": [changes.position]}
-            await deliver(Batch([changes], is_current=not changes.partitions_unreachable and not changes.is_listing))
+            is_current = not changes.partitions_unreachable and not changes.is_listing
+            await deliver(Batch([changes], is_current=is_current, size_bytes=stream.message_bytes, made_at=made_at))
             self._check_reach(stream, changes.partitions_unreachable)
             message = await stream.read()
+
+    def merge(self, waiting: Batch, following: Batch) -> Batch | None:
+        if not following.events:
+            return None
+        (first,), (second,) = waiting.events, following.events
+        events, size_bytes = first.events + second.events, waiting.size_bytes + following.size_bytes
+        has_room = len(events) <= (self._request["limit"] or LIMIT_DEFAULT) and size_bytes <= MERGED_BYTES_MAX
+        if first.events and second.events and not has_room:
+            return None
+        # The rest of a partial revision is promised for a later batch.
+        if self._request["collections"] and any(event.is_partial for event in first.events):
+            return None
+        return replace(following, events=[replace(second, events=events)], size_bytes=size_bytes)
+
+    def finish(self, batch: Batch) -> Batch:
+        if not batch.events:
+            return batch
+        (changes,), waited_s = batch.events, time.monotonic() - batch.made_at
+        if waited_s < COUNTED_WAIT_MIN_S or not (changes.events or changes.lag):
+            return batch
+        return replace(batch, events=[replace(changes, lag=changes.lag + waited_s)])
 
     def _advance(self, message: Message) -> str:
         """Returns the position after a response."""

@@ -47,12 +47,15 @@ def event_of(item: Message, version_field: str) -> Event:
 class Batch:
     """Some events, or news about the connection."""
 
-    # Each is an `Event`, or in a watch of every change, the `Changes` of one response.
+    # Each is an `Event`, or in a watch of every change, the `Changes` of some responses.
     events: Sequence[Any] = ()
     # From where a new feed continues after these events. The first one ends the listing.
     position: str | None = None
     is_current: bool = False
     failure: Error | None = None
+    # In a watch of every change: the size of its responses, and a time by which the node had made the last one.
+    size_bytes: int = 0
+    made_at: float = 0
 
 
 Deliver = Callable[[Batch], Work[None]]
@@ -75,6 +78,14 @@ class Feed(abc.ABC):
     @abc.abstractmethod
     async def _read(self, stream: Stream, deliver: Deliver) -> None:
         """Reads a stream until it fails, or the feed is closed."""
+
+    def merge(self, waiting: Batch, following: Batch) -> Batch | None:  # noqa: ARG002 - most feeds merge nothing
+        """Returns one batch in place of two that the consumer has yet to take, if it can."""
+        return None
+
+    def finish(self, batch: Batch) -> Batch:
+        """Returns a batch as the consumer gets it now."""
+        return batch
 
     async def run(self, deliver: Deliver) -> None:
         """Ends when the feed is closed. It reports a failure that may pass in a batch, and raises any other."""

@@ -4,6 +4,7 @@ import time
 import weakref
 from collections import deque
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from ._changes import Changes
@@ -51,9 +52,13 @@ class _Reader:
         with self._changed:
             if batch.failure is not None and not self._is_open and not self._ahead:
                 raise batch.failure
-            if self._ahead and not self._ahead[-1].events and self._is_open:
-                batch = Batch(batch.events, batch.position or self._ahead[-1].position)
-                self._ahead.pop()
+            if self._ahead and self._is_open:
+                if not self._ahead[-1].events:
+                    batch = replace(batch, position=batch.position or self._ahead[-1].position)
+                    self._ahead.pop()
+                elif merged := self.feed.merge(self._ahead[-1], batch):
+                    self._ahead[-1] = merged
+                    return
             await self._changed.wait_for(lambda: len(self._ahead) < BATCHES_AHEAD_MAX or self.feed.closed.is_set())
             self._ahead.append(batch)
             self._changed.notify_all()
@@ -66,7 +71,7 @@ class _Reader:
             if self._ahead:
                 self._is_open = True
                 self._changed.notify_all()
-                return self._ahead.popleft()
+                return self.feed.finish(self._ahead.popleft())
             if self._error is not None:
                 raise self._error
             return None

@@ -10,7 +10,8 @@ use harness::process::Node;
 use harness::ring::builder::history::History;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
-use tokio::time::timeout;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
 async fn connect(node: &Node) -> Client {
     Client::connect([node.endpoint()]).await.unwrap()
@@ -256,6 +257,59 @@ fn a_script_that_resumes_from_the_last_line_gets_each_change_once() {
     run(&node, "put k v --collection t/a");
     assert!(run(&node, "watch --collections t/ --initial --events 1").contains("put t/a k v\n"));
     expect_at(&node, &["watch", "w/", "--share", "1/2"], 2, "--every-change");
+}
+
+#[test]
+fn a_watch_without_flags_uses_a_history_that_covers_its_prefix() {
+    let node = launch::node();
+    let watch = |line: &str| {
+        let out = node.run_cli(&format!("watch {line} -o json").split(' ').collect::<Vec<_>>()).1;
+        let lines: Vec<Json> = out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let events = lines.iter().flat_map(|line| line["events"].as_array().unwrap());
+        let values: String = events.map(|event| event["value"].as_str().unwrap()).collect();
+        (values, lines.last().unwrap()["position"].as_str().unwrap().to_owned())
+    };
+    let (_, before_rule) = watch("w/k --events 0");
+    run(&node, "keep-history w/ --for 1h");
+    let starts = ["w/k", "w/k --latest", "w"].map(|start| watch(&format!("{start} --events 0")).1);
+    ["put w/k a", "put w/k b", "put w/k c"].into_iter().for_each(|line| drop(run(&node, line)));
+    assert_eq!(watch(&format!("w/k --events 3 --position {}", starts[0])).0, "abc");
+    for (prefix, position) in [("w/k", &before_rule), ("w/k", &starts[1]), ("w", &starts[2])] {
+        assert!(watch(&format!("{prefix} --events 1 --position {position}")).0.starts_with('c'));
+    }
+    let listed = node.run_cli(&["watch", "w/", "--initial", "--events", "1", "-o", "json"]).1;
+    assert!(listed.lines().next().unwrap().contains(r#""cause":"listing""#), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_slow_consumer_gets_full_batches_and_its_lag() {
+    const WRITES: usize = 60;
+    let node = launch::node();
+    let kv = connect(&node).await;
+    run(&node, "keep-history w/ --for 1h");
+    let mut watch = kv.watch_changes("w/").limit(10).start().await.unwrap();
+    let mut written = Vec::new();
+    for _ in 0..WRITES {
+        written.push(kv.put("w/k", Value::int(1)).await.unwrap());
+        sleep(Duration::from_millis(10)).await;
+    }
+    sleep(Duration::from_secs(2)).await;
+    let (mut got, mut batches) = (Vec::new(), 0);
+    while got.len() < WRITES {
+        let batch = watch.next().await.unwrap();
+        got.extend(batch.events.iter().map(|event| event.version));
+        // The last batch may end with a later, empty response.
+        assert!(batch.lag >= Duration::from_secs(1) || got.len() == WRITES, "{batch:?}");
+        assert!(batch.events.len() <= 10);
+        batches += 1;
+    }
+    assert!(got == written && batches < WRITES / 3, "{batches} batches");
+
+    let mut resumed = kv.watch_changes("w/").resume([watch.position()]).start().await.unwrap();
+    let version = kv.put("w/k", Value::int(2)).await.unwrap();
+    assert_eq!(events(&mut resumed, 1).await[0].version, version);
+    launch::eventually("it has caught up", async || watch.next().await.unwrap().lag.is_zero()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
