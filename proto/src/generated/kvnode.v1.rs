@@ -2502,6 +2502,13 @@ pub mod calls_client {
         /// it has taken, and ends the stream with OK. It also does so if the client closes
         /// its sending side first.
         ///
+        /// Proxies. A proxy may limit the size of a request, so end a stream before it has
+        /// carried 1 MB. That is not needed if the response has the header
+        /// "x-kvnode-direct". The node sets it if the request's header of that name has the
+        /// address and port from which it sees the connection come. Also end a stream after
+        /// a GOAWAY, and if a call has had no response for about two seconds: a load
+        /// balancer leaves an open stream at a node that has fallen silent.
+        ///
         /// Failure. If the stream ends in any way while a call has no result, the outcome
         /// of that call is unknown, unless "taken" has excluded it. The stream's status
         /// says nothing about its calls.
@@ -2568,6 +2575,13 @@ pub mod calls_server {
         /// send the calls that were not taken on a new stream. The node answers those that
         /// it has taken, and ends the stream with OK. It also does so if the client closes
         /// its sending side first.
+        ///
+        /// Proxies. A proxy may limit the size of a request, so end a stream before it has
+        /// carried 1 MB. That is not needed if the response has the header
+        /// "x-kvnode-direct". The node sets it if the request's header of that name has the
+        /// address and port from which it sees the connection come. Also end a stream after
+        /// a GOAWAY, and if a call has had no response for about two seconds: a load
+        /// balancer leaves an open stream at a node that has fallen silent.
         ///
         /// Failure. If the stream ends in any way while a call has no result, the outcome
         /// of that call is unknown, unless "taken" has excluded it. The stream's status
@@ -10569,6 +10583,12 @@ pub struct WatchChangesResponse {
     /// pass; 0 if it has caught up.
     #[prost(uint64, tag = "6")]
     pub lag_milliseconds: u64,
+    /// An upper bound for the time since the node made the last response of this
+    /// stream; 0 in the first one. The lag lacks the time for which a response has
+    /// waited in buffers. To learn that, date each response at the date of the last one
+    /// plus this interval, or at its arrival if that is earlier or the interval is 0.
+    #[prost(uint64, tag = "7")]
+    pub interval_microseconds: u64,
 }
 /// Overwrites a part of a position. It never changes the position's length.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
