@@ -465,7 +465,7 @@ impl Partition {
             self.expiry.timers(config).schedule_purge(ctx.running_time, name, collection.compacted());
         } else if needed > collection.compacted()
             && let Some(first_within_limits) =
-                collection.retention_compaction_point(own_limits(config, collection))
+                collection.retention_compaction_point(own_limits(config, &collection))
         {
             let first = first_within_limits.min(needed);
             // The compaction also waits for a watcher that is still getting a large revision.

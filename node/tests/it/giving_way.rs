@@ -108,6 +108,11 @@ async fn a_history_stays_for_stalled_uploads_and_reads_and_gives_way_to_a_write_
         launch::eventually("the calls have ended", async || held_mib() == 0).await;
         assert_eq!(kept_changes(&kv).await, 46);
     }
+    let body = format!(r#"{{"key":"{}"}}"#, "x".repeat(20 * MIB));
+    let response = node.http("POST", "/kvnode/v1/kv/get", &[("content-type", "application/json")], &body);
+    assert!(response.body.contains(errors::REQUEST_MEMORY_EXHAUSTED.code), "{}", response.body);
+    assert_eq!(kept_changes(&kv).await, 46);
+
     let value = Value::bytes(&vec![7; 11 * MIB]);
     kv.commit(&["x", "y"].map(|key| Operation::put(key, &value, Condition::Always))).await.unwrap();
     assert!(kept_changes(&kv).await < 46);

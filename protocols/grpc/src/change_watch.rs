@@ -27,6 +27,7 @@ const DRIFT_DIVISOR: u32 = 1000;
 struct Intervals(Instant, SystemTime);
 
 impl Intervals {
+    #[allow(clippy::disallowed_methods, reason = "a wrong wall clock only makes a lag too low")]
     fn start() -> Intervals {
         Intervals(Instant::now(), SystemTime::now())
     }

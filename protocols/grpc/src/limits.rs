@@ -25,6 +25,13 @@ pub(crate) const EDIT: &str = "/kvnode.v1.Collections/Edit";
 /// The state of one operation of a batch, here and in the core.
 pub(crate) const OPERATION_BYTES: usize = 512;
 
+/// Whether the method at `path` only reads keys, whatever its request has.
+pub(crate) fn only_reads(path: &str) -> bool {
+    const READS: [&str; 7] = ["Get", "Describe", "List", "Range", "Find", "Page", "Watch"];
+    let name = path.rsplit('/').next().unwrap_or(path);
+    READS.iter().any(|start| name.starts_with(start)) || name.ends_with("History")
+}
+
 /// Refuses more than `limit` operations in a request of the method at `path`.
 pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(), ApiError> {
     let fix = match path {

@@ -182,7 +182,7 @@ struct Demand {
     /// What the call holds already.
     call_bytes: usize,
     claim: Claim,
-    /// Whether the caller has no permission to write.
+    /// Whether the call only reads, or its caller has no permission to write.
     is_read_only: bool,
 }
 

@@ -176,6 +176,8 @@ struct CallState {
     awaited: Option<Awaited>,
     /// Whether the caller has no permission to write, or has yet to log in.
     is_read_only: bool,
+    /// Whether its method writes nothing.
+    only_reads: bool,
     builds_value_trees: bool,
     responds_with_text: bool,
     /// The name of its user, if there is an audit log.
@@ -217,7 +219,7 @@ impl Call {
             let is_concurrent = claim == Claim::Reply && state.responds_with_text;
             let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
             let holders = self.holders(state.tenant, class);
-            let (bytes, is_read_only) = (new - old, state.is_read_only);
+            let (bytes, is_read_only) = (new - old, state.is_read_only || state.only_reads);
             match budget.take(Demand { holders, class, bytes, call_bytes, claim, is_read_only }) {
                 Ok(overdrawn) => state.overdrawn += overdrawn,
                 Err(Refusal { report, prospect }) => {
@@ -387,6 +389,11 @@ impl Account {
     /// Declares that the node requires a login, which the call lacks so far. Nothing is lost for its sake until it has a user.
     pub fn expect_login(&self) {
         self.0.state.lock().is_read_only = true;
+    }
+
+    /// Declares that the call writes nothing, so that nothing is lost for its sake.
+    pub fn expect_read(&self) {
+        self.0.state.lock().only_reads = true;
     }
 
     /// Charges the call to its user's share in a collection.
