@@ -5,7 +5,7 @@ use crate::channel_retries::has_previous_attempts;
 use crate::fast_path;
 use crate::json::response::report_response;
 use crate::json::{self, JsonMethods};
-use crate::limits::request_check;
+use crate::limits::{only_reads, request_check};
 use auth::Caller;
 use bytes::Bytes;
 use errors::Diagnostic;
@@ -196,6 +196,10 @@ impl Protocol for GrpcEndpoint {
 
     fn call(&self, api: Api, mut request: Request<ClientBody>) -> ResponseFuture {
         request.extensions_mut().insert(request_check(&api));
+        let path = request.uri().path();
+        if only_reads(self.json.get(path).map_or(path, |method| method.grpc_uri.path())) {
+            api.account().expect_read();
+        }
         // A JSON call builds no trees, but its text takes over the memory that is held for them.
         api.account().expect_value_trees();
         if request.uri().path().starts_with(json::PREFIX) {
