@@ -74,6 +74,8 @@ fn resolver(address: SocketAddr, config: &Config) -> Result<Resolver<Connector>,
     options.timeout = Duration::from_secs(config.timeout.clamp(1, TIMEOUT_MAX_S).into());
     // hickory counts the attempts after the first.
     options.attempts = usize::try_from(config.attempts.clamp(1, ATTEMPTS_MAX) - 1).unwrap_or(0);
+    // Some servers reject or drop a query with EDNS, and hickory would not ask again without it.
+    options.edns0 = config.edns0;
     options.cache_size = 0;
     options.use_hosts_file = ResolveHosts::Never;
     builder.build()

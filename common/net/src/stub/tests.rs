@@ -100,6 +100,13 @@ fn the_option_use_vc_sends_no_datagram() {
 }
 
 #[test]
+fn a_query_has_edns_only_with_the_option_edns0() {
+    let answer = |query: &Message| vec![response(query, 1 + u8::from(query.edns.is_some()))];
+    let found = ["", "options edns0"].map(|settings| resolver(settings, answer).search("a").unwrap().len());
+    assert_eq!(found, [1, 2]);
+}
+
+#[test]
 fn a_slow_first_server_outranks_a_second_that_denies_the_name() {
     let mut first = resolver("", |query| {
         thread::sleep(Duration::from_millis(20));
