@@ -9,6 +9,7 @@ mod client;
 mod connector;
 mod download;
 mod failure;
+mod key_cache;
 mod proxy;
 mod server;
 mod temporary_key;

@@ -17,6 +17,8 @@ pub(crate) const RECEIPT_SUFFIX: &str = ".verified";
 pub(crate) const FILES_MAX: usize = 150_000;
 /// The detail of an error that a write-once bucket has given for an object that is still locked.
 pub(crate) const LOCKED: &str = "locked";
+/// The detail of an error with which a server asks for fewer requests.
+pub(crate) const THROTTLED: &str = "throttled";
 
 /// A flat set of files. The errors of its readers and writers contain a [`Diagnostic`].
 pub trait Storage {

@@ -19,6 +19,8 @@ pub(crate) struct Objects {
     pub(crate) walls: RefCell<Vec<String>>,
     /// It lists these objects, but does not serve them.
     pub(crate) archived: RefCell<Vec<String>>,
+    /// It asks the readers of these objects to slow down.
+    pub(crate) throttled: RefCell<Vec<String>>,
 }
 
 /// What becomes of a request.
@@ -103,6 +105,9 @@ impl Storage for TestBucket<'_> {
     }
 
     fn read(&self, name: &str) -> Result<Box<dyn Read>, Diagnostic> {
+        if self.objects.throttled.borrow().iter().any(|throttled| throttled == name) {
+            return Err(unusable("get", &self.location(), "", "").with(crate::storage::THROTTLED, "true"));
+        }
         let is_served = !self.objects.archived.borrow().iter().any(|archived| archived == name);
         let content = |_| self.objects.current.borrow().get(name).filter(|_| is_served).cloned();
         Ok(Box::new(Cursor::new(self.request("get", content)?)))

@@ -6,7 +6,7 @@ use super::{ChainJob, LinkId, Tip, is_transient};
 use crate::deltas;
 use crate::name::{BackupName, DeltaName, marker};
 use crate::points::Points;
-use crate::storage::unusable;
+use crate::storage::{THROTTLED, unusable};
 use backup::{ChainEnd, Summary};
 use errors::Diagnostic;
 
@@ -87,10 +87,13 @@ impl ChainJob<'_> {
         if end.is_some_and(|end| end.sha256() == id.sha256) { Ok(()) } else { Err(self.replaced(&id.file())) }
     }
 
-    /// A file that is listed but not served, while others are, is as good as lost. It may have been archived, for example.
+    /// A file that is listed but not served, while others are, is as good as lost. It may have been archived, for
+    /// example. Throttling proves nothing, because S3 throttles each range of names on its own.
     fn verify_link(&self, name: &str) -> Result<Summary, Diagnostic> {
         let is_unserved = |result: &Result<Summary, Diagnostic>| {
-            result.as_ref().is_err_and(|error| error.code == errors::DESTINATION_UNUSABLE)
+            result.as_ref().is_err_and(|error| {
+                error.code == errors::DESTINATION_UNUSABLE && !error.details.contains_key(THROTTLED)
+            })
         };
         let serves_others = || self.transfer.storage.read(&marker(self.ring)).is_ok();
         let first = self.transfer.verify_stored(name);

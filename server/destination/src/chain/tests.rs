@@ -300,6 +300,19 @@ fn a_link_that_is_listed_but_not_served_is_damage() {
 }
 
 #[test]
+fn a_link_whose_reads_are_throttled_is_no_damage() {
+    let (objects, ring) = (Objects::default(), TestRing::new());
+    let bucket = &TestBucket::reliable(&objects);
+    let names = save_chain(&ring, bucket, 2);
+    bucket.write_empty(&crate::name::marker(RING)).unwrap();
+    let check = || ring.with_job(bucket, |job| job.find_damage(ring.recorded().unwrap()));
+    objects.throttled.borrow_mut().push(names[1].clone());
+    assert!(!is_damage(&check().unwrap_err()));
+    objects.throttled.take();
+    assert_eq!(check(), Ok(None));
+}
+
+#[test]
 fn the_checks_of_an_idle_ring_have_a_bounded_cost() {
     let (objects, ring, requests) = (Objects::default(), TestRing::new(), RefCell::new(Vec::new()));
     let fate = |method: &str| {

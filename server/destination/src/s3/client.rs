@@ -9,10 +9,11 @@
 use super::account;
 use super::connector::within;
 use super::failure::S3Failure;
+use super::key_cache::KeyCache;
 use super::server::{Response, Server};
 use super::temporary_key::{CONTAINER_ORIGIN, Issuer};
 use super::xml::XmlDocument;
-use crate::storage::{LOCKED, unusable};
+use crate::storage::{LOCKED, THROTTLED, unusable};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use config::backup::Location;
@@ -25,7 +26,7 @@ use ring::backoff::Backoff;
 use rusty_s3::{Bucket, Credentials, Method};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 use tokio::runtime::{Builder, Runtime};
 
@@ -101,12 +102,7 @@ impl<'a> Call<'a> {
 
 enum AccessKey {
     Fixed(Credentials),
-    /// The last key of the issuer, and when to replace it.
-    Temporary(Box<Issuer>, Mutex<Option<(Credentials, Instant)>>),
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    Temporary(Box<Issuer>, Arc<KeyCache>),
 }
 
 pub(super) struct S3Client {
@@ -140,7 +136,9 @@ impl S3Client {
             Ok(key) => AccessKey::Fixed(key),
             Err(missing) => {
                 let issuer = Issuer::of(env, CONTAINER_ORIGIN).and_then(|issuer| issuer.ok_or(missing));
-                AccessKey::Temporary(Box::new(issuer.map_err(invalid)?), Mutex::default())
+                let issuer = issuer.map_err(invalid)?;
+                let cache = KeyCache::of(issuer.identity());
+                AccessKey::Temporary(Box::new(issuer), cache)
             }
         };
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
@@ -221,7 +219,13 @@ impl S3Client {
             _ => &failure.fix,
         };
         let error = unusable(action, &self.location, cause, fix);
-        if failure.is_lock() { error.with(LOCKED, "true") } else { error }
+        if failure.is_lock() {
+            error.with(LOCKED, "true")
+        } else if failure.is_throttled {
+            error.with(THROTTLED, "true")
+        } else {
+            error
+        }
     }
 
     pub(super) fn retried<T>(&self, attempt: impl Fn() -> Result<T, S3Failure>) -> Result<T, S3Failure> {
@@ -240,7 +244,8 @@ impl S3Client {
     /// Makes one attempt, and returns a response that reports success.
     pub(super) fn send(&self, call: &Call<'_>) -> Result<Response, S3Failure> {
         let is_conditional = call.creates_object && !self.lacks_conditions.load(Ordering::Relaxed);
-        let request = self.sign(call, is_conditional, &self.current_key()?).map_err(io::Error::other)?;
+        let key = self.current_key()?;
+        let request = self.sign(call, is_conditional, &key).map_err(io::Error::other)?;
         let response = self.wait(call.timeout(), self.server.send(request))?;
         let (status, was_skewed) = (response.status, self.adopt_time(&response).is_some());
         if status.is_success() {
@@ -262,30 +267,27 @@ impl S3Client {
             return self.send(call);
         }
         let is_renewable = match &self.access_key {
-            AccessKey::Temporary(_, last) if failure.code == "ExpiredToken" => lock(last).take().is_some(),
-            AccessKey::Temporary(..) | AccessKey::Fixed(_) => false,
+            AccessKey::Temporary(_, cache) => cache.note_refusal(&key, &failure),
+            AccessKey::Fixed(_) => false,
         };
         Err(S3Failure { is_transient: failure.is_transient || was_skewed || is_renewable, ..failure })
     }
 
-    /// A temporary key is replaced after half of its lifetime, so an upload can outlast it.
     fn current_key(&self) -> Result<Credentials, S3Failure> {
-        let (issuer, last) = match &self.access_key {
+        let (issuer, cache) = match &self.access_key {
             AccessKey::Fixed(key) => return Ok(key.clone()),
-            AccessKey::Temporary(issuer, last) => (issuer, last),
+            AccessKey::Temporary(issuer, cache) => (issuer, cache),
         };
-        if let Some((key, _)) = lock(last).as_ref().filter(|(_, until)| Instant::now() < *until) {
-            return Ok(key.clone());
-        }
-        let (request, proof) = issuer.request()?;
-        let answer = self.wait(SILENCE_MAX, issuer.server.send(request)).and_then(|response| {
-            Ok((response.status, self.wait(SILENCE_MAX, response.body(DOCUMENT_BYTES_MAX))?))
-        });
-        let (key, expiry_s) = issuer.parse(answer, &proof)?;
-        let lifetime_s =
-            u64::try_from(expiry_s - tls::now() - self.skew_s.load(Ordering::Relaxed)).unwrap_or(0);
-        *lock(last) = Some((key.clone(), Instant::now() + Duration::from_secs(lifetime_s / 2)));
-        Ok(key)
+        cache.key(Instant::now(), |timeout| {
+            let (request, proof) = issuer.request()?;
+            let answer = self.wait(timeout, async {
+                let response = issuer.server.send(request).await?;
+                Ok((response.status, response.body(DOCUMENT_BYTES_MAX).await?))
+            });
+            let (key, expiry_s) = issuer.parse(answer, &proof)?;
+            let lifetime_s = expiry_s - tls::now() - self.skew_s.load(Ordering::Relaxed);
+            Ok((key, Duration::from_secs(u64::try_from(lifetime_s).unwrap_or(0))))
+        })
     }
 
     /// Returns `None` if the clock needed no correction.

@@ -14,6 +14,8 @@ pub(super) struct S3Failure {
     pub(super) cause: String,
     pub(super) fix: String,
     pub(super) is_transient: bool,
+    /// Whether the server asks for fewer requests, which says nothing about the object.
+    pub(super) is_throttled: bool,
 }
 
 impl S3Failure {
@@ -27,12 +29,21 @@ impl S3Failure {
         self.code == "PreconditionFailed"
     }
 
+    /// Whether the server does not accept the request's temporary key at all.
+    pub(super) fn is_invalid_key(&self) -> bool {
+        ["ExpiredToken", "InvalidToken", "InvalidTokenId", "InvalidAccessKeyId", "TokenRefreshRequired"]
+            .contains(&self.code.as_str())
+    }
+
     /// Only the code and the message of a response are quoted. Its other fields can repeat the session token.
     pub(super) fn refused(status: StatusCode, body: &XmlDocument, other_region: Option<&str>) -> S3Failure {
         let text =
             |path| body.first(path).unwrap_or_default().chars().take(TEXT_CHARS_MAX).collect::<String>();
         let (code, message) = (text("Code"), text("Message"));
         let is_full = status == StatusCode::INSUFFICIENT_STORAGE || code.contains("Quota");
+        // MinIO answers SlowDownRead if too few of its disks have the object.
+        let is_throttled =
+            matches!(status.as_u16(), 429 | 503) && code != "SlowDownRead" || code.contains("Throttl");
         let fix = match (code.as_str(), status.as_u16()) {
             _ if is_full => "free some space there, or raise the bucket's quota",
             ("NoSuchBucket", _) => "create the bucket, or correct its name",
@@ -72,7 +83,8 @@ impl S3Failure {
                 || fix.to_owned(),
                 |region| format!("set AWS_REGION to {}", errors::abbreviate(region)),
             ),
-            is_transient: is_transient && !is_full,
+            is_transient: (is_transient || is_throttled) && !is_full,
+            is_throttled,
             code,
         }
     }
@@ -94,6 +106,6 @@ impl From<io::Error> for S3Failure {
                 }
             },
         };
-        S3Failure { code: String::new(), cause, fix: fix.to_owned(), is_transient }
+        S3Failure { code: String::new(), cause, fix: fix.to_owned(), is_transient, is_throttled: false }
     }
 }

@@ -65,6 +65,17 @@ impl Issuer {
         Ok(Some(Issuer { server, proof: Proof::Container { token_file, token } }))
     }
 
+    /// What tells its keys from those of another issuer or role.
+    pub(super) fn identity(&self) -> String {
+        let url = &self.server.url;
+        match &self.proof {
+            Proof::WebIdentity { token_file, role, session } => {
+                format!("{url} {token_file} {role} {session}")
+            }
+            Proof::Container { token_file, token } => format!("{url} {token_file:?} {token:?}"),
+        }
+    }
+
     fn failure(&self, cause: impl core::fmt::Display, is_transient: bool) -> S3Failure {
         let fix = match self.proof {
             Proof::WebIdentity { .. } => {
@@ -75,7 +86,7 @@ impl Issuer {
             }
         };
         let cause = format!("{} gave no access key: {cause}", self.server.host());
-        S3Failure { code: String::new(), cause, fix: fix.to_owned(), is_transient }
+        S3Failure { code: String::new(), cause, fix: fix.to_owned(), is_transient, is_throttled: false }
     }
 
     fn unreachable(&self, error: &io::Error) -> S3Failure {

@@ -249,6 +249,25 @@ fn a_locked_object_and_a_bucket_in_the_endpoint_are_recognised() {
 }
 
 #[test]
+fn throttling_is_told_from_an_object_that_the_server_cannot_serve() {
+    let s3 = with_key(&[("AWS_ENDPOINT_URL", "http://127.0.0.1:1")]);
+    for (status, code, is_throttled) in [
+        (503, "SlowDown", true),
+        (429, "", true),
+        (400, "KMS.ThrottlingException", true),
+        (503, "SlowDownRead", false),
+        (500, "InternalError", false),
+        (403, "InvalidObjectState", false),
+        (404, "NoSuchKey", false),
+    ] {
+        let body = xml::XmlDocument::parse(format!("<Error><Code>{code}</Code></Error>").as_bytes()).unwrap();
+        let failure = failure::S3Failure::refused(status.try_into().unwrap(), &body, None);
+        let error = s3.client.diagnose(&Call::new(Method::Get, "k", &[]), failure);
+        assert_eq!(error.details.contains_key(crate::storage::THROTTLED), is_throttled, "{status} {code}");
+    }
+}
+
+#[test]
 fn a_plain_request_goes_through_the_proxy_with_the_bucket_in_its_host_name() {
     let (proxy, requests) = server(vec![response(200, "", "")]);
     let s3 = with_key(&[
@@ -455,7 +474,7 @@ fn a_refusal_of_sts_has_its_message_without_any_part_of_the_token_or_else_names_
 }
 
 #[test]
-fn the_key_of_a_container_is_replaced_before_it_expires() {
+fn the_key_of_a_container_is_shared_by_all_clients_until_it_expires() {
     let key = |id: &str, year: u32| {
         let fields = format!(
             r#""AccessKeyId": "{id}", "SecretAccessKey": "s", "Token": "t", "Expiration": "{year}-01-01T00:00:00Z""#
@@ -469,9 +488,9 @@ fn the_key_of_a_container_is_replaced_before_it_expires() {
         ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &format!("{agent}/v1/credentials?a=b")),
         ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "proof"),
     ];
-    let s3 = S3::new("b", "", &env(&variables)).unwrap();
+    // The agent answers only twice, so the last client depends on the key of the one before it.
     for id in ["brief", "lasting", "lasting"] {
-        s3.write_empty("k").unwrap();
+        S3::new("b", "", &env(&variables)).unwrap().write_empty("k").unwrap();
         assert!(requests.recv().unwrap().contains(&format!("X-Amz-Credential={id}")));
     }
     let request = asked.recv().unwrap();
