@@ -6,6 +6,7 @@ pub(crate) mod proof;
 pub(crate) mod protected;
 mod proxy;
 pub(crate) mod scheduled;
+pub(crate) mod sign_of_life;
 pub(crate) mod standby;
 mod unreliable_bucket;
 

@@ -511,6 +511,11 @@ const CASES: &[Case] = &[
         backup::proof::harms,
         Need::Nothing,
     ),
+    case(
+        "backup::a_stalled_sign_of_life_delays_no_delta",
+        backup::sign_of_life::delays_no_delta,
+        Need::Nothing,
+    ),
     case("backup::a_distant_restore_downloads_each_delta_once", backup::distant::long_chain, Need::Nothing),
     concurrent(
         "backup::the_previous_release_restores_a_chain",

@@ -107,10 +107,12 @@ fn an_idle_ring_writes_only_its_sign_of_life_and_counts_as_saved() {
     for key in ["in the base", "in a delta"] {
         put_and_wait(&node, key);
         wait("the ring has a sign of life", || site.files(".json").len() == 1);
-        let before = site.files("");
+        // The sign of life gets another name in each hour.
+        let others = || &site.files("") - &site.files(".json");
+        let before = others();
         wait_saved(&node);
         wait_saved(&node);
-        assert_eq!(site.files(""), before);
+        assert_eq!(others(), before);
     }
     assert_eq!([".backup", ".delta"].map(|suffix| site.files(suffix).len()), [1, 1]);
     let status = done(&node, &["status"]);

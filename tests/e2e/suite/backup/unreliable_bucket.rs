@@ -24,6 +24,8 @@ pub(super) struct Contents {
     pub(super) round_trip: Duration,
     /// If set, every fifth upload is answered with an error, and is stored this much later anyway.
     pub(super) late_by: Option<Duration>,
+    /// Uploads of the objects whose names have this text are never answered, and only counted.
+    pub(super) stalled: Option<(&'static str, usize)>,
     uploads: usize,
     pub(super) requests: usize,
 }
@@ -95,6 +97,13 @@ impl Shared {
         self.lock().round_trip
     }
 
+    fn stalls(&self, head: &str) -> bool {
+        let Some((text, count)) = &mut self.lock().stalled else { return false };
+        let is_stalled = head.starts_with("PUT ") && head.contains(*text);
+        *count += usize::from(is_stalled);
+        is_stalled
+    }
+
     async fn serve(self, client: TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         sleep(self.round_trip() * 2).await;
@@ -108,6 +117,9 @@ impl Shared {
             let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
             let mut body = vec![0; length.unwrap_or(0)];
             client.read_exact(&mut body).await?;
+            if self.stalls(&head) {
+                return std::future::pending().await;
+            }
             sleep(self.round_trip()).await;
             let (status, body) = self.answer(&head, body);
             let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n", body.len());

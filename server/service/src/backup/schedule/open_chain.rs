@@ -1,15 +1,15 @@
 //! The end of a chain in the destination. These calls block.
 
 use super::chain_record::{BaseNeed, ChainRecord};
-use super::claim;
 use super::worker::ChunkReader;
+use super::{claim, stop};
 use crate::Api;
 use config::backup::Location;
+use core::time::Duration;
 use destination::chain::{ChainJob, LinkId, Opened, Tip};
 use destination::encryption::BackupKeys;
 use destination::pace::Supervision;
 use destination::save::memory_bytes;
-use destination::sign_of_life::SignOfLife;
 use destination::storage::Storage;
 use destination::transfer::Transfer;
 use errors::Diagnostic;
@@ -19,7 +19,10 @@ use runtime::budget::Class;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-/// A chain that the holder can extend. It keeps its connection and its temporary key from one delta to the next.
+/// How long the delta for a stopping node waits for its sign of life.
+const LAST_SIGN_WAIT: Duration = Duration::from_secs(1);
+
+/// A chain that the holder can extend. It keeps its connection from one delta to the next.
 pub(super) struct OpenChain {
     storage: Box<dyn Storage + Send>,
     pub(super) tip: Tip,
@@ -98,14 +101,10 @@ impl ChainTask {
         let job = self.job(Transfer { storage: &*chain.storage, keys: &keys, supervision });
         let appended = job.append(&chain.tip, ring_entries, &mut delta);
         let tip = appended.map_err(|error| delta.error.unwrap_or(error))?;
-        if let Some(settings) = &self.api.info.settings.backup {
-            // It is written at once, because this may be the last delta of a node that stops. A standby can do without it.
-            let sign = SignOfLife {
-                link: tip.id.file(),
-                time_ms: tip.end.time_ms(),
-                interval: settings.delta_interval(),
-            };
-            _ = sign.write(&*chain.storage, self.ring);
+        let written = self.api.administration.backups.signs.announce(self.ring, tip.id, tip.end.time_ms());
+        if stop::last_request(&self.api) > self.claim.answered {
+            // This may be the ring's last delta. Without its sign, a standby would find it only a minute later.
+            _ = written.recv_timeout(LAST_SIGN_WAIT);
         }
         Ok(OpenChain { unchanged_at: CutPosition(tip.end.position().to_vec()), tip, ..chain })
     }

@@ -10,6 +10,7 @@ use super::inventory::InventoryCache;
 use super::proof::Proof;
 use super::record::ScheduleRecord;
 use super::request::Requests;
+use super::sign_of_life::Signs;
 use crate::Api;
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
@@ -71,6 +72,7 @@ pub(crate) struct ScheduleView {
     pub(super) requests: Requests,
     pub(super) chain: ChainView,
     pub(super) proof: Proof,
+    pub(super) signs: Signs,
     /// Whether it is this node's turn to save deltas, and whether the node is about to stop.
     pub(super) is_holding: watch::Sender<bool>,
     pub(super) stopping: CancellationToken,

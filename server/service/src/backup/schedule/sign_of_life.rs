@@ -1,40 +1,138 @@
-//! Renews the [sign of life](destination::sign_of_life) of an idle ring. A ring that saves a delta writes it together with that.
+//! Writes the [sign of life](destination::sign_of_life) after each delta, and renews that of an idle ring.
+//!
+//! It has its own thread and connection, so a write that hangs delays neither a delta nor the renewal of the turn. Of the
+//! signs that become due meanwhile, only the latest is written.
 
 use super::Schedule;
 use super::chain_record::ChainRecord;
 use super::claim::Claim;
 use super::worker::Worker;
+use config::backup::Location;
+use core::time::Duration;
+use destination::chain::LinkId;
 use destination::pace::Supervision;
-use destination::sign_of_life::{INTERVALS_PER_RENEWAL, SignOfLife};
+use destination::sign_of_life::{HourlyWriter, INTERVALS_PER_RENEWAL, SignOfLife};
+use destination::storage::Storage;
 use errors::Diagnostic;
+use messages::compat::Level;
+use parking_lot::Mutex;
+use ring::RingId;
+use std::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::debug;
 
+/// After this long, the destination is opened again, which reads its credentials again.
+const OPEN_TIME_MAX: Duration = Duration::from_secs(900);
+
+/// A sign that is due.
+#[derive(Debug)]
+struct DueSign {
+    ring: RingId,
+    link: LinkId,
+    time_ms: u64,
+    /// It is dropped when the write has ended.
+    _waiter: Option<Sender<()>>,
+}
+
+/// Passes the signs of new deltas to the writer.
+#[derive(Debug, Default)]
+pub(super) struct Signs {
+    latest: Mutex<Option<DueSign>>,
+    arrived: Notify,
+}
+
+impl Signs {
+    /// Has the sign of a new link written. The channel closes when that has ended, or a later sign has replaced it.
+    pub(super) fn announce(&self, ring: RingId, link: LinkId, time_ms: u64) -> Receiver<()> {
+        let (waiter, ended) = mpsc::channel();
+        *self.latest.lock() = Some(DueSign { ring, link, time_ms, _waiter: Some(waiter) });
+        self.arrived.notify_one();
+        ended
+    }
+
+    async fn next(&self) -> DueSign {
+        loop {
+            self.arrived.notified().await;
+            if let Some(due) = self.latest.lock().take() {
+                return due;
+            }
+        }
+    }
+}
+
+/// What the thread keeps from one sign to the next.
+#[derive(Default)]
+struct Writer {
+    hourly: HourlyWriter,
+    /// The destination, and when it was opened. `None` at first, and after an error.
+    open: Option<(Box<dyn Storage + Send>, Instant)>,
+}
+
+impl Writer {
+    fn write(
+        &mut self,
+        location: &Location,
+        ring: RingId,
+        sign: &SignOfLife,
+        level: Level,
+    ) -> Result<(), Diagnostic> {
+        let (storage, opened_at) = match self.open.take() {
+            Some((storage, opened_at)) if opened_at.elapsed() < OPEN_TIME_MAX => (storage, opened_at),
+            Some(_) | None => {
+                (destination::open_sendable(location, &config::environment()?)?, Instant::now())
+            }
+        };
+        if level.includes(Level::L8) {
+            self.hourly.write(&*storage, ring, sign)?;
+        } else {
+            sign.write_single(&*storage, ring)?;
+        }
+        self.open = Some((storage, opened_at));
+        Ok(())
+    }
+}
+
 impl Schedule<'_> {
-    /// It has its own thread, so that a destination which does not answer never keeps an idle ring from renewing its turn.
     pub(super) async fn renew_sign_of_life(&self) {
-        let (mut worker, interval) = (Worker::default(), self.settings.delta_interval());
-        let (mut announced, mut due) = (None, Instant::now());
+        let (mut worker, mut writer) = (Worker::default(), Writer::default());
+        let (mut written, mut renew_at) = (None, Instant::now());
+        let interval = self.settings.delta_interval();
+        loop {
+            let due = tokio::select! {
+                biased;
+                due = self.api.administration.backups.signs.next() => due,
+                due = self.recorded_sign(written, renew_at) => due,
+            };
+            let Ok(status) = self.api.node_status().await else { continue };
+            let (location, ring) = (self.settings.location.clone(), due.ring);
+            let sign = SignOfLife { link: due.link.file(), time_ms: due.time_ms, interval };
+            let level = status.durability.feature_level;
+            let write = move |_: &Supervision| {
+                let result = writer.write(&location, ring, &sign, level);
+                Ok((writer, result))
+            };
+            let ended = worker.run(&self.settings.location, write).await;
+            let result;
+            (writer, result) = ended.unwrap_or_else(|stuck| (Writer::default(), Err(stuck)));
+            if let Err(error) = result {
+                debug!(cause = error.cause, "cannot write the sign of life");
+            }
+            (written, renew_at) = (Some(due.link), Instant::now() + interval * INTERVALS_PER_RENEWAL);
+        }
+    }
+
+    /// Waits until this node holds the turn, and either `renew_at` has passed or the ring has recorded a link after the
+    /// `written` one, such as a new base.
+    async fn recorded_sign(&self, written: Option<LinkId>, renew_at: Instant) -> DueSign {
+        let place = |link: LinkId| (link.sequence(), link.number());
         loop {
             let (_, ring, records) = self.next_poll().await;
             let is_holding = *self.api.administration.backups.is_holding.borrow();
             let record = ChainRecord::read(&records);
             let (true, Some(link)) = (is_holding, record.saved_link()) else { continue };
-            let is_new = announced.replace(link) != Some(link);
-            if !is_new && Instant::now() < due {
-                continue;
-            }
-            due = Instant::now() + interval * INTERVALS_PER_RENEWAL;
-            if is_new && link.number() > 0 {
-                continue;
-            }
-            let sign = SignOfLife { link: link.file(), time_ms: record.saved_time_ms, interval };
-            let location = self.settings.location.clone();
-            let write = move |_: &Supervision| -> Result<(), Diagnostic> {
-                sign.write(&*destination::open(&location, &config::environment()?)?, ring)
-            };
-            if let Err(error) = worker.run(&self.settings.location, write).await {
-                debug!(cause = error.cause, "cannot renew the sign of life");
+            if Some(place(link)) > written.map(place) || Instant::now() >= renew_at {
+                return DueSign { ring, link, time_ms: record.saved_time_ms, _waiter: None };
             }
         }
     }
