@@ -51,6 +51,9 @@ impl Forwarder {
         let (began, uri) = (Instant::now(), request.uri().clone());
         // Renewing a session changes no data.
         let is_repeatable = request.method().is_safe() || uri.path().starts_with("/v1/session/renew/");
+        if !is_repeatable {
+            account.note_write();
+        }
         let mut gateway = self.wait_for_node(self.gateways.choose().await).await.map_err(no_node)?;
         let mut failing_since = began;
         loop {

@@ -166,7 +166,7 @@ fn a_response_that_does_not_fit_is_refused_with_an_error_status() {
     let assert_refused = |method, path, headers: Headers<'_>, body| {
         let response = node.http(method, path, headers, body);
         assert!(
-            response.status == 507 && response.body.contains("KV-REQ-008"),
+            response.status == 507 && response.body.contains("KV-REQ-007"),
             "{path}: {}",
             response.status
         );
@@ -211,5 +211,35 @@ fn the_command_line_refuses_json_whose_tree_exceeds_its_memory() {
         shell.env_clear().env("KVNODE_ENDPOINT", address().to_string()).current_dir(folder.path(""));
         let (code, printed) = run(&mut shell);
         assert!(code.is_some() && printed.contains(cause), "{command}: {code:?} {printed:.500}");
+    }
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_write_whose_response_does_not_fit_has_an_unknown_outcome() {
+    let (node, folder) = (launch::node_with(&["--max-memory", "16MiB"]), Folder::new("responses"));
+    // JSON takes six bytes for each of these characters.
+    let file = folder.path("input").display().to_string();
+    std::fs::write(&file, vec![1; 200_000]).unwrap();
+    assert_eq!(node.run_cli(&["put", "k", "--file", &file]).0, Some(0));
+    assert_eq!(node.http("PUT", "/v1/kv/k", &[], &"v".repeat(100_000)).status, 200);
+    let consul = [r#"{"KV":{"Verb":"get","Key":"k"}}"#, r#"{"KV":{"Verb":"set","Key":"done"}}"#];
+    let native = [r#"{"get":{"key":"k"}}"#, r#"{"put":{"key":"done","value":1}}"#];
+    let by_consul = |operations| node.http("PUT", "/v1/txn", &[], &format!("[{operations}]"));
+    let by_json = |operations| {
+        let body = format!(r#"{{"operations":[{operations}],"commit":true}}"#);
+        node.http("POST", "/kvnode/v1/transactions/execute", &[], &body)
+    };
+    let routes: [(&dyn Fn(String) -> harness::http::Response, _, _, &[&str]); 2] = [
+        (&by_consul, consul, 127, &["get", "done", "--collection", "consul"]),
+        (&by_json, native, 12, &["get", "done"]),
+    ];
+    for (send, [read, write], count, check) in routes {
+        let reads = vec![read; count].join(",");
+        let refused = send(reads.clone());
+        assert!(refused.status == 507 && refused.body.contains("KV-REQ-007"), "{read}: {}", refused.status);
+        let applied = send(format!("{write},{reads}"));
+        assert!(applied.status == 504 && applied.body.contains("KV-REQ-008"), "{write}: {}", applied.status);
+        assert_eq!(node.run_cli(check).0, Some(0), "{write}");
     }
 }

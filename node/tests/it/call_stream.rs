@@ -214,7 +214,7 @@ async fn the_results_for_a_client_that_does_not_read_stay_within_the_budget() {
     stream.finish().await;
     let count = |code: &str| stream.codes()[..100].iter().filter(|found| **found == code).count();
     assert!((1..32).contains(&count("ok")), "{:?}", stream.codes());
-    assert_eq!(count("ok") + count(errors::RESPONSE_MEMORY_EXHAUSTED.code), 100);
+    assert_eq!(count("ok") + count(errors::REQUEST_MEMORY_EXHAUSTED.code), 100);
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ const JSON: &str = "application/json";
 const TOO_MANY_OPERATIONS: &str = "KV-REQ-002";
 const TOO_MANY_ETCD_OPERATIONS: &str = "too many operations in txn request";
 const NO_MEMORY_FOR_REQUEST: &str = "KV-REQ-007";
-const NO_MEMORY_FOR_ANSWER: &str = "KV-REQ-008";
+const NO_MEMORY_FOR_ANSWER: &str = "not enough memory for the response";
 /// Objects in the stored list: as a tree they take twice the node's memory.
 const OBJECTS: usize = 600_000;
 /// Objects in a list that is short enough to be part of an error.

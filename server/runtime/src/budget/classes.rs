@@ -1,6 +1,6 @@
 //! The table of everything that the budget bounds. A test generates its part of `docs/reference/limits.md` from it.
 
-use errors::{Code, Diagnostic, Outcome, REQUEST_MEMORY_EXHAUSTED, RESPONSE_MEMORY_EXHAUSTED};
+use errors::{Code, Diagnostic, REQUEST_MEMORY_EXHAUSTED, RESPONSE_MEMORY_EXHAUSTED};
 use std::sync::LazyLock;
 use std::thread::available_parallelism;
 
@@ -48,7 +48,7 @@ impl Class {
     pub(super) fn row(self) -> ClassRow {
         let (name, free_bytes, refusal) = match self {
             Class::Requests => ("requests", 1 << 10, Some((REQUEST_MEMORY_EXHAUSTED, "to read the request"))),
-            Class::Responses => ("responses", 1 << 10, Some((RESPONSE_MEMORY_EXHAUSTED, "for the response"))),
+            Class::Responses => ("responses", 1 << 10, Some((REQUEST_MEMORY_EXHAUSTED, "for the response"))),
             Class::Waiters => ("waiters", 0, Some((REQUEST_MEMORY_EXHAUSTED, "for another open call"))),
             Class::Events => ("events", 0, Some((REQUEST_MEMORY_EXHAUSTED, "for the watch's events"))),
             Class::Peers => ("peers", 0, None),
@@ -72,13 +72,21 @@ impl Class {
 
     pub(super) fn refusal(self, cause: String) -> Diagnostic {
         let (code, purpose) = self.row().refusal.expect("only the node's own account has the other classes");
-        let outcome = if code.outcome == Outcome::Unknown {
-            "a write may have been applied"
-        } else {
-            "nothing was applied"
-        };
         let fix = "read the pending responses, send or request less at once, or raise --max-memory (KVNODE_MAX_MEMORY)";
-        Diagnostic::new(code, format!("not enough memory {purpose}; {outcome}"), cause, fix)
+        Diagnostic::new(code, format!("not enough memory {purpose}; nothing was applied"), cause, fix)
+    }
+
+    /// What a refusal becomes for a call that has submitted a write.
+    pub(super) fn refusal_after_write(self, refusal: Diagnostic) -> Diagnostic {
+        if self != Class::Responses {
+            return refusal;
+        }
+        Diagnostic::new(
+            RESPONSE_MEMORY_EXHAUSTED,
+            "not enough memory for the response; the write may have been applied",
+            refusal.cause,
+            "check whether it was before you repeat it; read large values in a call of their own, or raise --max-memory (KVNODE_MAX_MEMORY)",
+        )
     }
 }
 

@@ -28,6 +28,38 @@ enum Link {
     Batched(Rc<IoLoop>),
 }
 
+/// A request that is not listed here counts as a write, which is the safe mistake.
+fn may_write(request: &Request) -> bool {
+    if let Request::Transact(txn) = request {
+        return txn.commit && txn.may_write_any_key();
+    }
+    !matches!(
+        request,
+        Request::Get { .. }
+            | Request::Query { .. }
+            | Request::Keys(_)
+            | Request::Find(_)
+            | Request::Sweep(_)
+            | Request::LocalSweep(_)
+            | Request::ClientSnapshot(_)
+            | Request::History(_)
+            | Request::WatchKeys(_)
+            | Request::ReadStale { .. }
+            | Request::Point(_)
+            | Request::Status
+            | Request::Stats
+            | Request::Inspect { .. }
+            | Request::Differences
+            | Request::ListCollections
+            | Request::LocalCollections
+            | Request::Members
+            | Request::Ring
+            | Request::Locate { .. }
+            | Request::LookUp(_)
+            | Request::Scan { .. }
+    )
+}
+
 impl CoreHandle {
     pub(super) fn direct(event_loop: EventLoop) -> CoreHandle {
         CoreHandle(Link::Direct(event_loop))
@@ -109,6 +141,9 @@ impl CoreHandle {
                     audited.finish(reply.as_ref().ok());
                     callback(reply);
                 });
+            }
+            if may_write(&request) {
+                account.note_write();
             }
             let (tenant, waited) = *begun.get_or_insert_with(|| account.begin_operation(&request));
             let submission = Submission { request, tenant, waited, unread, parent, began, timeout };
