@@ -297,10 +297,10 @@ catalogue! {
     PUBLIC_CLIENT = "KV-ACC-006", PermissionDenied, 403, Auth, NotDone;
     /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
-    /// The memory budget for in-flight requests is exhausted.
+    /// The memory budget has no room for the request, or for the response of a call that has written nothing.
     REQUEST_MEMORY_EXHAUSTED reason REQUESTS_FULL = "KV-REQ-007", ResourceExhausted, 507, Timeout, NotDone;
-    /// The memory budget is exhausted by responses that are being built, or that clients have not read.
-    RESPONSE_MEMORY_EXHAUSTED reason ANSWERS_FULL = "KV-REQ-008", ResourceExhausted, 507, Timeout, Unknown;
+    /// The memory budget has no room for the response to a write, which may have been applied.
+    RESPONSE_MEMORY_EXHAUSTED reason ANSWERS_FULL = "KV-REQ-008", DeadlineExceeded, 504, Timeout, Unknown;
     /// A certificate has expired.
     CERTIFICATE_EXPIRED = "KV-TLS-001", Unauthenticated, 401, Auth, NotDone;
     /// A certificate is not valid yet, or a clock is wrong.
@@ -584,6 +584,13 @@ mod tests {
     fn an_unknown_outcome_is_never_unavailable() {
         for c in CATALOGUE.iter().filter(|c| c.code.starts_with("KV-OP") || c.code.starts_with("KV-NODE")) {
             assert!(c.outcome == Outcome::NotDone || c.grpc != Grpc::Unavailable, "{c:?}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_outcome_never_has_the_status_of_an_exceeded_limit() {
+        for c in CATALOGUE.iter().filter(|c| c.outcome == Outcome::Unknown) {
+            assert!(!c.is_limit_exceeded() && ![413, 429, 507].contains(&c.http), "{c:?}");
         }
     }
 

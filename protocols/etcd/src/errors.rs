@@ -56,14 +56,7 @@ pub(super) fn over_budget(report: Diagnostic) -> Status {
     ApiError::from(report).into()
 }
 
-/// Whether a call of the method at this path may write. Only those that can have large responses need to be told apart.
-pub(super) fn may_write(path: &str) -> bool {
-    let reads = ["/Range", "/LeaseTimeToLive", "/LeaseLeases"];
-    !reads.iter().any(|name| path.ends_with(name)) && !path.starts_with("/etcdserverpb.Maintenance/")
-}
-
-/// The status of a write that has failed with this one. Memory for a response is taken after the write, but
-/// RESOURCE_EXHAUSTED would tell an etcd client that nothing was applied.
+/// Gives a write whose response does not fit into memory etcd's status for an unknown outcome.
 pub(super) fn status_of_write(status: Status) -> Status {
     let lacks_response = ApiError::from_status(&status)
         .is_some_and(|error| error.diagnostic().code == RESPONSE_MEMORY_EXHAUSTED);

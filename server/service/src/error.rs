@@ -171,7 +171,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "read fewer keys in each call, or raise --max-memory (KVNODE_MAX_MEMORY)",
         ),
         Failure::ResponseTooLarge { size_bytes, limit_bytes } => Diagnostic::new(
-            errors::RESPONSE_MEMORY_EXHAUSTED,
+            errors::REQUEST_MEMORY_EXHAUSTED,
             "not enough memory for the response; nothing was applied",
             format!(
                 "its values have {size_bytes} bytes, and the node's data leaves room for {limit_bytes} as JSON"

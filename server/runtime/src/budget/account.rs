@@ -155,6 +155,7 @@ struct Call {
     origin: Arc<Origin>,
     /// It changes only under the lock of `state`.
     is_watch: AtomicBool,
+    may_have_written: AtomicBool,
     state: Mutex<CallState>,
 }
 
@@ -221,6 +222,9 @@ impl Call {
                 Ok(overdrawn) => state.overdrawn += overdrawn,
                 Err(refusal) => {
                     state.awaited = refusal.is_making_room.then_some((class, bytes));
+                    if self.may_have_written.load(Ordering::Relaxed) {
+                        return Err(class.refusal_after_write(refusal.report));
+                    }
                     return Err(refusal.report);
                 }
             }
@@ -265,7 +269,8 @@ impl Drop for Call {
 impl Account {
     #[inline]
     fn new(origin: Arc<Origin>) -> Account {
-        Account(Arc::new(Call { origin, is_watch: AtomicBool::new(false), state: Mutex::default() }))
+        let (is_watch, may_have_written, state) = Default::default();
+        Account(Arc::new(Call { origin, is_watch, may_have_written, state }))
     }
 
     /// An account for the node's own work, which belongs to no tenant.
@@ -403,6 +408,12 @@ impl Account {
         let tenant =
             self.update_tenant(|tenant| tenant.key_space = key_space_of(request).unwrap_or(tenant.key_space));
         (tenant, core::mem::take(&mut self.0.state.lock().waited))
+    }
+
+    /// Declares that the call submits a write. If its response does not fit, its outcome is then unknown.
+    #[inline]
+    pub fn note_write(&self) {
+        self.0.may_have_written.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn add_wait(&self, time: Duration) {

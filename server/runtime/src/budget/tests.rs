@@ -346,7 +346,9 @@ fn a_full_node_serves_reads_and_an_exhausted_one_serves_small_calls_and_itself()
     let noisy = call(&budget, "noisy");
     let _all = noisy.reserve(Class::Responses, 3 * MIB).expect("the reserve");
     let refusal = noisy.reserve(Class::Responses, 2048).expect_err("nothing is left");
-    assert_eq!(refusal.code.outcome, errors::Outcome::Unknown);
+    assert_eq!(refusal.code.outcome, errors::Outcome::NotDone);
+    noisy.note_write();
+    assert_eq!(noisy.reserve(Class::Responses, 2048).unwrap_err().code.outcome, errors::Outcome::Unknown);
     assert!(noisy.attach(Bytes::from_static(b"renewed")).is_ok());
     let _frames = Account::of_node(&budget).reserve(Class::Peers, 64 * MIB).expect("it is never refused");
     let small =
