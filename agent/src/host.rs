@@ -31,8 +31,6 @@ const HEDGE_DELAY: Duration = Duration::from_secs(1);
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a registration waits for the disk.
 const SAVE_WAIT: Duration = Duration::from_secs(2);
-/// Consul's limit for a value and for a transaction.
-pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
 const REPLY_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,6 +71,8 @@ pub struct HostSettings {
     pub state_dir: Option<PathBuf>,
     /// The most memory for registrations, requests and responses.
     pub memory_bytes: usize,
+    /// The largest body of a request.
+    pub request_bytes_max: usize,
     /// How long a request is taken from node to node.
     pub timeout: Duration,
     /// Its log.
@@ -118,13 +118,21 @@ pub struct Host {
 impl Host {
     /// `own` has the agent's credentials, and `for_callers` must not.
     pub fn new(name: HeaderValue, own: Client, for_callers: Client, settings: HostSettings) -> Host {
-        let HostSettings { ca_file, scripts, state_dir, memory_bytes, timeout: patience, log } = settings;
+        let HostSettings {
+            ca_file,
+            scripts,
+            state_dir,
+            memory_bytes,
+            request_bytes_max,
+            timeout: patience,
+            log,
+        } = settings;
         let budget = Arc::<Budget>::default();
         budget.set_limits(Limits {
             memory_bytes,
             is_memory_shared: false,
             saves_backups: false,
-            message_bytes_max: BODY_BYTES_MAX,
+            message_bytes_max: request_bytes_max,
             operation_deadline: patience,
         });
         let forwarder = Forwarder { gateways: Gateways::new(for_callers.clone()), patience };

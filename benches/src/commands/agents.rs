@@ -106,6 +106,7 @@ async fn simulate(settings: Settings, ring: &Ring, target: SocketAddr) -> Res<Ve
             scripts: Scripts::default(),
             state_dir: None,
             memory_bytes: 256 << 20,
+            request_bytes_max: 512 << 10,
             timeout: Duration::from_secs(10),
             log: |_, _| {},
         };

@@ -94,6 +94,19 @@ fn an_agent_registers_checks_and_resolves_the_services_of_its_host() {
 }
 
 #[test]
+fn the_size_of_values_and_transactions_can_be_raised_at_the_node_and_the_agent() {
+    let (folder, node) = (Folder::new("agent"), launch::node_with(&["--consul-request-bytes-max", "2MiB"]));
+    let agent = Agent::start(&folder, &node.endpoint(), "--consul-request-bytes-max 1MiB");
+    let value = "x".repeat(1 << 20);
+    assert_eq!(agent.http("PUT", "/v1/kv/a", &[], &value).status, 200);
+    assert!(agent.http("GET", "/v1/kv/a?raw", &[], "").body == value);
+    let txn = format!(r#"[{{"KV":{{"Verb":"set","Key":"b","Value":"{value}"}}}}]"#);
+    let refused = agent.http("PUT", "/v1/txn", &[], &txn);
+    assert!(refused.status == 413 && refused.body.contains("max size: 1048576 bytes"), "{refused:?}");
+    assert_eq!(node.http("PUT", "/v1/txn", &[], &txn).status, 200);
+}
+
+#[test]
 fn pages_of_other_sites_and_other_routes_are_refused() {
     let (folder, node) = (Folder::new("agent"), launch::node());
     let agent = Agent::start(&folder, &node.endpoint(), "");

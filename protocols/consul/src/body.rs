@@ -9,9 +9,6 @@ use runtime::budget::{Account, Class};
 use runtime::json_scan;
 use serde_json::Value as Json;
 
-/// Consul's limit for a value and for a transaction. Terraform splits its state into values of exactly this size.
-pub(crate) const BODY_BYTES_MAX: usize = 512 << 10;
-
 /// Reads a body. One that announces more than `bytes_max` is refused before it is read.
 pub(crate) async fn read(body: &mut ClientBody, bytes_max: usize) -> Result<Bytes, Error> {
     let bytes = match body.read_to_end(bytes_max).await {

@@ -1,6 +1,6 @@
 //! `/v1/kv`. A write is a transaction of one operation.
 
-use crate::body::{self, BODY_BYTES_MAX};
+use crate::body;
 use crate::diagnostics::malformed;
 use crate::entry::EntryJson;
 use crate::keyspace::Keyspace;
@@ -93,8 +93,8 @@ pub(crate) async fn put(
 ) -> Result<Response<Body>, Error> {
     keyspace.authorize_write(Scope::Key(key))?;
     let (key, KvParams { flags, cas, acquire, release, .. }) = (named(key)?, &params.kv);
-    let content =
-        Content { value: layout::value_of(&body::read(body, BODY_BYTES_MAX).await?), flags: *flags };
+    let bytes_max = keyspace.api.info().settings.consul_request_bytes_max;
+    let content = Content { value: layout::value_of(&body::read(body, bytes_max).await?), flags: *flags };
     let verb = match (cas, acquire, release) {
         (None, None, None) => Verb::Set(content),
         (Some(index), None, None) => Verb::Cas(content, *index),

@@ -1,6 +1,6 @@
 //! `/v1/txn`, with operations on keys.
 
-use crate::body::{self, BODY_BYTES_MAX, Members};
+use crate::body::{self, Members};
 use crate::diagnostics::{malformed, not_supported};
 use crate::entry::{EntryJson, parse_key};
 use crate::keyspace::Keyspace;
@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::Value as Json;
 use tonic::body::Body;
 
-/// The limit of Consul's current releases.
+/// The limit of Consul's current releases, which have no setting for it.
 const OPERATIONS_MAX: usize = 128;
 
 #[derive(Serialize)]
@@ -48,7 +48,8 @@ pub(crate) async fn run(
     body: &mut ClientBody,
 ) -> Result<Response<Body>, Error> {
     keyspace.authorize_read(Scope::Any)?;
-    let operations = decode(&body::read_json(body, BODY_BYTES_MAX).await?)?;
+    let bytes_max = keyspace.api.info().settings.consul_request_bytes_max;
+    let operations = decode(&body::read_json(body, bytes_max).await?)?;
     let is_write = operations.iter().any(|operation| operation.verb.is_write());
     let mut reader = Reader::new(keyspace, if is_write { Consistency::Default } else { params.consistency });
     let unnamed =

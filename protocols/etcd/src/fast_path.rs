@@ -13,6 +13,7 @@ use crate::limits::admit;
 use ::errors::Diagnostic;
 use auth::Caller;
 use bytes::Bytes;
+use config::etcd::EtcdLimits;
 use http_server::unary::{FastCall, Responder};
 use messages::stale::Staleness;
 use messages::{Reply, Request};
@@ -95,7 +96,8 @@ pub(crate) struct EtcdCall<'a> {
 
 impl EtcdCall<'_> {
     fn txn(self, message: Bytes) {
-        match admit(self.responder.account(), "/etcdserverpb.KV/Txn", &message) {
+        let operations_max = self.endpoint.node.api.info().settings.etcd_limits.operations_max;
+        match admit(self.responder.account(), "/etcdserverpb.KV/Txn", &message, operations_max) {
             Ok(()) => self.change(message, kv::txn),
             Err(status) => self.responder.send_status(status),
         }
@@ -104,11 +106,10 @@ impl EtcdCall<'_> {
     fn change<R: Message + Default, T: Message + 'static>(
         mut self,
         message: Bytes,
-        prepare: impl FnOnce(&R, usize) -> Result<PreparedEdit<T>, Status>,
+        prepare: impl FnOnce(&R, EtcdLimits) -> Result<PreparedEdit<T>, Status>,
     ) {
-        let bytes_max = self.endpoint.node.api.info().settings.etcd_limits.request_bytes_max;
-        let prepared =
-            R::decode(message).map_err(|e| codec::malformed(&e)).and_then(|r| prepare(&r, bytes_max));
+        let limits = self.endpoint.node.api.info().settings.etcd_limits;
+        let prepared = R::decode(message).map_err(|e| codec::malformed(&e)).and_then(|r| prepare(&r, limits));
         let PreparedEdit { edit, respond: answer } = match prepared {
             Ok(change) => change,
             Err(status) => return self.responder.send_status(status),

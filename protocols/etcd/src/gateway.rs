@@ -5,7 +5,7 @@
 //! Source: etcd 3.5's gateway, for paths, codes and the shape of errors.
 
 use super::Etcd;
-use super::errors::{may_write, status_of_write};
+use super::errors::status_of_write;
 use super::health::Check;
 use super::maintenance::VERSION;
 use crate::limits::{check_operations, request_check};
@@ -165,9 +165,11 @@ impl JsonGateway {
                 BodyError::TooLong(_) | BodyError::Broken(_) => Status::invalid_argument(error.to_string()),
                 BodyError::OverBudget(_) => error.into(),
             });
-            let (account, body) = (etcd.api.account(), body?);
+            let (account, body, operations_max) = (etcd.api.account(), body?, etcd.limits().operations_max);
             let messages = account
-                .with_room(|| encode(account, &self.methods.transcoder, &body, &method.input()))
+                .with_room(|| {
+                    encode(account, &self.methods.transcoder, &body, &method.input(), operations_max)
+                })
                 .await?;
             drop(body);
             self.call(etcd, method, messages).await
@@ -187,14 +189,16 @@ impl JsonGateway {
     ) -> Result<Response<Body>, Status> {
         let account = etcd.api.account().clone();
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let is_write = may_write(&path);
         let request = Request::post(path).header(CONTENT_TYPE, "application/grpc").header("te", "trailers");
-        let request = request.extension(request_check(account.clone())).body(Body::new(Full::new(messages)));
+        let request = request
+            .extension(request_check(account.clone(), etcd.limits().operations_max))
+            .body(Body::new(Full::new(messages)));
         let answer = etcd.call(request.map_err(|e| Status::internal(e.to_string()))?).await;
         if !method.is_server_streaming() {
             let text = self.methods.transcoder.unary(&method.output(), answer, "", &account).await;
-            let text = if is_write { text.map_err(status_of_write) } else { text };
-            return text.map(|text| with_body(StatusCode::OK, JSON, "").map(|_| text));
+            return text
+                .map_err(status_of_write)
+                .map(|text| with_body(StatusCode::OK, JSON, "").map(|_| text));
         }
         let lines = self.methods.transcoder.stream(method.output(), answer, STREAM_FORMAT, account).await?;
         Ok(with_body(StatusCode::OK, JSON, "").map(|_| lines))
@@ -215,12 +219,13 @@ pub fn encode(
     transcoder: &Transcoder,
     body: &[u8],
     kind: &MessageDescriptor,
+    operations_max: usize,
 ) -> Result<Bytes, Status> {
     let is_txn = kind.name() == "TxnRequest";
     let (tree_bytes, operations) = json_scan::measure(body, |array| {
         is_txn && matches!(array.name, b"compare" | b"success" | b"failure")
     });
-    check_operations(operations)?;
+    check_operations(operations, operations_max)?;
     account.hold_text(body.len(), tree_bytes).map_err(ApiError::from)?;
     let invalid = |e: &dyn std::error::Error| Status::invalid_argument(e.to_string());
     let mut messages = BytesMut::new();

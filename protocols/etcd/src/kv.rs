@@ -2,6 +2,7 @@
 
 use super::errors::{over_budget, to_status};
 use super::{Etcd, RpcResult, request, responses};
+use config::etcd::EtcdLimits;
 use messages::stale::Staleness;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
@@ -44,8 +45,8 @@ fn single_op(op: Op) -> CollectionEdit {
     CollectionEdit::Txn(Txn::unconditional(op))
 }
 
-pub(super) fn put(r: &PutRequest, bytes_max: usize) -> Result<PreparedEdit<PutResponse>, Status> {
-    request::check_length(r, bytes_max)?;
+pub(super) fn put(r: &PutRequest, limits: EtcdLimits) -> Result<PreparedEdit<PutResponse>, Status> {
+    request::check_length(r, limits.request_bytes_max)?;
     let answer = |header, edited| match single_result(edited)? {
         TxnOpResult::Put { previous: before } => Ok(responses::put(header, before.as_ref())),
         TxnOpResult::Range(_)
@@ -67,13 +68,13 @@ pub(super) fn delete(r: &DeleteRangeRequest) -> Result<PreparedEdit<DeleteRangeR
     Ok(PreparedEdit { edit: single_op(request::delete(r)?), respond: answer })
 }
 
-pub(super) fn txn(r: &TxnRequest, bytes_max: usize) -> Result<PreparedEdit<TxnResponse>, Status> {
-    request::check_length(r, bytes_max)?;
+pub(super) fn txn(r: &TxnRequest, limits: EtcdLimits) -> Result<PreparedEdit<TxnResponse>, Status> {
+    request::check_length(r, limits.request_bytes_max)?;
     let answer = |header, edited: EditResult| {
         let revision = edited.revision;
         Ok(responses::txn(header, revision, &txn_result(edited)?))
     };
-    Ok(PreparedEdit { edit: CollectionEdit::Txn(request::txn(r, request::OPERATIONS_MAX)?), respond: answer })
+    Ok(PreparedEdit { edit: CollectionEdit::Txn(request::txn(r, limits.operations_max)?), respond: answer })
 }
 
 impl Etcd {
@@ -122,7 +123,7 @@ impl Kv for Etcd {
     }
 
     async fn put(&self, r: Request<PutRequest>) -> RpcResult<PutResponse> {
-        self.change(put(r.get_ref(), self.request_bytes_max())).await
+        self.change(put(r.get_ref(), self.limits())).await
     }
 
     async fn delete_range(&self, r: Request<DeleteRangeRequest>) -> RpcResult<DeleteRangeResponse> {
@@ -130,7 +131,7 @@ impl Kv for Etcd {
     }
 
     async fn txn(&self, r: Request<TxnRequest>) -> RpcResult<TxnResponse> {
-        self.change(txn(r.get_ref(), self.request_bytes_max())).await
+        self.change(txn(r.get_ref(), self.limits())).await
     }
 
     async fn compact(&self, r: Request<CompactionRequest>) -> RpcResult<CompactionResponse> {

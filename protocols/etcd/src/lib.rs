@@ -135,9 +135,8 @@ struct Etcd {
 }
 
 impl Etcd {
-    /// The largest put or transaction.
-    fn request_bytes_max(&self) -> usize {
-        self.api.info().settings.etcd_limits.request_bytes_max
+    fn limits(&self) -> config::etcd::EtcdLimits {
+        self.api.info().settings.etcd_limits
     }
 
     /// The largest request message.

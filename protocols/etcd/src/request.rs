@@ -19,8 +19,6 @@ use store::collection::{
 use store::{Key, LeaseId, Value};
 use tonic::Status;
 
-/// The most entries in each of a transaction's three lists.
-pub(super) const OPERATIONS_MAX: usize = 128;
 /// The longest JSON that is compared with typed values. Parsing it takes many times its size, on the thread of the request.
 const TYPED_OPERAND_BYTES_MAX: usize = 256 << 10;
 
@@ -164,6 +162,8 @@ fn compare(r: &Compare) -> Result<c::Compare, Status> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const OPERATIONS_MAX: usize = 128;
 
     fn put() -> RequestOp {
         let put = PutRequest { key: "k".into(), ..Default::default() };

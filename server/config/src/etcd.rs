@@ -1,6 +1,6 @@
 //! The settings of the etcd API.
 
-use crate::validation::{VALUE_BYTES_CEILING, checked};
+use crate::validation::{checked, request_bytes_max};
 use crate::{ETCD_PORT, Layers, parse};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -9,7 +9,8 @@ use std::net::SocketAddr;
 
 /// The most addresses in `--etcd-listen`.
 const LISTENERS_MAX: usize = 256;
-const REQUEST_BYTES_MIN: usize = 1 << 10;
+/// The check for overlapping writes compares each put with each deletion, in one step of the event loop.
+const OPERATIONS_CEILING: usize = 4096;
 /// etcd has the same minimum.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -28,17 +29,17 @@ pub struct EtcdListen {
 pub struct EtcdLimits {
     /// The largest put or transaction.
     pub request_bytes_max: usize,
+    /// The most entries in each of a transaction's three lists.
+    pub operations_max: usize,
     /// How often an idle watcher that asks for progress notifications gets one.
     pub progress_interval: Duration,
 }
 
 impl EtcdLimits {
     pub(crate) fn from_layers(layers: &Layers) -> Result<EtcdLimits, Diagnostic> {
-        let size = |text: &str| {
-            let bytes = usize::try_from(parse::size(text, None)?).ok();
-            bytes
-                .filter(|bytes| (REQUEST_BYTES_MIN..=VALUE_BYTES_CEILING).contains(bytes))
-                .ok_or_else(|| format!("\"{text}\" is not between 1KiB and {}MiB", VALUE_BYTES_CEILING >> 20))
+        let operations = |text: &str| {
+            let count = text.parse().ok().filter(|count| (1..=OPERATIONS_CEILING).contains(count));
+            count.ok_or_else(|| format!("\"{text}\" is not a number from 1 to {OPERATIONS_CEILING}"))
         };
         let interval = |text: &str| {
             Some(parse::duration(text)?)
@@ -46,7 +47,8 @@ impl EtcdLimits {
                 .ok_or_else(|| format!("\"{text}\" is not between 100ms and 24h"))
         };
         Ok(EtcdLimits {
-            request_bytes_max: checked(layers, "etcd-request-bytes-max", size)?,
+            request_bytes_max: checked(layers, "etcd-request-bytes-max", request_bytes_max)?,
+            operations_max: checked(layers, "etcd-txn-ops-max", operations)?,
             progress_interval: checked(layers, "etcd-progress-interval", interval)?,
         })
     }

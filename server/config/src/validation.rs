@@ -7,6 +7,14 @@ use errors::{Diagnostic, SETTING_INVALID};
 /// its pending value, and must fit in one peer message.
 pub const VALUE_BYTES_CEILING: usize = 30 << 20;
 
+/// Parses the size limit of a protocol's requests.
+pub fn request_bytes_max(text: &str) -> Result<usize, String> {
+    let bytes = usize::try_from(crate::parse::size(text, None)?).ok();
+    bytes
+        .filter(|bytes| (1 << 10..=VALUE_BYTES_CEILING).contains(bytes))
+        .ok_or_else(|| format!("\"{text}\" is not between 1KiB and {}MiB", VALUE_BYTES_CEILING >> 20))
+}
+
 pub(crate) fn checked<T>(
     layers: &Layers,
     name: &str,

@@ -150,7 +150,7 @@ fn grpc_request(bytes: &[u8]) {
     let _ = proto::packed::incomplete_call(message, usize::from(*selector));
     let admitted = match path.starts_with("/kvnode.") {
         true => grpc::admit(&account_for(bytes), path, message, OPERATIONS_MAX),
-        false => etcd::admit(&account_for(bytes), path, message),
+        false => etcd::admit(&account_for(bytes), path, message, OPERATIONS_MAX),
     };
     if admitted.is_ok() {
         decode(message);
@@ -159,7 +159,7 @@ fn grpc_request(bytes: &[u8]) {
 
 /// A transaction in the format of etcd's JSON gateway.
 fn gateway(bytes: &[u8]) {
-    let _ = etcd::encode_json(&account_for(bytes), &TXN_REQUEST.0, bytes, &TXN_REQUEST.1);
+    let _ = etcd::encode_json(&account_for(bytes), &TXN_REQUEST.0, bytes, &TXN_REQUEST.1, OPERATIONS_MAX);
 }
 
 /// A request of the native API as JSON, preceded by a byte that selects the method.

@@ -1,8 +1,9 @@
 //! The configurable limits of the etcd API.
 
 use super::{Watch, kv, put, watch_everything};
-use crate::common::launch;
-use proto::etcd::etcdserverpb::{PutRequest, WatchCreateRequest};
+use crate::common::launch::{self, Requests};
+use proto::etcd::etcdserverpb::request_op::Request;
+use proto::etcd::etcdserverpb::{PutRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -15,6 +16,26 @@ async fn the_request_size_can_be_raised_and_lowered() {
         let request =
             PutRequest { key: "k".into(), value: vec![b'v'; bytes_max].into(), ..Default::default() };
         assert_eq!(kv.put(request).await.unwrap_err().message(), "etcdserver: request is too large");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operations_of_a_transaction_can_be_raised_and_lowered() {
+    for operations_max in [4096, 2] {
+        let node = launch::node_with(&["--etcd-txn-ops-max", &operations_max.to_string()]);
+        for count in [operations_max, operations_max + 1] {
+            let put = |n: usize| PutRequest { key: n.to_string().into(), ..Default::default() };
+            let success =
+                (0..count).map(|n| RequestOp { request: Some(Request::RequestPut(put(n))) }).collect();
+            let refusal = kv(&node).txn(TxnRequest { success, ..Default::default() }).await.err();
+            let expected =
+                (count > operations_max).then_some("etcdserver: too many operations in txn request");
+            assert_eq!(refusal.as_ref().map(tonic::Status::message), expected);
+
+            let reads = vec![r#"{"request_range":{"key":"MA=="}}"#; count].join(",");
+            let response = node.http("POST", "/v3/kv/txn", &[], &format!(r#"{{"success":[{reads}]}}"#));
+            assert_eq!(response.status, if count > operations_max { 400 } else { 200 });
+        }
     }
 }
 
