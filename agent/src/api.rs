@@ -4,7 +4,7 @@
 //! 1. Only Consul's routes are forwarded, and always in the name of this host.
 //! 2. `Host` and the headers of browsers reach the node as they are, so its checks against other sites' pages cover the agent.
 
-use crate::host::{BODY_BYTES_MAX, Host};
+use crate::host::Host;
 use crate::host_routes::HostCall;
 use crate::process_routes::{Body, ProcessRoute, whole};
 use bytes::Bytes;
@@ -141,21 +141,23 @@ impl Api {
 
 /// A body that is too large is read to its end, because many clients look at no response before they have sent all.
 async fn read_body(mut body: Incoming, account: &Account) -> Result<Bytes, Diagnostic> {
+    let bytes_max = account.budget().limits().message_bytes_max;
     let (mut bytes, mut grant) = (Vec::new(), account.grant(Class::Requests));
     while let Some(frame) = body.frame().await {
         let data = frame.map_err(unreadable)?.into_data().unwrap_or_default();
-        if bytes.len() <= BODY_BYTES_MAX {
+        if bytes.len() <= bytes_max {
             bytes.extend_from_slice(&data);
             grant.resize(bytes.capacity())?;
         }
     }
-    if bytes.len() > BODY_BYTES_MAX {
+    if bytes.len() > bytes_max {
         return Err(Diagnostic::new(
             errors::VALUE_TOO_LONG,
             "the request is too large; nothing was applied",
-            format!("the limit is {BODY_BYTES_MAX} bytes"),
-            "split the value over several keys, or the transaction into several",
-        ));
+            format!("the limit is {bytes_max} bytes"),
+            "split the value or the transaction, or raise --consul-request-bytes-max at the agent and the nodes",
+        )
+        .with("bytes_max", bytes_max));
     }
     Ok(grant.attach_to(bytes.into()))
 }
@@ -173,8 +175,8 @@ fn unreadable(cause: impl ToString) -> Diagnostic {
 fn error_response(report: &Diagnostic) -> Response<Bytes> {
     let (status, consul_text) = match report.code {
         code if code == errors::CANNOT_CONNECT => (500, "No known Consul servers\n".to_owned()),
-        code if code == errors::VALUE_TOO_LONG => {
-            (code.http, format!("Request body is too large, max size: {BODY_BYTES_MAX} bytes\n"))
+        code if let Some(bytes_max) = report.details.get("bytes_max") => {
+            (code.http, format!("Request body is too large, max size: {bytes_max} bytes\n"))
         }
         code => (code.http, String::new()),
     };

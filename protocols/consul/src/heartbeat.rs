@@ -6,7 +6,7 @@
 //! 3. Any client can name a host. So a check is *local* only for the agent's process through which it was registered, and for later ones
 //!    with the same user. Only they get its credentials, and may call their loopback addresses for it.
 
-use crate::body::{self, BODY_BYTES_MAX};
+use crate::body;
 use crate::definition::check_meta;
 use crate::diagnostics::malformed;
 use crate::identity::{Agent, node_id};
@@ -35,6 +35,7 @@ use tracing::debug;
 
 /// The records of a larger host would not fit into a reply beside its checks.
 const RECORDS_BYTES_MAX: usize = 16 << 20;
+const BODY_BYTES_MAX: usize = 512 << 10;
 const WITHHELD: &str =
     "it may have credentials that are not for the agent's user: register it again through the agent";
 

@@ -1,6 +1,6 @@
 //! Authenticates etcd requests, and routes each to a gRPC service or the JSON gateway.
 
-use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY, may_write, status_of_write, unless_not_loaded};
+use super::errors::{INVALID_TOKEN, USER_NAME_EMPTY, status_of_write, unless_not_loaded};
 use super::gateway::{self, JsonGateway};
 use super::health::Check;
 use super::leadership::requires_leader;
@@ -99,7 +99,9 @@ impl EtcdEndpoint {
             let status = Status::invalid_argument("the content type of the request is not application/grpc");
             return drain_request(gateway::error_response(&status), request.into_body());
         }
-        request.extensions_mut().insert(request_check(etcd.api.account().clone()));
+        request
+            .extensions_mut()
+            .insert(request_check(etcd.api.account().clone(), etcd.limits().operations_max));
         etcd.call(request.map(|body| Body::new(GrpcRequestBody::new(body)))).await
     }
 
@@ -148,7 +150,7 @@ impl Etcd {
         if path == WATCH_PATH {
             return self.watch(request);
         }
-        let (etcd, bytes_max, is_write) = (self.clone(), self.message_bytes_max(), may_write(path));
+        let (etcd, bytes_max) = (self.clone(), self.message_bytes_max());
         let Ok(response) = match path.split('/').nth(1).unwrap_or_default() {
             "etcdserverpb.KV" => KvServer::new(etcd).max_decoding_message_size(bytes_max).call(request).await,
             "etcdserverpb.Lease" => LeaseServer::new(etcd).call(request).await,
@@ -160,9 +162,7 @@ impl Etcd {
             _ => Ok(Status::unimplemented(format!("unknown service {path}")).into_http()),
         };
         match Status::from_header_map(response.headers()) {
-            Some(status) if is_write && status.code() == Code::ResourceExhausted => {
-                status_of_write(status).into_http()
-            }
+            Some(status) if status.code() == Code::DeadlineExceeded => status_of_write(status).into_http(),
             Some(_) | None => translate_size_error(response, bytes_max),
         }
     }

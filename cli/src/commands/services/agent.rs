@@ -91,6 +91,9 @@ pub(crate) struct Agent {
     /// The most memory for registrations, requests and responses
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = memory_bytes)]
     max_memory: usize,
+    /// Maximum size of a value or a transaction. The nodes have a setting of the same name
+    #[arg(long, value_name = "SIZE", default_value = "512KiB", value_parser = config::request_bytes_max)]
+    consul_request_bytes_max: usize,
 }
 
 fn memory_bytes(text: &str) -> Result<usize, String> {
@@ -116,6 +119,7 @@ impl Agent {
                 .unwrap_or_default(),
             state_dir: self.state_dir.clone(),
             memory_bytes: self.max_memory,
+            request_bytes_max: self.consul_request_bytes_max,
             timeout: target.timeout(),
             log,
         };
