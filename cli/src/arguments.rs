@@ -7,9 +7,10 @@ use crate::output::Format;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, ValueEnum};
-use config::env_value;
+use config::{SETTINGS, check_path, env_value};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
 /// Flags that consume the next argument as their value.
 const FLAGS_WITH_VALUE: &[&str] = &[
@@ -55,7 +56,21 @@ pub(super) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
             }
         }
     }
+    check_paths(&matches).map_err(|refusal| {
+        Cli::command().error(ErrorKind::ValueValidation, format!("{}; {}", refusal.cause, refusal.fix))
+    })?;
     Cli::from_arg_matches(&matches)
+}
+
+/// Checks every argument that is a path. A shell leaves the `~` in quotes, and in `--flag=~/file`.
+fn check_paths(matches: &ArgMatches) -> Result<(), errors::Diagnostic> {
+    for id in matches.ids().map(clap::Id::as_str) {
+        let is_setting = SETTINGS.iter().any(|setting| setting.name == id && setting.is_path());
+        if is_setting || matches.try_get_many::<PathBuf>(id).is_ok() {
+            matches.get_raw(id).into_iter().flatten().try_for_each(|path| check_path(Path::new(path), id))?;
+        }
+    }
+    matches.subcommand().map_or(Ok(()), |(_, inner)| check_paths(inner))
 }
 
 fn matches(args: &[OsString]) -> Result<ArgMatches, clap::Error> {
@@ -197,6 +212,27 @@ mod tests {
         }
         for flag in short.split_whitespace().filter_map(|word| word.strip_prefix("--")) {
             assert!(flags.contains(&flag) || flag == "help'", "{flag}");
+        }
+    }
+
+    #[test]
+    fn a_tilde_that_no_shell_has_expanded_is_refused_in_a_path_and_nowhere_else() {
+        for line in [
+            "kvnode --data-dir=~/kv",
+            "kvnode --config=~/kv.toml",
+            "kvnode export ~/all.jsonl",
+            "kvnode backup list ~/saved",
+            "kvnode get k --ca-file=~/ca.pem",
+            "kvnode agent --state-dir=~/state",
+            "kvnode certs authority --dir ~",
+        ] {
+            let refused = parse(&args(line)).expect_err(line).to_string();
+            assert!(refused.contains("starts with ~"), "{line}: {refused}");
+        }
+        for line in
+            ["kvnode put ~/k ~/v", "kvnode export ./~/all.jsonl --prefix ~/", "kvnode lock l -- ~/job"]
+        {
+            assert!(parse(&args(line)).is_ok(), "{line}");
         }
     }
 

@@ -55,6 +55,7 @@ impl ServerFlags {
         folder: &Path,
     ) -> Result<Layers, Diagnostic> {
         let path = self.config.clone().or_else(|| env_value(env, "KVNODE_CONFIG").map(PathBuf::from));
+        path.iter().try_for_each(|path| config::check_path(path, "--config (KVNODE_CONFIG)"))?;
         Layers::resolve(&self.values, env, path.map(|p| folder.join(p)).as_deref())
     }
 }

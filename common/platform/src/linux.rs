@@ -72,9 +72,17 @@ pub fn host_name() -> String {
     fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// The random UUID that the kernel has chosen at boot. All containers of a machine share it.
+const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The random UUID that the kernel has chosen at boot. All containers of a machine share it, unless it
+/// [is masked](is_boot_id_masked).
 pub fn boot_id() -> Option<String> {
-    Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
+    Some(fs::read_to_string(BOOT_ID_FILE).ok()?.trim().to_owned())
+}
+
+/// Whether the container has a boot ID of its own, which LXC and systemd-nspawn mount over the kernel's.
+pub fn is_boot_id_masked() -> bool {
+    is_mount_point(Path::new(BOOT_ID_FILE))
 }
 
 /// Whether [`resident_bytes`] takes only microseconds.

@@ -69,6 +69,11 @@ pub fn boot_id() -> Option<String> {
     None
 }
 
+/// Whether the container has a boot ID of its own.
+pub fn is_boot_id_masked() -> bool {
+    false
+}
+
 /// Whether [`resident_bytes`] takes only microseconds.
 pub const IS_RESIDENT_SIZE_CHEAP: bool = false;
 

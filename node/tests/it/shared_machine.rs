@@ -1,4 +1,4 @@
-//! A node on a machine whose memory other processes have taken.
+//! Nodes that share their machine: with processes that take its memory, and with containers that hide it.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use crate::common::folder::Folder;
@@ -54,4 +54,37 @@ fn a_limit_in_per_cent_gives_way_to_other_processes_and_a_size_does_not() {
     sharing.wait_log("has memory again", launch::TIMEOUT).unwrap();
     launch::wait("writes are accepted", || put(&sharing, 0) == 200);
     assert!((24..32).all(|n| put(&sharing, n) == 200));
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn containers_with_boot_ids_of_their_own_count_as_one_machine_unless_they_have_a_zone() {
+    if !Command::new("unshare").args(["-rm", "true"]).status().is_ok_and(|status| status.success()) {
+        return report_skip("needs namespaces");
+    }
+    let folder = Folder::new("boot-ids");
+    let start = |boot_id: &str, flags: &[&str]| {
+        let file = folder.path(boot_id);
+        std::fs::write(&file, boot_id).unwrap();
+        let command = move || {
+            let mut command = Command::new("unshare");
+            command.args([
+                "-rm",
+                "sh",
+                "-ec",
+                r#"mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@""#,
+            ]);
+            command.arg(&file).arg(env!("CARGO_BIN_EXE_kvnode"));
+            command
+        };
+        launch::new_ring_at(&[address()]).history(None).command(command).flags(flags).start_node().unwrap()
+    };
+    for (boot_id, flags, zone) in
+        [("a1", &[][..], "machine:unknown"), ("b2", &["--zone", "host-1"], "host-1")]
+    {
+        let node = start(boot_id, flags);
+        let members = node.run_cli(&["members", "-o", "json"]).1;
+        assert!(members.contains(&format!("\"{zone}\"")), "{members}");
+        assert_eq!(node.log().contains("hides its machine's boot ID"), flags.is_empty());
+    }
 }

@@ -32,8 +32,10 @@ const NEWER_VARIABLES: &[&str] = &[
     "KVNODE_BACKUP_CONTINUOUS",
     "KVNODE_BACKUP_EVERY",
     "KVNODE_BACKUP_TO",
+    "KVNODE_CONSUL_REQUEST_BYTES_MAX",
     "KVNODE_DNS_RECURSOR",
     "KVNODE_DNS_RECURSOR_CLIENTS",
+    "KVNODE_ETCD_TXN_OPS_MAX",
     "KVNODE_PUBLIC_CERT_FILE",
     "KVNODE_PUBLIC_KEY_FILE",
     "KVNODE_RING_NAME",
@@ -172,6 +174,7 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Di
 
 /// Like [`check_variables`], for client commands: a misspelt server variable does not stop them.
 pub fn check_client_variables(env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
+    crate::paths::check_client_variables(env)?;
     let is_of_server =
         |near| SETTINGS.iter().any(|s| s.env.contains(&near) && !SHARED_SETTINGS.contains(&s.name));
     let is_ours = |name: &str| {

@@ -69,6 +69,8 @@ pub struct Settings {
     pub etcd_collection: String,
     /// The collection of Consul's keys and sessions.
     pub consul_collection: String,
+    /// The largest value or transaction of Consul's API.
+    pub consul_request_bytes_max: usize,
     /// The Erlang interface, if enabled.
     pub erlang: Option<ErlangSettings>,
     /// Whether the node may bootstrap a ring although it has join addresses.
@@ -117,6 +119,7 @@ impl Settings {
 
     /// Like [`Settings::from_layers`], with an explicit process memory limit.
     pub fn with_memory_limit(layers: &Layers, allowed_bytes: u64) -> Result<Settings, Diagnostic> {
+        crate::paths::check_settings(layers)?;
         let secret = security::secret(layers)?;
         let security = TlsSettings::from_layers(layers, secret.is_some())?;
         let path = |name: &str| Some(layers.get(name).0).filter(|p| !p.is_empty()).map(PathBuf::from);
@@ -161,6 +164,7 @@ impl Settings {
             ));
         }
         warnings.extend(BackupSettings::warning(layers));
+        warnings.extend(crate::machine::warning(layers));
         let s = Settings {
             listen: checked(layers, "listen", |t| parse::listen(t, PEER_PORT))?,
             advertise: checked(layers, "advertise", advertised)?,
@@ -185,6 +189,7 @@ impl Settings {
             etcd_limits: EtcdLimits::from_layers(layers)?,
             etcd_collection: checked(layers, "etcd-collection", collection)?,
             consul_collection: checked(layers, "consul-collection", collection)?,
+            consul_request_bytes_max: checked(layers, "consul-request-bytes-max", crate::request_bytes_max)?,
             erlang: ErlangSettings::from_layers(layers, security.is_some())?,
             create: checked(layers, "create", parse::boolean)?,
             replication_factor_is_given: *layers.get("replication-factor").1 != Origin::Default,
@@ -286,7 +291,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
     Ok(dht::Config {
         replication_factor: checked(layers, "replication-factor", factor)?,
         zone: checked(layers, "zone", parse::zone)?,
-        machine_zone: platform::boot_id().and_then(|id| ring::Zone::of_machine(&id)),
+        machine_zone: crate::machine::zone(),
         leader_zone: checked(layers, "leader-zone", parse::zone)?,
         key_bytes_max: checked(layers, "key-bytes-max", bytes)?,
         value_bytes_max: checked(layers, "value-bytes-max", bytes)?,
@@ -447,6 +452,8 @@ mod tests {
             ("etcd-listen", "10.2.1.3="),
             ("etcd-request-bytes-max", "31MiB"),
             ("etcd-progress-interval", "0"),
+            ("etcd-txn-ops-max", "4097"),
+            ("consul-request-bytes-max", "31MiB"),
             ("log", "inof"),
             ("tls", "maybe"),
             ("listen", "fe80::3%lo"),
