@@ -15,8 +15,10 @@ pub mod etcd;
 mod file;
 mod io_threads;
 pub mod log_filter;
+mod machine;
 mod memory;
 mod parse;
+mod paths;
 pub mod root_token;
 pub mod safeguard;
 mod scalaris_file;
@@ -30,10 +32,11 @@ pub use effective::EffectiveSetting;
 pub use environment::{check_client_variables, check_variables, env_value, environment};
 pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};
+pub use paths::check_path;
 pub use scalaris_file::parse as parse_scalaris_file;
 pub use security::files;
 pub use settings::Settings;
-pub use validation::VALUE_BYTES_CEILING;
+pub use validation::{VALUE_BYTES_CEILING, request_bytes_max};
 
 use core::fmt;
 use environment::image_default;
@@ -280,6 +283,13 @@ pub const SETTINGS: &[Setting] = &[
         "Maximum size of an etcd put or transaction, like etcd's --max-request-bytes; --value-bytes-max applies too",
     ),
     setting(
+        "etcd-txn-ops-max",
+        &["KVNODE_ETCD_TXN_OPS_MAX"],
+        "N",
+        "128",
+        "Maximum number of operations, and of comparisons, in an etcd transaction, like etcd's --max-txn-ops; at most 4096",
+    ),
+    setting(
         "etcd-progress-interval",
         &["KVNODE_ETCD_PROGRESS_INTERVAL"],
         "TIME",
@@ -292,6 +302,14 @@ pub const SETTINGS: &[Setting] = &[
         "NAME",
         "consul",
         "Collection that holds the keys and sessions of Consul's API",
+    ),
+    setting(
+        "consul-request-bytes-max",
+        &["KVNODE_CONSUL_REQUEST_BYTES_MAX"],
+        "SIZE",
+        "512KiB",
+        "Maximum size of a value or a transaction in Consul's API, like Consul's kv_max_value_size and txn_max_req_len; \
+         --value-bytes-max applies too",
     ),
     setting(
         "erlang-listen",
