@@ -156,6 +156,23 @@ mod tests {
     }
 
     #[test]
+    fn text_without_quotes_is_named_as_the_cause() {
+        for value in
+            ["10.2.1.3", "10.2.1.3:14195", "auto", "2GiB", "5s", "/var/lib/kv", "[10.2.1.3, 10.2.1.4]", "::1"]
+        {
+            let bad = parse(format!("log = 'info'\nlisten = {value}\n").as_bytes(), "f").expect_err(value);
+            assert!(
+                bad.cause.starts_with("line 2: ") && bad.cause.ends_with("needs quotes"),
+                "{value}: {bad}"
+            );
+        }
+        for file in ["create = true\ncreate = true\n", "listen = \"10.2.1.3\n", "listen =\n"] {
+            let bad = parse(file.as_bytes(), "f").expect_err(file);
+            assert!(!bad.cause.contains("needs quotes"), "{file}: {bad}");
+        }
+    }
+
+    #[test]
     fn what_toml_forbids_is_refused_with_its_line_and_cause() {
         let files: [(&[u8], &str, &str); 7] = [
             (b"```toml\nlog = 'info'\n```\n", "line 1: ", "Markdown fence"),

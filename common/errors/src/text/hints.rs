@@ -41,6 +41,20 @@ pub fn toml_cause(text: &str, span: Option<Range<usize>>, message: &str) -> Stri
         Some(at) => look_alike_hint(line, at),
         None => look_alike_hint(text, before.len()),
     };
+    // The parser describes the number that such text is not.
+    let is_bare = |value: &str| {
+        value.trim_start().starts_with(|c: char| c.is_ascii_alphanumeric() || "/.~:".contains(c))
+    };
+    let message = match line.split_once('=').filter(|(_, value)| !value.contains(['"', '\''])) {
+        Some((key, value))
+            if hint.is_empty()
+                && before.len() > start + key.len()
+                && is_bare(value.trim_start_matches([' ', '['])) =>
+        {
+            "a value that is no number, such as an address, a path or a size, needs quotes"
+        }
+        Some(_) | None => message,
+    };
     format!("line {}: {message}{hint}", 1 + before.matches('\n').count())
 }
 
