@@ -1,7 +1,7 @@
 //! `patch`: changes a part of a JSON document.
 
 use crate::client_error::diagnose;
-use crate::confirm::{confirm, has_terminal};
+use crate::confirm::confirm;
 use crate::input::read_text;
 use crate::options::ClientOptions;
 use crate::output::{Output, written};
@@ -16,8 +16,8 @@ use store::value::View;
 #[derive(Debug, Args)]
 #[command(after_help = "An object is a JSON Merge Patch: its members are set, and null removes one.\n\
     A list is a JSON Patch. Concurrent patches of different fields never conflict.\n\
-    Without --type merge, an object gets a warning if it looks like an operation of\n\
-    a JSON Patch, or replaces a value that is not an object. A terminal asks first.\n\n\
+    Without --type merge, an object is refused if it looks like an operation of a\n\
+    JSON Patch, or would replace a value that is not an object. A terminal asks.\n\n\
     Examples:\n  kvnode patch user/7 '{\"city\": \"Oslo\", \"phone\": null}'\n  \
     kvnode patch user/7 '[{\"op\": \"add\", \"path\": \"/tags/-\", \"value\": \"admin\"}]'\n  \
     kvnode patch job/7 '{\"state\": \"done\"}' --collection jobs\n  \
@@ -43,7 +43,7 @@ pub(crate) struct Patch {
     /// Keep the time of expiry, which is the default
     #[arg(long)]
     keep_ttl: bool,
-    /// Do not ask on a terminal
+    /// Apply a merge patch even if it looks like a mistake
     #[arg(long)]
     yes: bool,
 }
@@ -56,11 +56,12 @@ async fn doubt(keys: &Keys, key: &str, patch: &Value) -> Result<Option<String>, 
         let doubt = "the patch sets members named \"op\" and \"path\"; a JSON Patch needs [ and ] around its operations";
         return Ok(Some(doubt.to_owned()));
     }
-    let stored = match keys.get(key).await {
+    let stored = match keys.get(key).await.map_err(diagnose) {
         Ok(Some(stored)) => stored.value,
-        Err(e @ Error::Unavailable(_)) => return Err(diagnose(e)),
-        // A node that refuses the read may still accept the patch.
-        Ok(None) | Err(_) => return Ok(None),
+        Ok(None) => return Ok(None),
+        // The patch's own refusal names the permission that is missing.
+        Err(e) if e.code == errors::PERMISSION_DENIED => return Ok(None),
+        Err(e) => return Err(e),
     };
     let kind = match stored.view() {
         View::Int(_) | View::Double(_) => "a number",
@@ -79,13 +80,11 @@ impl Patch {
         };
         let patch = parse(&text, self.format)?;
         let mut keys = target.connect().await?.keys(self.collection.as_deref());
-        let doubt = match (&patch, self.format) {
-            (DocumentPatch::Merge(value), None) => doubt(&keys, &self.key, value).await?,
-            _ => None,
-        };
-        let warning = doubt.map(|doubt| format!("{doubt}; if a merge is intended, add --type merge"));
-        if let Some(warning) = warning.as_ref().filter(|_| !self.yes && has_terminal()) {
-            confirm(warning)?;
+        if let (DocumentPatch::Merge(value), None, false) = (&patch, self.format, self.yes)
+            && let Some(doubt) = doubt(&keys, &self.key, value).await?
+        {
+            let fix = "correct the patch; if this merge is intended, add --type merge".to_owned();
+            confirm(&doubt).map_err(|refusal| Diagnostic { fix, ..refusal })?;
             // The connection was not served while the question waited.
             keys = target.connect().await?.keys(self.collection.as_deref());
         }
@@ -98,14 +97,7 @@ impl Patch {
             false => keys.patch(&self.key, &patch, condition).await,
         };
         match patched {
-            Ok(version) => {
-                let mut output = written("patched", &self.key, version);
-                if let Some(warning) = warning {
-                    output.json["warnings"] = serde_json::json!([warning]);
-                    output.warnings.push(warning);
-                }
-                Ok(output)
-            }
+            Ok(version) => Ok(written("patched", &self.key, version)),
             Err(Error::WrongType(detail)) if detail.code == errors::VALUE_WRONG_TYPE.code => {
                 let fix = "store the document with 'kvnode put KEY --json'; without --json it is only text"
                     .to_owned();

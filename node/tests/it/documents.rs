@@ -82,22 +82,21 @@ fn the_command_applies_a_patch_or_says_why_not() {
 }
 
 #[test]
-fn a_doubtful_merge_patch_is_applied_with_a_warning() {
+fn in_a_script_a_doubtful_merge_patch_needs_its_type() {
     let node = launch::node();
-    let expect = |args: &[&str], part: &str| expect_at(&node, args, 0, part);
-    for (stored, patch, warning) in [
-        ("5", r#"{"a":1}"#, "warning: the patch replaces a number"),
-        ("[1]", r#"{"a":1}"#, "warning: the patch replaces a list"),
-        ("true", r#"{"a":1}"#, "warning: the patch replaces a boolean"),
+    let expect = |args: &[&str], code, part: &str| expect_at(&node, args, code, part);
+    for (stored, patch, cause) in [
+        ("5", r#"{"a":1}"#, "the patch replaces a number"),
+        ("[1]", r#"{"a":1}"#, "the patch replaces a list"),
+        ("true", r#"{"a":1}"#, "the patch replaces a boolean"),
         ("{}", r#"{"op":"GET","path":"/"}"#, "needs [ and ]"),
     ] {
-        expect(&["put", "k", "--json", stored], "written");
-        expect(&["patch", "k", patch], warning);
-        expect(&["get", "k"], patch);
+        expect(&["put", "k", "--json", stored], 0, "written");
+        assert!(expect(&["patch", "k", patch], 2, cause).contains("--type merge"));
+        expect(&["get", "k"], 0, stored);
+        expect(&["patch", "k", patch, "--type", "merge"], 0, "patched");
+        expect(&["get", "k"], 0, patch);
     }
-    let operation = r#"{"op":"remove","path":"/a"}"#;
-    expect(&["patch", "k", operation, "-o", "json"], r#""warnings":["the patch sets"#);
-    assert!(!expect(&["patch", "k", operation, "--type", "merge"], "patched").contains("warning"));
 }
 
 #[test]
