@@ -7,7 +7,7 @@ use crate::options::ClientOptions;
 use crate::output::{Output, rows};
 use clap::Args;
 use client::Client;
-use errors::Diagnostic;
+use errors::{Diagnostic, Exit};
 use formats::health;
 use formats::status::{self, address_of, id_of};
 use proto::v1::StatusResponse;
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
     return with its data. If its machine or disk is lost, this command tells the ring so. The node can never rejoin with its \
     data directory. Make sure that it is off: a node that is only cut off may hold the newest copy of some keys. To take out \
     a running node, use 'kvnode leave NODE'.\n\nUnless this node reaches a strict majority of every key's replicas, the others \
-    may still be running, and the removal is only pending: contact with the member cancels it. It becomes final once enough \
+    may still be running, and the removal is only pending: the command exits with 8, and contact with the member cancels it. It becomes final once enough \
     other members are back, or by 'kvnode salvage --yes' at the same node. A ring of two always needs that step.",
     after_help = "Examples:\n  kvnode remove n-5c1f0e8a7b3d2946\n  kvnode remove 10.2.1.5 --yes"
 )]
@@ -99,6 +99,7 @@ impl Remove {
                     .to_owned(),
             );
         }
-        Ok(Output { has_changed: r.executed, notes, ..Output::new(lines.join("\n"), json, table) })
+        let exit = if r.pending { Exit::Findings } else { Exit::Done };
+        Ok(Output { has_changed: r.executed, notes, exit, ..Output::new(lines.join("\n"), json, table) })
     }
 }

@@ -34,11 +34,11 @@ fn a_lost_durable_member_blocks_salvage_until_it_is_removed() {
     let (exit, question) = on_terminal(&format!("remove {second} {endpoint}"), "no\n");
     assert!(exit == Some(2) && question.contains("must be off for good"), "{question}");
 
-    let removed = wait_for("it is removed", || match run(&["remove", &second, "--yes", &endpoint]).1 {
-        output if output["executed"] == true => Ok(output),
-        output => Err(output.to_string()),
+    let (exit, removed) = wait_for("it is removed", || match run(&["remove", &second, "--yes", &endpoint]) {
+        (exit, output) if output["executed"] == true => Ok((exit, output)),
+        (_, output) => Err(output.to_string()),
     });
-    assert_eq!(removed["pending"], true, "one of two is no majority");
+    assert!(exit == 8 && removed["pending"] == true, "one of two is no majority: {removed}");
     assert_eq!(run(&["salvage", "--yes", &endpoint]).0, 0);
     let (exit, again) = run(&["remove", &id, "--yes", &endpoint]);
     assert!(exit == 0 && again["already_gone"] == true, "{again}");

@@ -160,7 +160,7 @@ fn a_registration_that_a_salvage_has_lost_returns() {
     drop(nodes);
     let survivor = ring.spawn_node(0).unwrap();
     for lost in &ips[1..] {
-        wait("it is removed", || survivor.run_cli(&["remove", &lost.to_string(), "--yes"]).0 == Some(0));
+        wait("it is pending", || survivor.run_cli(&["remove", &lost.to_string(), "--yes"]).0 == Some(8));
     }
     wait("it is salvaged", || {
         survivor.run_cli(&["salvage", "--yes"]);

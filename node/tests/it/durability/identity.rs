@@ -109,7 +109,8 @@ fn a_removal_without_a_quorum_is_pending_until_salvage_and_recovery_undoes_it() 
     drop((b, c));
     survivor.wait_status("both are absent", |s| s["durability"]["absent"][1].is_object());
     for id in &ids {
-        assert!(survivor.ok(&["remove", id, "--yes", "-o", "json"]).contains(r#""pending":true"#));
+        let (code, output) = survivor.cli(&["remove", id, "--yes", "-o", "json"]);
+        assert!(code == Some(8) && output.contains(r#""pending":true"#), "{output}");
     }
     survivor.wait_status("both are pending", |s| s["durability"]["pending_removals"][1].is_object());
     survivor.ok(&["salvage", "--yes"]);

@@ -69,7 +69,7 @@ fn a_lone_survivor_names_the_silent_members_and_can_be_salvaged() {
     assert!(code != Some(0) && refusal.contains("the node is held"), "{refusal}");
     assert!(!node.log().contains("and serving"), "{}", node.log());
     for lost in ["127.255.255.61:14195", "127.255.255.63:14195"] {
-        node.ok(&["remove", lost, "--yes"]);
+        wait("its removal is pending", || node.cli(&["remove", lost, "--yes"]).0 == Some(8));
     }
     node.wait_log("joined the ring and serving");
     node.ok(&["salvage", "--yes"]);
