@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Data goes to stdout. Everything else, including errors, goes to stderr.
 //! 2. Every command supports all three formats.
-//! 3. Stored values cannot inject terminal escape sequences. Pipes and files receive them unmodified.
+//! 3. Stored values cannot inject terminal escape sequences: not on a terminal, in JSON, in a table or on stderr.
+//!    Pipes and files receive plain output unmodified.
 //! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
 //!    failure.
 //! 5. Pipes and files receive exact sizes, and each column stays where it is. A new column goes last.
@@ -11,7 +12,7 @@
 
 use clap::ValueEnum;
 use core::fmt;
-use errors::text::escape_for_terminal;
+use errors::text::{escape_for_terminal, escape_json_controls};
 use errors::{Diagnostic, Exit, rounded_size_text};
 use serde_json::{Value as Json, json};
 use std::fs::{File, Permissions};
@@ -52,8 +53,10 @@ pub(super) struct Output {
 
 /// Writes a line to stderr, ignoring errors.
 pub(super) fn print_stderr(line: impl fmt::Display) {
+    // The line may be JSON, which has no other control characters.
+    let line = escape_json_controls(without_secrets(&line.to_string()));
     // There is nowhere left to report a failure.
-    let _ = writeln!(io::stderr().lock(), "{}", without_secrets(&line.to_string()));
+    let _ = writeln!(io::stderr().lock(), "{}", escape_for_terminal(line.as_bytes()));
 }
 
 /// Messages repeat their arguments, and a secret or a credential may have been passed in place of another one.
@@ -102,8 +105,10 @@ impl Output {
                 out.write_all(escape_for_terminal(&self.plain).as_bytes())?
             }
             Format::Plain => out.write_all(&self.plain)?,
-            Format::Json => writeln!(out, "{}", self.json)?,
-            Format::Table => out.write_all(columns(&self.table).as_bytes())?,
+            Format::Json => writeln!(out, "{}", escape_json_controls(self.json.to_string()))?,
+            Format::Table => {
+                out.write_all(escape_for_terminal(columns(&self.table).as_bytes()).as_bytes())?
+            }
         }
         out.flush()?;
         if format != Format::Json {
@@ -228,10 +233,10 @@ impl TableStream {
 /// Prints a part of a result at once. Returns false if the reader has closed the pipe.
 pub(super) fn print_now(text: &str, format: Format) -> Result<bool, Diagnostic> {
     let mut out = io::stdout().lock();
-    let written = if format != Format::Json && out.is_terminal() {
-        out.write_all(escape_for_terminal(text.as_bytes()).as_bytes())
-    } else {
-        out.write_all(text.as_bytes())
+    let written = match format {
+        Format::Plain if !out.is_terminal() => out.write_all(text.as_bytes()),
+        Format::Plain | Format::Table => out.write_all(escape_for_terminal(text.as_bytes()).as_bytes()),
+        Format::Json => out.write_all(escape_json_controls(text.to_owned()).as_bytes()),
     };
     match written.and_then(|()| out.flush()) {
         Ok(()) => Ok(true),

@@ -1,6 +1,7 @@
 //! Shows keys, values, leases and TTLs to people and as JSON.
 
 use client::{Item, Ttl, Value};
+use errors::text::escape_json_controls;
 use formats::json;
 use serde_json::{Map, Value as Json, json};
 use std::time::Duration;
@@ -13,7 +14,7 @@ pub(crate) fn value_json(value: Option<&Value>) -> Json {
 pub(crate) fn value_line(value: Option<&Value>) -> String {
     match value.and_then(Value::as_str) {
         Some(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => value_json(value).to_string(),
+        _ => escape_json_controls(value_json(value).to_string()),
     }
 }
 

@@ -38,6 +38,25 @@ pub fn escape_for_terminal(bytes: &[u8]) -> String {
     out
 }
 
+/// Escapes the control characters from U+007F to U+009F in JSON text, which keeps its meaning. JSON's writers leave
+/// them, and some terminals obey them.
+pub fn escape_json_controls(json: String) -> String {
+    let is_unescaped = |c: char| matches!(c, '\u{7f}'..='\u{9f}');
+    // Their UTF-8 starts with one of these bytes, which most text lacks.
+    if !json.as_bytes().contains(&0x7f) && !json.as_bytes().contains(&0xc2) {
+        return json;
+    }
+    let mut out = String::with_capacity(json.len());
+    for c in json.chars() {
+        if is_unescaped(c) {
+            out.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            out.push(c);
+        }
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use crate::transfer::{Place, Record, RecordLayout};
 use errors::Diagnostic;
-use errors::text::escape_for_terminal;
+use errors::text::{escape_for_terminal, escape_json_controls};
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Seek, Write};
 use std::os::fd::AsFd;
@@ -81,7 +81,8 @@ impl Sink {
         } else {
             Place { is_first, is_last, ring: self.ring.as_deref() }
         };
-        let mut line = self.layout.format(record, place);
+        // CSV also has these characters only inside of JSON.
+        let mut line = escape_json_controls(self.layout.format(record, place));
         if is_first {
             line.insert_str(0, &self.layout.header(place));
         }
