@@ -6,6 +6,7 @@ mod expiry;
 mod moving_replicas;
 mod repeating_proxy;
 mod reset;
+mod selection;
 mod site;
 mod spreadsheets;
 mod whole;
@@ -175,8 +176,11 @@ async fn files_are_read_as_people_save_them() {
     assert_eq!(kv.get("f").await.unwrap().unwrap().value, Value::bytes(&[0xff]));
     let empty = import(&node, &[], "");
     assert!(empty.counts() == (8, [0; 4]) && empty.out.contains("no records"), "{empty:?}");
-    let misspelt = import(&node, &["--dry-run"], "key,value,TTL s\nt,1,5\n");
-    assert!(misspelt.code == 8 && misspelt.out.contains(r#"\"TTL s\" is not imported"#), "{misspelt:?}");
+    let misspelt = import(&node, &[], "key,value,TTL s\nt,1,5\n");
+    assert!(misspelt.code == 2 && misspelt.err.contains("ttl_ms"), "{misspelt:?}");
+    assert!(kv.get("t").await.unwrap().is_none());
+    let extra = import(&node, &["--dry-run"], "key,value,Note\nt,1,5\n");
+    assert!(extra.code == 8 && extra.out.contains(r#"\"Note\" is not imported"#), "{extra:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
