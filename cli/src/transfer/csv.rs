@@ -2,6 +2,7 @@
 
 mod guard;
 mod header;
+mod misnamed;
 mod row;
 
 use super::bounds::{Bounds, Place, RING_FIELD};

@@ -72,6 +72,7 @@ impl Header {
                 if candidate.row.is_open() {
                     open.extend((candidate.bytes <= OPEN_HEADER_BYTES_MAX).then_some(candidate));
                 } else if let Some(header) = Header::of(candidate.row) {
+                    header.check_names(candidate.line)?;
                     return header.without_duplicates(candidate.line).map(Some);
                 }
             }
@@ -95,6 +96,19 @@ impl Header {
             ignored.take(NAMED_COLUMNS_MAX).map(|(_, cell)| errors::abbreviate(&cell.text)).collect();
         let is_type_quoted = indexes[TYPE].is_some_and(|index| cells[index].is_quoted);
         Some(Header { dialect, names, ignored, is_key_quoted, is_type_quoted, indexes })
+    }
+
+    fn check_names(&self, line: u64) -> Result<(), ReadError> {
+        for name in self.names.iter().filter(|name| !COLUMNS.contains(&name.as_str())) {
+            if let Some(fix) = super::misnamed::fix(name, &self.names) {
+                let cause = format!(
+                    "the column \"{}\" would be ignored, and seems misnamed",
+                    errors::abbreviate(name)
+                );
+                return Err(ReadError::new(line, cause, fix));
+            }
+        }
+        Ok(())
     }
 
     fn without_duplicates(self, line: u64) -> Result<Header, ReadError> {
