@@ -25,7 +25,8 @@ use crate::transfer::{Record, RecordLayout};
 use clap::{Args, ValueEnum};
 use client::v1::LeasesRequest;
 use client::{Client, Error, Find, Listing, Range, Snapshot, Span, Ttl};
-use errors::{Diagnostic, Exit};
+use errors::text::shell_word;
+use errors::{Diagnostic, Exit, key_text};
 use plain_keys::PlainKeys;
 use replaced::Replaced;
 use runtime::signals::StopSignals;
@@ -61,6 +62,7 @@ enum ExportFormat {
 /// and remaining TTLs. The ring stays online, and the result shows one instant.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kvnode export all.jsonl\n  kvnode export --prefix user/ users.csv\n  \
+    kvnode export --collections tenant/ tenants.jsonl\n  \
     kvnode export --collection etcd | gzip > etcd.jsonl.gz")]
 pub(crate) struct Export {
     /// The file to write; '-' is stdout
@@ -79,6 +81,9 @@ pub(crate) struct Export {
     /// Only the keys of this collection
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
+    /// Only the keys of the collections whose names start with this text
+    #[arg(long, value_name = "PREFIX", conflicts_with = "collection")]
+    collections: Option<String>,
     /// Read all keys at one instant, which is the default
     #[arg(id = "snapshot", long = "snapshot", conflicts_with = "no_snapshot")]
     _snapshot: bool,
@@ -91,7 +96,7 @@ pub(crate) struct Export {
     overwrite: bool,
     /// Leave out the partitions that have no quorum, name them, and exit with 8.
     /// The file must not exist
-    #[arg(long, conflicts_with_all = ["collection", "snapshot"])]
+    #[arg(long, conflicts_with_all = ["collection", "collections", "snapshot"])]
     partial: bool,
 }
 
@@ -100,6 +105,9 @@ struct Counts {
     plain_keys: u64,
     collection_keys: u64,
     collections: u64,
+    /// A collection whose name starts with `--prefix`, and none of whose keys does.
+    named_by_prefix: Option<String>,
+    notes: Vec<String>,
     warnings: Vec<String>,
     missing: Missing,
 }
@@ -137,7 +145,8 @@ impl Export {
             Ok(written) => written,
             Err(signal) => return Ok(quietly(Exit::Command(signal.exit_code()))),
         };
-        let finished = written.and_then(|counts| {
+        let finished = written.and_then(|mut counts| {
+            self.check_prefix(&mut counts)?;
             replaced
                 .iter()
                 .try_for_each(|file| file.check_keys(counts.plain_keys + counts.collection_keys))?;
@@ -161,6 +170,28 @@ impl Export {
         Ok(quietly(output.exit))
     }
 
+    /// Whether the export covers a collection. Without `--collections` it covers all.
+    fn covers(&self, collection: &str) -> bool {
+        self.collections.as_ref().is_none_or(|prefix| collection.starts_with(prefix))
+    }
+
+    /// Catches a `--prefix` that was meant for the names of collections.
+    fn check_prefix(&self, counts: &mut Counts) -> Result<(), Diagnostic> {
+        let Some(name) = counts.named_by_prefix.take() else { return Ok(()) };
+        let cause = format!("--prefix selects keys, so it leaves out the collection \"{}\"", key_text(&name));
+        let fix =
+            format!("to export collections by their names, pass --collections {}", shell_word(&self.prefix));
+        if counts.plain_keys + counts.collection_keys == 0 {
+            return Err(usage(
+                format!("no key starts with \"{}\"; nothing was exported", key_text(&self.prefix)),
+                cause,
+                fix,
+            ));
+        }
+        counts.notes.push(format!("{cause}; {fix}"));
+        Ok(())
+    }
+
     /// Writes the records, and begins again if their instant is lost before anyone has seen them.
     async fn write(
         &self,
@@ -172,7 +203,7 @@ impl Export {
         if self.partial {
             return self.write_available(client, sink).await;
         } else if self.collection.is_none() && self.no_snapshot {
-            return self.write_all(client, target, false, sink).await.map_err(partial::suggest);
+            return self.write_all(client, target, false, sink).await.map_err(|e| self.suggest_partial(e));
         }
         let mut retries = 1..ATTEMPTS_MAX;
         loop {
@@ -199,10 +230,16 @@ impl Export {
             // A revision is an instant of its collection.
             return self.write_all(client, target, !self.no_snapshot, sink).await;
         }
-        check_permission(client, &self.prefix).await.map_err(partial::suggest)?;
+        if self.collections.is_none() {
+            check_permission(client, &self.prefix).await.map_err(partial::suggest)?;
+        }
         let snapshot =
-            client.snapshot_for(snapshot::TTL).await.map_err(diagnose).map_err(partial::suggest)?;
-        self.write_snapshot(client, opened.insert(snapshot), sink).await.map_err(partial::suggest)
+            client.snapshot_for(snapshot::TTL).await.map_err(|e| self.suggest_partial(diagnose(e)))?;
+        self.write_snapshot(client, opened.insert(snapshot), sink).await.map_err(|e| self.suggest_partial(e))
+    }
+
+    fn suggest_partial(&self, report: Diagnostic) -> Diagnostic {
+        if self.collections.is_some() { report } else { partial::suggest(report) }
     }
 
     /// Names what a whole ring or collection has beside its keys, as far as the user may see that.
@@ -211,17 +248,20 @@ impl Export {
             return None;
         }
         let indexes = client.indexes().await.unwrap_or_default();
-        let has_indexes =
-            indexes.iter().any(|index| self.collection.as_ref().is_none_or(|name| *name == index.collection));
+        let has_indexes = indexes.iter().map(|index| &index.collection).any(|owner| match &self.collection {
+            Some(name) => name == owner,
+            None if owner.is_empty() => self.collections.is_none(),
+            None => self.covers(owner),
+        });
         let (collections, has_users) = match &self.collection {
             Some(name) => (Vec::from_iter(client.describe_collection(name).await), false),
             None => (
                 client.list_collections().await.unwrap_or_default().collections,
-                left_behind::has_users(client).await,
+                self.collections.is_none() && left_behind::has_users(client).await,
             ),
         };
         let has_quotas =
-            collections.iter().any(|collection| collection.quota_bytes.or(collection.quota_keys).is_some());
+            collections.iter().any(|c| self.covers(&c.name) && c.quota_bytes.or(c.quota_keys).is_some());
         let kinds = [(has_indexes, "indexes"), (has_quotas, "quotas"), (has_users, "users")];
         let left: Vec<_> = kinds.into_iter().filter_map(|(exists, kind)| exists.then_some(kind)).collect();
         (!left.is_empty())
@@ -250,12 +290,19 @@ impl Export {
         Ok((layout, is_misnamed.then_some(note)))
     }
 
-    /// A note if `--collection` has no keys. That is no warning, because the export is complete.
+    /// A note if the selected collections have no keys. That is no warning, because the export is complete.
     async fn empty_note(&self, client: &Client) -> Option<String> {
+        if let Some(prefix) = &self.collections
+            && self.prefix.is_empty()
+        {
+            return Some(format!(
+                "no collection that this user may read starts with \"{}\" and has keys",
+                key_text(prefix)
+            ));
+        }
         let name = self.collection.as_deref()?;
         let is_empty = Reader::new(client, name).peek().await.ok()?.is_none();
-        is_empty
-            .then(|| format!("the collection \"{}\" does not exist or has no keys", errors::key_text(name)))
+        is_empty.then(|| format!("the collection \"{}\" does not exist or has no keys", key_text(name)))
     }
 
     async fn write_all(
@@ -267,7 +314,7 @@ impl Export {
     ) -> Result<Counts, Diagnostic> {
         let mut counts = Counts::default();
         let mut names: Vec<String> = self.collection.iter().cloned().collect();
-        if names.is_empty() {
+        if names.is_empty() && self.collections.is_none() {
             let mut keys = PlainKeys::new(client, target, &self.prefix);
             while let Some(records) = keys.next_batch().await? {
                 for record in records {
@@ -275,15 +322,20 @@ impl Export {
                     counts.plain_keys += 1;
                 }
             }
+        }
+        if names.is_empty() {
             let listed = list_patiently(client).await.map_err(diagnose)?;
             if !listed.is_whole {
                 counts.warnings.push(COLLECTIONS_INCOMPLETE.to_owned());
             }
-            names.extend(listed.collections.into_iter().map(|summary| summary.name));
+            names.extend(
+                listed.collections.into_iter().map(|summary| summary.name).filter(|name| self.covers(name)),
+            );
         }
         for name in names {
             let revision = if at_one_revision { self.latest_revision(client, &name).await? } else { 0 };
-            counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
+            let keys = self.write_collection(client, &name, revision, sink).await?;
+            self.count_collection(&mut counts, name, keys);
         }
         Ok(counts)
     }
@@ -312,10 +364,19 @@ impl Export {
                 Err(report) if report.code == errors::NO_QUORUM => {
                     counts.missing.collections.push(collection.name)
                 }
-                written => counts.add_collection(written?),
+                written => self.count_collection(&mut counts, collection.name, written?),
             }
         }
         Ok(counts)
+    }
+
+    fn count_collection(&self, counts: &mut Counts, name: String, keys: u64) {
+        counts.collection_keys += keys;
+        counts.collections += u64::from(keys > 0);
+        let is_unselected = self.collection.is_none() && self.collections.is_none();
+        if keys == 0 && is_unselected && !self.prefix.is_empty() && name.starts_with(&self.prefix) {
+            counts.named_by_prefix.get_or_insert(name);
+        }
     }
 
     async fn latest_revision(&self, client: &Client, name: &str) -> Result<u64, Diagnostic> {
@@ -331,10 +392,12 @@ impl Export {
     ) -> Result<Counts, Diagnostic> {
         let mut counts = Counts::default();
         // These come first, because a client or a lack of memory can still compact their history.
-        for (name, revision) in snapshot.collections().await.map_err(diagnose)? {
-            counts.add_collection(self.write_collection(client, &name, revision, sink).await?);
+        let collections = snapshot.collections().await.map_err(diagnose)?;
+        for (name, revision) in collections.into_iter().filter(|(name, _)| self.covers(name)) {
+            let keys = self.write_collection(client, &name, revision, sink).await?;
+            self.count_collection(&mut counts, name, keys);
         }
-        let mut next = Some(Find::prefix(&self.prefix).limit(u32::MAX));
+        let mut next = self.collections.is_none().then(|| Find::prefix(&self.prefix).limit(u32::MAX));
         while let Some(find) = next {
             let page = snapshot.find(&find).await.map_err(diagnose)?;
             for document in page.documents {
@@ -408,13 +471,8 @@ async fn remaining_ttl(
 }
 
 impl Counts {
-    fn add_collection(&mut self, keys: u64) {
-        self.collection_keys += keys;
-        self.collections += u64::from(keys > 0);
-    }
-
     fn output(self) -> Output {
-        let Counts { plain_keys, collection_keys, collections, warnings, missing } = self;
+        let Counts { plain_keys, collection_keys, collections, notes, warnings, missing, .. } = self;
         let exported = plain_keys + collection_keys;
         let plain = format!("exported {exported}: {plain_keys} plain, {collection_keys} in collections");
         let json = json!({
@@ -425,6 +483,7 @@ impl Counts {
         let table = rows(&["EXPORTED", "PLAIN_KEYS", "COLLECTION_KEYS", "COLLECTIONS"], vec![row]);
         let mut output = Output::new(plain, json, table).with_findings(warnings);
         missing.report(&mut output);
+        output.notes.extend(notes);
         Output { has_changed: true, ..output }
     }
 }
