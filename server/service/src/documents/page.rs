@@ -68,7 +68,7 @@ impl PageQuery {
             return None;
         }
         let name = key.as_bytes().strip_prefix(self.find.prefix.as_bytes())?;
-        let place = name.windows(delimiter.len()).position(|window| window == delimiter)?;
+        let place = memchr::memmem::find(name, delimiter)?;
         key.as_bytes().get(..self.find.prefix.len() + place + delimiter.len()).map(Key::new)
     }
 
@@ -292,5 +292,21 @@ impl Api {
             is_unresolved: find.include_values,
         });
         Ok((found.collect(), listed.has_more))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A search that compares the delimiter at each place would pass 10^12 bytes.
+    #[test]
+    fn a_long_delimiter_that_nearly_matches_everywhere_is_found_in_linear_time() {
+        let query = PageQuery { delimiter: "a".repeat(1 << 20) + "/", ..PageQuery::default() };
+        let (folder, began) = ("a".repeat(2 << 20) + "/", std::time::Instant::now());
+        assert!(
+            query.folder_of(&Key::new(format!("{folder}k").as_bytes())) == Some(Key::new(folder.as_bytes()))
+        );
+        assert!(began.elapsed().as_secs() < 5, "{:?}", began.elapsed());
     }
 }
