@@ -71,14 +71,25 @@ impl Client {
 
 impl Collection {
     /// Gives all keys with the prefix `from` the prefix `to` instead, in one revision. They keep their values and leases. Fails
-    /// with [`Error::Conflict`] if a key has the prefix `to`. It needs feature level 7.
+    /// with [`Error::Conflict`] if a key has the prefix `to`. It refuses more than 20,000 keys.
     ///
     /// It moves nothing if no key has the prefix `from`, so it can be repeated after an unknown outcome.
     pub async fn move_prefix(&self, from: &str, to: &str) -> Result<v1::MovePrefixResponse, Error> {
+        self.move_keys(from, to, false).await
+    }
+
+    /// Like [`Collection::move_prefix`], for any number of keys. It moves only the first ones, so repeat it while the
+    /// response says `has_more`. Other keys may have the prefix `to`, but none is overwritten.
+    pub async fn move_prefix_part(&self, from: &str, to: &str) -> Result<v1::MovePrefixResponse, Error> {
+        self.move_keys(from, to, true).await
+    }
+
+    async fn move_keys(&self, from: &str, to: &str, in_parts: bool) -> Result<v1::MovePrefixResponse, Error> {
         let request = &v1::MovePrefixRequest {
             collection: self.name().to_owned(),
             from: from.to_owned(),
             to: to.to_owned(),
+            in_parts,
         };
         Ok(self.call("/kvnode.v1.Collections/MovePrefix", request, Effect::Write).await?.0)
     }

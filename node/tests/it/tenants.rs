@@ -261,6 +261,46 @@ async fn a_move_keeps_values_and_leases_and_overwrites_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_move_in_parts_passes_other_keys_and_stops_at_one_that_it_would_overwrite() {
+    let node = launch::node();
+    let kv = connect(&node).await;
+    let acme = kv.collection("acme");
+    fill(&kv, ["old/", "old/a", "old/c", "old/d", "old/e", "old0", "new/b", "new/d"]).await;
+    let line = "mv --prefix old/ new/ --collection acme --in-parts";
+    let (exit, stopped) = command(&node, line);
+    assert!(exit == 5 && stopped["error"]["cause"].to_string().contains("new/d"), "{stopped}");
+    assert_eq!(names(&acme).await, ["new/", "new/a", "new/b", "new/c", "new/d", "old/d", "old/e", "old0"]);
+    assert_eq!(command(&node, line).1["error"]["code"], "KV-CON-001");
+    kv.keys(Some("acme")).delete("new/d", Condition::Always).await.unwrap();
+    assert_eq!(command(&node, line).1["moved"], 2);
+    assert_eq!(names(&acme).await, ["new/", "new/a", "new/b", "new/c", "new/d", "new/e", "old0"]);
+    assert_eq!(acme.get("new/d").await.unwrap().unwrap().value, Some(Value::string("old/d")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_large_move_is_refused_within_the_memory_limit_and_can_be_made_in_parts() {
+    let node = launch::node_with(&["--max-memory", "128MiB"]);
+    let kv = connect(&node).await;
+    let acme = kv.collection("acme");
+    fill(&kv, (0..20_001).map(|n| format!("old/{n}"))).await;
+    assert_eq!(code(&acme.move_prefix("old/", "new/").await.unwrap_err()), "KV-COL-005");
+
+    // The new names would take over a gigabyte.
+    let refused = acme.move_prefix("old/", &"n".repeat(60_000)).await.unwrap_err();
+    assert!(["KV-COL-005", "KV-REQ-007"].contains(&code(&refused)), "{refused}");
+    assert!(node.peak_resident_mib().unwrap() < 256);
+
+    let before = acme.get("old/0").await.unwrap().unwrap();
+    let first = acme.move_prefix_part("old/", "new/").await.unwrap();
+    assert!(first.moved == 2000 && first.has_more, "{first:?}");
+    assert_eq!(command(&node, "mv --prefix old/ new/ --collection acme --in-parts").1["moved"], 18_001);
+    let moved = names(&acme).await;
+    assert!(moved.len() == 20_001 && moved.iter().all(|name| name.starts_with("new/")));
+    assert_eq!(acme.get("new/0").await.unwrap().unwrap().value, before.value);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, but in the gate"]
 async fn a_move_beside_writers_loses_no_write() {
     let node = launch::node();

@@ -178,8 +178,8 @@ impl Service for GrpcApi {
     }
 
     async fn move_prefix(&self, r: Request<v1::MovePrefixRequest>) -> RpcResult<v1::MovePrefixResponse> {
-        let v1::MovePrefixRequest { collection, from, to } = r.into_inner();
-        Ok(Response::new(self.0.move_prefix(&collection_key(&collection)?, &from, &to).await?))
+        let v1::MovePrefixRequest { collection, from, to, in_parts } = r.into_inner();
+        Ok(Response::new(self.0.move_prefix(&collection_key(&collection)?, &from, &to, in_parts).await?))
     }
 
     async fn grant(&self, r: Request<v1::GrantRequest>) -> RpcResult<v1::GrantResponse> {

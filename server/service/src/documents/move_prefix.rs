@@ -4,9 +4,10 @@
 //! all values, so memory, quotas and history treat it as they do any edit.
 //!
 //! Invariants:
-//! 1. All keys move in one revision, or none does. No key is overwritten.
+//! 1. All keys of a move, or of one of its parts, move in one revision, or none does. No key is overwritten.
 //! 2. No lock gains or loses a holder or a waiter.
 //! 3. The caller needs permission to write both prefixes, and learns nothing about them otherwise.
+//! 4. A new key is checked against the limits, and paid for, before it is built.
 
 use crate::Api;
 use crate::collections::CollectionError;
@@ -22,12 +23,19 @@ use proto::v1;
 use ring::to_u64;
 use runtime::budget::{Class, Grant, Work};
 use store::collection::{
-    CollectionItem, KEYS_MAX, KeyRange, Op, Projection, Put, RangeGuard, RangeQuery, Txn,
+    CollectionItem, KeyRange, Op, Projection, Put, RangeEnd, RangeGuard, RangeQuery, Txn,
 };
 use store::transaction::once::{CollectionDenial, CollectionPart, Guard};
 use store::{CollectionEdit, CommitId, CommitSessionId, Key};
 use tokio::time::Instant;
 
+/// Each replica applies all puts of a move in one step, which takes about 50 ms for this many.
+const KEYS_MAX: usize = 20_000;
+/// A part ends when it has reached one of these.
+const PART_KEYS: usize = 2000;
+const PART_BYTES: usize = 4 << 20;
+/// The memory of a move grows in such steps, so that the budget is rarely asked.
+const MEMORY_STEP_BYTES: usize = 64 << 10;
 /// A move whose keys change is tried again until this time has passed.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(5);
 /// What a put adds to an edit, beyond its key and its value.
@@ -43,13 +51,16 @@ struct PrefixMove<'a> {
     collection: &'a Key,
     from: &'a str,
     to: &'a str,
+    in_parts: bool,
 }
 
 /// The keys to move, as they were at one revision.
 struct Renamed {
     /// The puts of their new names.
-    puts: Vec<Op>,
+    puts: Vec<Put>,
     size_bytes: usize,
+    /// Whether further keys have the prefix.
+    has_more: bool,
     revision: u64,
     memory: Grant,
 }
@@ -63,12 +74,13 @@ fn text(key: &Key) -> String {
 }
 
 impl Api {
-    /// Gives the keys with the prefix `from` the prefix `to` instead.
+    /// Gives the keys with the prefix `from` the prefix `to` instead. With `in_parts`, only the first of them.
     pub async fn move_prefix(
         &self,
         collection: &Key,
         from: &str,
         to: &str,
+        in_parts: bool,
     ) -> Result<v1::MovePrefixResponse, ApiError> {
         for prefix in [from, to] {
             let span = KeyRange::prefix(prefix.as_bytes());
@@ -85,7 +97,7 @@ impl Api {
                 "write the keys again through their own API",
             ));
         }
-        let (task, began) = (PrefixMove { api: self, collection, from, to }, Instant::now());
+        let (task, began) = (PrefixMove { api: self, collection, from, to, in_parts }, Instant::now());
         let _slot =
             self.collections().enter(Work::LargeRange, collection).await.map_err(|e| task.failed(e))?;
         let mut conflicts = 0;
@@ -108,43 +120,56 @@ impl PrefixMove<'_> {
         collection_error(self.collection, error)
     }
 
-    fn source(&self) -> KeyRange {
-        KeyRange::prefix(self.from.as_bytes())
-    }
-
-    fn target(&self) -> KeyRange {
-        KeyRange::prefix(self.to.as_bytes())
-    }
-
     async fn attempt(&self, conflicts: u32) -> Result<v1::MovePrefixResponse, ApiError> {
         // A retry keeps other writers out of both prefixes.
         let reserved_prefixes = [self.from, self.to].map(|prefix| Key::new(prefix.as_bytes())).into();
         let request =
             PointRequest { conflicts, reserved_prefixes, ..PointRequest::new(self.collection.clone(), true) };
         let (point, _) = self.api.commit_point(None, request).await?;
-        let Renamed { puts, revision, memory: _memory, .. } = self.read_source().await?;
-        let moved = to_u64(puts.len());
-        if moved == 0 {
-            return Ok(v1::MovePrefixResponse { moved, revision });
+        let Renamed { mut puts, mut has_more, revision, memory: _memory, .. } = self.read_source().await?;
+        if puts.is_empty() {
+            return Ok(v1::MovePrefixResponse { moved: 0, revision, has_more });
         }
-        self.check_target(revision).await?;
+        if let Some(item) = self.first_item(self.spans(&puts).1, revision).await? {
+            // A part can end before that key, and the next one shows whether it is in the way.
+            let free = if self.in_parts { puts.partition_point(|put| put.key < item.key) } else { 0 };
+            if free == 0 {
+                return Err(self.occupied(&item));
+            }
+            puts.truncate(free);
+            has_more = true;
+        }
+        let ((source, target), moved) = (self.spans(&puts), to_u64(puts.len()));
         let guard = |span, keys, revision| Guard::Range(Box::new(RangeGuard { span, keys, revision }));
         // The puts come first, because the check for overlapping writes is slower if they follow a deletion.
-        let mut success = puts;
-        success.push(Op::Delete { span: self.source(), include_previous: false });
+        let deletion = Op::Delete { span: source.clone(), include_previous: false };
+        let success = puts.into_iter().map(Op::Put).chain([deletion]).collect();
         let part = CollectionPart {
             name: self.collection.clone(),
-            guards: vec![guard(self.source(), moved, Some(revision)), guard(self.target(), 0, None)],
+            guards: vec![guard(source, moved, Some(revision)), guard(target, 0, None)],
             reads: Vec::new(),
             edit: Some(CollectionEdit::Txn(Txn { success, ..Txn::default() })),
         };
-        Ok(v1::MovePrefixResponse { moved, revision: self.commit(part, point, conflicts).await? })
+        Ok(v1::MovePrefixResponse { moved, revision: self.commit(part, point, conflicts).await?, has_more })
+    }
+
+    /// The range that a move of these keys deletes, and the one that it needs to be empty.
+    fn spans(&self, puts: &[Put]) -> (KeyRange, KeyRange) {
+        let (true, Some(first), Some(last)) = (self.in_parts, puts.first(), puts.last()) else {
+            return (KeyRange::prefix(self.from.as_bytes()), KeyRange::prefix(self.to.as_bytes()));
+        };
+        let under = |prefix: &str| {
+            let key =
+                |put: &Put| Key::new(&[prefix.as_bytes(), &put.key.as_bytes()[self.to.len()..]].concat());
+            KeyRange { from: key(first), until: RangeEnd::Before(key(last).successor()) }
+        };
+        (under(self.from), under(self.to))
     }
 
     async fn read_source(&self) -> Result<Renamed, ApiError> {
         let memory = self.api.account().grant(Class::Requests);
-        let mut renamed = Renamed { puts: Vec::new(), size_bytes: 0, revision: 0, memory };
-        let mut range = RangeQuery::of(self.source());
+        let mut renamed = Renamed { puts: Vec::new(), size_bytes: 0, has_more: false, revision: 0, memory };
+        let mut range = RangeQuery::of(KeyRange::prefix(self.from.as_bytes()));
         loop {
             let page =
                 self.api.collections().page(self.collection, &range).await.map_err(|e| self.failed(e))?;
@@ -152,10 +177,11 @@ impl PrefixMove<'_> {
                 (range.revision, renamed.revision) = (page.revision, page.revision);
             }
             for item in page.items {
+                if self.in_parts && (renamed.puts.len() >= PART_KEYS || renamed.size_bytes >= PART_BYTES) {
+                    return Ok(Renamed { has_more: true, ..renamed });
+                }
                 self.rename(item, &mut renamed)?;
             }
-            self.check_size(&renamed)?;
-            renamed.memory.resize(COPIES * (renamed.size_bytes + size_of::<Op>() * renamed.puts.len()))?;
             let Some(next) = page.next else { return Ok(renamed) };
             range.span.from = next;
         }
@@ -163,46 +189,52 @@ impl PrefixMove<'_> {
 
     fn rename(&self, item: CollectionItem, renamed: &mut Renamed) -> Result<(), ApiError> {
         let name = item.key.as_bytes().get(self.from.len()..).unwrap_or_default();
+        let value_bytes = item.value.as_ref().map_or(0, |value| value.as_bytes().len());
+        renamed.size_bytes += PUT_BYTES + self.to.len() + name.len() + value_bytes;
+        let keys = renamed.puts.len() + 1;
+        self.check_size(keys, renamed.size_bytes)?;
+        let memory_bytes = COPIES * (renamed.size_bytes + size_of::<Op>() * keys);
+        if memory_bytes > renamed.memory.bytes().max(Class::Requests.free_bytes()) {
+            renamed.memory.resize(memory_bytes + memory_bytes.min(MEMORY_STEP_BYTES))?;
+        }
         let key = Key::new(&[self.to.as_bytes(), name].concat());
         if let Some(lock) = [&item.key, &key].iter().find_map(|key| item.lease.lock_name(key.as_bytes())) {
             let cause = format!("the key \"{}\" belongs to the lock \"{}\"", text(&item.key), key_text(lock));
             return Err(refused(errors::REQUEST_MALFORMED, cause, "move the prefix when the lock is free"));
         }
-        let value_bytes = item.value.as_ref().map_or(0, |value| value.as_bytes().len());
-        renamed.size_bytes += PUT_BYTES + key.as_bytes().len() + value_bytes;
-        let put = Put { key, value: item.value, lease: Some(item.lease), include_previous: false };
-        renamed.puts.push(Op::Put(put));
+        renamed.puts.push(Put { key, value: item.value, lease: Some(item.lease), include_previous: false });
         Ok(())
     }
 
-    fn check_size(&self, renamed: &Renamed) -> Result<(), ApiError> {
+    fn check_size(&self, keys: usize, size_bytes: usize) -> Result<(), ApiError> {
         // The bounds of the guards and of the deletion repeat the prefixes.
         let names_bytes = self.collection.as_bytes().len() + 4 * (self.from.len() + self.to.len());
         let bytes_max =
             self.api.info().settings.core.payload_bytes_max().saturating_sub(COMMIT_BYTES + names_bytes);
-        if to_u64(renamed.puts.len()) < KEYS_MAX && renamed.size_bytes <= bytes_max {
+        if keys <= KEYS_MAX && size_bytes <= bytes_max {
             return Ok(());
         }
-        let cause = format!(
-            "one revision can move fewer than {KEYS_MAX} keys, with {} in all",
-            size_text(to_u64(bytes_max))
-        );
-        Err(refused(errors::CHANGE_TOO_LARGE, cause, "move longer prefixes, one after the other"))
+        let cause =
+            format!("one revision can move {KEYS_MAX} keys, with {} in all", size_text(to_u64(bytes_max)));
+        let fix = "move them in several revisions, with 'kvnode mv --in-parts' or by longer prefixes";
+        Err(refused(errors::CHANGE_TOO_LARGE, cause, fix))
     }
 
-    async fn check_target(&self, revision: u64) -> Result<(), ApiError> {
-        let first =
-            RangeQuery { revision, limit: 1, projection: Projection::Keys, ..RangeQuery::of(self.target()) };
+    async fn first_item(&self, span: KeyRange, revision: u64) -> Result<Option<CollectionItem>, ApiError> {
+        let first = RangeQuery { revision, limit: 1, projection: Projection::Keys, ..RangeQuery::of(span) };
         let listed =
             self.api.collections().list(self.collection, &first).await.map_err(|e| self.failed(e))?;
-        let Some(item) = listed.items.first() else { return Ok(()) };
+        Ok(listed.items.into_iter().next())
+    }
+
+    fn occupied(&self, item: &CollectionItem) -> ApiError {
         let report = Diagnostic::new(
             errors::KEY_EXISTS,
             format!("the prefix \"{}\" has keys; nothing was applied", key_text(self.to)),
             format!("the key \"{}\" exists, and a move overwrites nothing", text(&item.key)),
             "delete those keys, or choose another prefix",
         );
-        Err(report.with("key", text(&item.key)).with("version", item.mod_revision).into())
+        report.with("key", text(&item.key)).with("version", item.mod_revision).into()
     }
 
     /// Returns the revision of the move.

@@ -58,7 +58,7 @@ class Collection(KeySpace):
 
         Raises:
             ConflictError: A key has the new prefix already.
-            RejectedError: One prefix begins with the other, a key is a lock's, or the keys exceed the size of an edit.
+            RejectedError: One prefix begins with the other, a key is a lock's, or the keys exceed 20,000 or 59 MiB.
         """
         return run(self._inner.move_prefix(old, new))
 
