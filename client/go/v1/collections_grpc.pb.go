@@ -33,7 +33,8 @@ type CollectionsClient interface {
 	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
 	//	                     awaits a lock, or the collection is Consul's or the
 	//	                     service registry
-	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+	//	RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+	//	                     of one edit
 	//	UNIMPLEMENTED        the node runs a release before 0.9
 	MovePrefix(ctx context.Context, in *MovePrefixRequest, opts ...grpc.CallOption) (*MovePrefixResponse, error)
 	// Reads a key with the time that its lease has left. NOT_FOUND if the key
@@ -296,7 +297,8 @@ type CollectionsServer interface {
 	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
 	//	                     awaits a lock, or the collection is Consul's or the
 	//	                     service registry
-	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+	//	RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+	//	                     of one edit
 	//	UNIMPLEMENTED        the node runs a release before 0.9
 	MovePrefix(context.Context, *MovePrefixRequest) (*MovePrefixResponse, error)
 	// Reads a key with the time that its lease has left. NOT_FOUND if the key
