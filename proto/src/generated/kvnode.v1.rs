@@ -8390,6 +8390,10 @@ pub struct MovePrefixRequest {
     /// The prefix that replaces it. No key may have it yet.
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
+    /// Moves only the first keys, in one revision. Repeat the call while has_more
+    /// is set. Other keys may then have the new prefix, but none is overwritten.
+    #[prost(bool, tag = "4")]
+    pub in_parts: bool,
 }
 /// The keys were renamed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8401,6 +8405,9 @@ pub struct MovePrefixResponse {
     /// The collection's revision after the move.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// With in_parts: whether further keys have the prefix.
+    #[prost(bool, tag = "3")]
+    pub has_more: bool,
 }
 /// Grants a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8834,7 +8841,8 @@ pub mod collections_client {
         /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
         /// awaits a lock, or the collection is Consul's or the
         /// service registry
-        /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+        /// RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+        /// of one edit
         /// UNIMPLEMENTED        the node runs a release before 0.9
         pub async fn move_prefix(
             &mut self,
@@ -9243,7 +9251,8 @@ pub mod collections_server {
         /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
         /// awaits a lock, or the collection is Consul's or the
         /// service registry
-        /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
+        /// RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+        /// of one edit
         /// UNIMPLEMENTED        the node runs a release before 0.9
         async fn move_prefix(
             &self,
