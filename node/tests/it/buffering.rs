@@ -225,16 +225,13 @@ fn a_write_whose_response_does_not_fit_has_an_unknown_outcome() {
     assert_eq!(node.http("PUT", "/v1/kv/k", &[], &"v".repeat(100_000)).status, 200);
     let consul = [r#"{"KV":{"Verb":"get","Key":"k"}}"#, r#"{"KV":{"Verb":"set","Key":"done"}}"#];
     let native = [r#"{"get":{"key":"k"}}"#, r#"{"put":{"key":"done","value":1}}"#];
-    let by_consul = |operations| node.http("PUT", "/v1/txn", &[], &format!("[{operations}]"));
-    let by_json = |operations| {
-        let body = format!(r#"{{"operations":[{operations}],"commit":true}}"#);
-        node.http("POST", "/kvnode/v1/transactions/execute", &[], &body)
-    };
-    let routes: [(&dyn Fn(String) -> harness::http::Response, _, _, &[&str]); 2] = [
-        (&by_consul, consul, 127, &["get", "done", "--collection", "consul"]),
-        (&by_json, native, 12, &["get", "done"]),
-    ];
-    for (send, [read, write], count, check) in routes {
+    let in_consul = ("PUT", "/v1/txn", "[@]");
+    let as_json = ("POST", "/kvnode/v1/transactions/execute", r#"{"operations":[@],"commit":true}"#);
+    for ((method, path, body), [read, write], count, check) in [
+        (in_consul, consul, 127, &["get", "done", "--collection", "consul"][..]),
+        (as_json, native, 12, &["get", "done"]),
+    ] {
+        let send = |operations: String| node.http(method, path, &[], &body.replace('@', &operations));
         let reads = vec![read; count].join(",");
         let refused = send(reads.clone());
         assert!(refused.status == 507 && refused.body.contains("KV-REQ-007"), "{read}: {}", refused.status);
