@@ -220,19 +220,20 @@ fn a_write_whose_response_does_not_fit_has_an_unknown_outcome() {
     let (node, folder) = (launch::node_with(&["--max-memory", "16MiB"]), Folder::new("responses"));
     // JSON takes six bytes for each of these characters.
     let file = folder.path("input").display().to_string();
-    std::fs::write(&file, vec![1; 200_000]).unwrap();
-    assert_eq!(node.run_cli(&["put", "k", "--file", &file]).0, Some(0));
+    std::fs::write(&file, format!("\"{}\"", "\\u0001".repeat(100_000))).unwrap();
+    assert_eq!(node.run_cli(&["put", "k", "--json", "--file", &file]).0, Some(0));
     assert_eq!(node.http("PUT", "/v1/kv/k", &[], &"v".repeat(100_000)).status, 200);
     let consul = [r#"{"KV":{"Verb":"get","Key":"k"}}"#, r#"{"KV":{"Verb":"set","Key":"done"}}"#];
     let native = [r#"{"get":{"key":"k"}}"#, r#"{"put":{"key":"done","value":1}}"#];
     let in_consul = ("PUT", "/v1/txn", "[@]");
     let as_json = ("POST", "/kvnode/v1/transactions/execute", r#"{"operations":[@],"commit":true}"#);
-    for ((method, path, body), [read, write], count, check) in [
-        (in_consul, consul, 127, &["get", "done", "--collection", "consul"][..]),
-        (as_json, native, 12, &["get", "done"]),
+    for ((method, path, body), [read, write], check) in [
+        (in_consul, consul, &["get", "done", "--collection", "consul"][..]),
+        (as_json, native, &["get", "done"]),
     ] {
         let send = |operations: String| node.http(method, path, &[], &body.replace('@', &operations));
-        let reads = vec![read; count].join(",");
+        // So many values fit into memory, but their text does not.
+        let reads = [read; 56].join(",");
         let refused = send(reads.clone());
         assert!(refused.status == 507 && refused.body.contains("KV-REQ-007"), "{read}: {}", refused.status);
         let applied = send(format!("{write},{reads}"));

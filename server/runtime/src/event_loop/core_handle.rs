@@ -32,6 +32,8 @@ enum Link {
 fn may_write(request: &Request) -> bool {
     if let Request::Transact(txn) = request {
         return txn.commit && txn.may_write_any_key();
+    } else if let Request::Edit { edit, .. } = request {
+        return !edit.txn().is_some_and(|txn| txn.is_read_only());
     }
     !matches!(
         request,
