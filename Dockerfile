@@ -31,6 +31,9 @@ ENV KVNODE_DEFAULT_LISTEN=auto \
     KVNODE_DEFAULT_DATA_DIR=/data
 # The node stores its data here only if a volume is mounted. A new named volume inherits the owner of its mount point.
 COPY --from=empty --chown=65532:65532 /data /data
+# Without a volume, it remembers its ring's members here, which survives a restart of the container.
+COPY --from=empty --chown=65532:65532 /data /state
+ENV XDG_STATE_HOME=/state
 USER 65532:65532
 EXPOSE 8000 14195
 STOPSIGNAL SIGTERM

@@ -14,6 +14,7 @@
 
 pub(crate) mod boots;
 mod capabilities;
+pub(crate) mod closure;
 mod conditions;
 pub(crate) mod disk;
 pub(crate) mod journal;
@@ -31,13 +32,14 @@ mod versions;
 
 use crate::config::Config;
 use boots::Boots;
+use closure::OlderRing;
 use conditions::Ranking;
 use core::time::Duration;
 use disk::DiskState;
 use journal::Journal;
 use links::Links;
 use memory::MemoryState;
-use messages::api::{Effect, Event, Phase, Reply, RequestId};
+use messages::api::{Closure, Effect, Event, Phase, Reply, RequestId};
 use messages::counters::{Rounds, Totals};
 use messages::message::Message;
 use messages::trace::Trace;
@@ -88,6 +90,10 @@ pub(crate) struct Context {
     pub(crate) ring: Option<RingId>,
     /// Whether the ring is closed to clients until a backup has been restored into it.
     pub(crate) restore_wait: RestoreWait,
+    /// Why the server process has closed this node to clients, if it has.
+    pub(crate) imposed_closure: Option<Closure>,
+    /// The older ring to which this node's ring has yielded, if it has.
+    pub(crate) yielded_to: Option<OlderRing>,
     /// The member table, which gossip and the failure detector maintain.
     pub(crate) members: Members,
     /// The number of replicas and the placement rule with which the ring was created.
@@ -162,6 +168,7 @@ impl Context {
         let founding_layout = Layout::founding(partitions.space(), PlacementRule::Successors);
         Context {
             me,
+            imposed_closure: config.closure,
             config,
             now,
             running_time: Time(0),
@@ -169,7 +176,8 @@ impl Context {
             phase: Phase::Idle,
             partitions,
             ring: None,
-            restore_wait: RestoreWait::Open,
+            restore_wait: RestoreWait::OPEN,
+            yielded_to: None,
             members,
             founding_layout,
             placement: PlacementView::new(me, partitions, founding_layout, now),
@@ -204,6 +212,7 @@ impl Context {
     /// Makes `ring` this node's ring. `has_data` says whether that ring may have acknowledged a write.
     pub(crate) fn enter_ring(&mut self, ring: RingId, has_data: bool) {
         self.ring = Some(ring);
+        self.yielded_to = None;
         self.members.set_has_data(has_data);
         self.restore_wait = RestoreWait::on_entering(ring, has_data);
     }

@@ -40,7 +40,6 @@ use crate::backup::Backups;
 use crate::config::{Config, REPLICATION_FACTOR_DEFAULT};
 use crate::context::Context;
 use crate::context::memory::MemoryUsage;
-use crate::context::restore_wait;
 use crate::cut::Cuts;
 use crate::durability::{self, WalWriter};
 use crate::find::Finds;
@@ -420,10 +419,7 @@ impl DhtNode {
     /// Handles a request from a client or from the server process.
     pub fn handle_request(&mut self, now: Time, id: RequestId, request: Request) {
         self.begin_input(now);
-        // A new ring can be kept closed to clients until a backup has been restored into it.
-        if self.ctx.awaits_restore()
-            && let Some(refusal) = restore_wait::refusal(&self.ctx, &request)
-        {
+        if let Some(refusal) = self.ctx.refusal(&request) {
             self.ctx.reply(id, refusal);
         } else {
             self.route_request(id, request);
@@ -448,6 +444,10 @@ impl DhtNode {
             }
             Request::SeedsUnresolved(is_unresolved) => {
                 self.joining.has_unresolved_seeds = is_unresolved;
+                ctx.reply(id, Reply::Ok);
+            }
+            Request::SetClosure(closure) => {
+                ctx.imposed_closure = closure;
                 ctx.reply(id, Reply::Ok);
             }
 
@@ -786,11 +786,11 @@ impl DhtNode {
         let invalid = limits::check(&self.ctx.config, &collection, None);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
-        // In a *follower read*, the leader only names a log index, and the local replica supplies the keys. A replica refuses
+        // In a *follower read*, the leader sends a checksum, and the local replica supplies the keys. A replica refuses
         // that during a restore. The ring's internal collection of users and definitions has to stay readable even then, so it
         // is always read at the leader.
         let is_follower_read = !collection.is_ring_collection()
-            && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&query));
+            && self.replicas.get(partition).is_some_and(|p| p.prefers_follower_read(&self.ctx, &query));
         let operation = if is_follower_read {
             GatewayOp::FollowerRead(collection, query)
         } else {

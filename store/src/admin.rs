@@ -48,14 +48,14 @@ pub enum AdminStep {
     },
     /// Like `FinishRestore`, but clients keep the locks that they hold in the collection now. The restore may bring back a
     /// lease that has ended since the backup, but a commit that requires such a lease is refused. So a former holder of a lock
-    /// cannot write again. Needs feature level 7.
+    /// cannot write again.
     FinishKeepingLocks {
         /// The restore.
         restore: Index,
         /// As in `FinishRestore`.
         may_overwrite: bool,
     },
-    /// Sets or removes the quota in keys. Needs feature level 7.
+    /// Sets or removes the quota in keys.
     SetKeyQuota {
         /// The limit on the number of the collection's keys.
         quota_keys: Option<u64>,

@@ -108,7 +108,7 @@ pub enum Change {
     },
     /// Changes the value, and leaves a TTL running.
     KeepingTtl(Box<ValueChange>),
-    /// Like [`Change::AddOnNumber`], but a TTL keeps running, and a sum that is not finite is refused. Needs feature level 7.
+    /// Like [`Change::AddOnNumber`], but a TTL keeps running, and a sum that is not finite is refused.
     Increment {
         /// An integer or a double.
         by: Value,

@@ -24,6 +24,7 @@ pub mod condition;
 mod deletion;
 mod digest;
 mod events;
+mod growth;
 mod history;
 mod incoming;
 mod item;
@@ -132,7 +133,7 @@ pub enum StoreError {
     /// The updates of the transaction process too many bytes together.
     #[error("the updates process more than {} MiB", crate::patch::WORK_BYTES_MAX >> 20)]
     TooMuchUpdated,
-    /// The transaction would raise the number of keys above the quota, which this holds. Needs feature level 7.
+    /// The transaction would raise the number of keys above the quota, which this holds.
     #[error("it would have more keys than its quota of {0}")]
     KeyQuotaReached(u64),
 }
@@ -174,7 +175,7 @@ pub enum CollectionEdit {
     /// marks its revision as *joint*, because the collection's history shows only a part of that commit. Needs feature level 7,
     /// that is, a ring whose nodes all support it.
     JointTxn(Txn),
-    /// Like [`CollectionEdit::LiveTxn`] or [`CollectionEdit::JointTxn`], and grants the leases for its TTLs. Needs feature level 7.
+    /// Like [`CollectionEdit::LiveTxn`] or [`CollectionEdit::JointTxn`], and grants the leases for its TTLs.
     GrantingTxn(Box<GrantingTxn>),
 }
 

@@ -181,7 +181,7 @@ pub enum Command {
         /// All later versions and revisions are at least this.
         first: Index,
     },
-    /// Sets the rules that say which changes the partition keeps for watches, or discards old ones. Needs feature level 7.
+    /// Sets the rules that say which changes the partition keeps for watches, or discards old ones.
     History(HistoryStep),
 }
 
@@ -337,6 +337,29 @@ impl CommandResult {
             Some(evaluated)
         } else {
             None
+        }
+    }
+
+    /// Whether it returns stored values or ranges, as a transaction that also reads does.
+    #[inline]
+    pub fn has_reads(&self) -> bool {
+        let has_values = |evaluated: &Evaluated| evaluated.reads.iter().any(|read| read.value.is_some());
+        let has_items = |edited: &EditResult| edited.txn.as_ref().is_some_and(TxnResult::has_reads);
+        match self {
+            CommandResult::Refused { value, .. } => value.is_some(),
+            CommandResult::Edited(edited) => (**edited).as_ref().is_ok_and(has_items),
+            CommandResult::Evaluated(evaluated) => has_values(evaluated),
+            CommandResult::Concluded(concluded) => {
+                has_values(&concluded.evaluated) || concluded.edited().is_some_and(has_items)
+            }
+            CommandResult::Done { .. }
+            | CommandResult::Conflict(_)
+            | CommandResult::Locked(_)
+            | CommandResult::Aborted
+            | CommandResult::Committed
+            | CommandResult::Forgotten
+            | CommandResult::NameSpent { .. }
+            | CommandResult::Closed => false,
         }
     }
 

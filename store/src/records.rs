@@ -28,6 +28,7 @@
 mod admin;
 mod backup;
 mod commit;
+mod demotion;
 mod forgetting;
 mod history;
 mod locks;
@@ -50,6 +51,7 @@ use crate::change_log::ChangeLog;
 use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
+use crate::expiry::starts::TtlStarts;
 use crate::garbage::Garbage;
 use crate::history::{Cause, History};
 use crate::key::Key;
@@ -124,6 +126,8 @@ pub struct Records {
     /// The names of the latest changed keys, for watches and incremental backups. The caller trims it, and starts it again when
     /// the state comes from a snapshot.
     pub change_log: ChangeLog,
+    /// When the TTLs began, as far as this replica knows.
+    pub(crate) ttl_starts: Option<Box<TtlStarts>>,
     /// The written keys with their previous values, while `report_replaced` has switched that on.
     replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,
@@ -414,6 +418,10 @@ impl Records {
             {
                 return CommandResult::Aborted;
             }
+            // No client can renew anything in a demoted ring, whose last backup must still have all locks and sessions.
+            Command::Expire { .. } | Command::ExpireLease { .. } if self.is_demoted() => {
+                return CommandResult::Aborted;
+            }
             Command::Execute { seq, action } => return self.apply_once(version, seq, action),
             Command::OpenSession { gateway, nonce } => {
                 let session = self.sessions.open(version, *gateway, *nonce);
@@ -444,6 +452,9 @@ impl Records {
                 self.collections.checkpoint_leases(collection, leases);
                 for checkpoint in leases {
                     self.resend_lease(collection, checkpoint.lease);
+                    if checkpoint.remaining_ms.is_none() && checkpoint.lease.is_for_ttl() {
+                        self.log_renewal(collection, checkpoint.lease);
+                    }
                 }
             }
             Command::ExpireRestore { collection, restore } => self.cancel_restore(collection, *restore),
@@ -516,6 +527,7 @@ impl Records {
             // The action was proposed before the restore closed the partition, and the gateway retries it in a new session. The
             // ring's own collection, which has its users and settings, is not restored and stays open.
             _ if self.is_restoring() && !action.edits_ring_collection() => CommandResult::Closed,
+            _ if self.is_fenced(action) => CommandResult::Closed,
             Action::RaiseRevision { collection, above } => self.raise_revision(version, collection, *above),
             Action::Administer { collection, step } => self.administer(version, collection, step),
             Action::Change { key, change, value_bytes_max } => {

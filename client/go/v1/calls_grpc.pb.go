@@ -23,8 +23,7 @@ type CallsClient interface {
 	// Opening. Send one request without calls, and wait for the first response, which
 	// is empty. Send calls only after that: a proxy may repeat a request until its
 	// response has begun. If the stream fails first, send the calls on their own, so
-	// that they get their own errors. A node before release 0.9 answers
-	// UNIMPLEMENTED. A proxy that buffers requests does not answer, so let calls
+	// that they get their own errors. A proxy that buffers requests does not answer, so let calls
 	// wait only briefly for a stream. Set no deadline on the stream.
 	//
 	// Numbers. The calls of a stream are numbered from 0, in the order of sending.
@@ -35,6 +34,13 @@ type CallsClient interface {
 	// send the calls that were not taken on a new stream. The node answers those that
 	// it has taken, and ends the stream with OK. It also does so if the client closes
 	// its sending side first.
+	//
+	// Proxies. A proxy may limit the size of a request, so end a stream before it has
+	// carried 1 MB. That is not needed if the response has the header
+	// "x-kvnode-direct". The node sets it if the request's header of that name has the
+	// address and port from which it sees the connection come. Also end a stream after
+	// a GOAWAY, and if a call has had no response for about two seconds: a load
+	// balancer leaves an open stream at a node that has fallen silent.
 	//
 	// Failure. If the stream ends in any way while a call has no result, the outcome
 	// of that call is unknown, unless "taken" has excluded it. The stream's status
@@ -93,8 +99,7 @@ type CallsServer interface {
 	// Opening. Send one request without calls, and wait for the first response, which
 	// is empty. Send calls only after that: a proxy may repeat a request until its
 	// response has begun. If the stream fails first, send the calls on their own, so
-	// that they get their own errors. A node before release 0.9 answers
-	// UNIMPLEMENTED. A proxy that buffers requests does not answer, so let calls
+	// that they get their own errors. A proxy that buffers requests does not answer, so let calls
 	// wait only briefly for a stream. Set no deadline on the stream.
 	//
 	// Numbers. The calls of a stream are numbered from 0, in the order of sending.
@@ -105,6 +110,13 @@ type CallsServer interface {
 	// send the calls that were not taken on a new stream. The node answers those that
 	// it has taken, and ends the stream with OK. It also does so if the client closes
 	// its sending side first.
+	//
+	// Proxies. A proxy may limit the size of a request, so end a stream before it has
+	// carried 1 MB. That is not needed if the response has the header
+	// "x-kvnode-direct". The node sets it if the request's header of that name has the
+	// address and port from which it sees the connection come. Also end a stream after
+	// a GOAWAY, and if a call has had no response for about two seconds: a load
+	// balancer leaves an open stream at a node that has fallen silent.
 	//
 	// Failure. If the stream ends in any way while a call has no result, the outcome
 	// of that call is unknown, unless "taken" has excluded it. The stream's status

@@ -2916,7 +2916,7 @@ type LeadersResponse struct {
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// For each partition, in order, the index of its leader in `nodes`.
 	Leaders []uint32 `protobuf:"varint,3,rep,packed,name=leaders,proto3" json:"leaders,omitempty"`
-	// The ID of the ring. Nodes before release 0.9 leave it empty.
+	// The ID of the ring.
 	Ring string `protobuf:"bytes,4,opt,name=ring,proto3" json:"ring,omitempty"`
 }
 

@@ -25,7 +25,7 @@ type CollectionsClient interface {
 	Edit(ctx context.Context, in *EditRequest, opts ...grpc.CallOption) (*EditResponse, error)
 	// Renames all keys with a prefix, in one revision. They keep their values and
 	// leases. If the keys change meanwhile, the node tries again for a few seconds.
-	// It needs write permission on both prefixes, and feature level 7. Nothing is
+	// It needs write permission on both prefixes. Nothing is
 	// moved after:
 	//
 	//	ABORTED              a key has the new prefix (KV-CON-001), or the keys
@@ -33,8 +33,8 @@ type CollectionsClient interface {
 	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
 	//	                     awaits a lock, or the collection is Consul's or the
 	//	                     service registry
-	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
-	//	UNIMPLEMENTED        the node runs a release before 0.9
+	//	RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+	//	                     of one edit
 	MovePrefix(ctx context.Context, in *MovePrefixRequest, opts ...grpc.CallOption) (*MovePrefixResponse, error)
 	// Reads a key with the time that its lease has left. NOT_FOUND if the key
 	// does not exist.
@@ -288,7 +288,7 @@ type CollectionsServer interface {
 	Edit(context.Context, *EditRequest) (*EditResponse, error)
 	// Renames all keys with a prefix, in one revision. They keep their values and
 	// leases. If the keys change meanwhile, the node tries again for a few seconds.
-	// It needs write permission on both prefixes, and feature level 7. Nothing is
+	// It needs write permission on both prefixes. Nothing is
 	// moved after:
 	//
 	//	ABORTED              a key has the new prefix (KV-CON-001), or the keys
@@ -296,8 +296,8 @@ type CollectionsServer interface {
 	//	INVALID_ARGUMENT     one prefix begins with the other, a key holds or
 	//	                     awaits a lock, or the collection is Consul's or the
 	//	                     service registry
-	//	RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
-	//	UNIMPLEMENTED        the node runs a release before 0.9
+	//	RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+	//	                     of one edit
 	MovePrefix(context.Context, *MovePrefixRequest) (*MovePrefixResponse, error)
 	// Reads a key with the time that its lease has left. NOT_FOUND if the key
 	// does not exist.

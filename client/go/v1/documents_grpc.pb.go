@@ -24,8 +24,7 @@ type DocumentsClient interface {
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
 	// Returns one page of a listing or a find, of plain keys or of a collection.
 	// The page can start after any key, and group keys into folders. The call can
-	// also count keys. It is as consistent as Find. A node before release 0.9
-	// returns UNIMPLEMENTED.
+	// also count keys. It is as consistent as Find.
 	Page(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*PageResponse, error)
 	// Streams the changes of the plain keys with a prefix that the caller may
 	// read. A copy that applies the events converges on the ring's state, and no
@@ -40,9 +39,8 @@ type DocumentsClient interface {
 	// whose names have it, exactly once. The changes of one plain key are in
 	// order, and so are those of one collection. Others have no common order.
 	//
-	// It needs a rule that keeps a history for the prefix, and feature level 7.
-	// Without them it returns FAILED_PRECONDITION. A node before release 0.9
-	// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+	// It needs a rule that keeps a history for the prefix, and otherwise returns
+	// FAILED_PRECONDITION. OUT_OF_RANGE means that changes were missed: drop the
 	// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
 	// breaks, send the same request to any node, with the last position as the only
 	// one in "positions", and without "with_values".
@@ -68,7 +66,7 @@ type DocumentsClient interface {
 	// WatchChanges, or changes the limits of one. It returns when every partition
 	// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
 	// lies inside that of another rule, or the other way round. It needs the
-	// administer permission, and feature level 7.
+	// administer permission.
 	SetHistoryRule(ctx context.Context, in *SetHistoryRuleRequest, opts ...grpc.CallOption) (*SetHistoryRuleResponse, error)
 	// Removes a rule with its events, which ends the watches that need it. It
 	// needs the administer permission.
@@ -77,8 +75,7 @@ type DocumentsClient interface {
 	// administer permission.
 	ListHistoryRules(ctx context.Context, in *ListHistoryRulesRequest, opts ...grpc.CallOption) (*ListHistoryRulesResponse, error)
 	// Returns the retained changes of a plain key, newest first. Returns
-	// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
-	// returns UNIMPLEMENTED, as for the three calls above.
+	// FAILED_PRECONDITION if no rule covers the key.
 	PlainHistory(ctx context.Context, in *PlainHistoryRequest, opts ...grpc.CallOption) (*PlainHistoryResponse, error)
 }
 
@@ -264,8 +261,7 @@ type DocumentsServer interface {
 	Find(context.Context, *FindRequest) (*FindResponse, error)
 	// Returns one page of a listing or a find, of plain keys or of a collection.
 	// The page can start after any key, and group keys into folders. The call can
-	// also count keys. It is as consistent as Find. A node before release 0.9
-	// returns UNIMPLEMENTED.
+	// also count keys. It is as consistent as Find.
 	Page(context.Context, *PageRequest) (*PageResponse, error)
 	// Streams the changes of the plain keys with a prefix that the caller may
 	// read. A copy that applies the events converges on the ring's state, and no
@@ -280,9 +276,8 @@ type DocumentsServer interface {
 	// whose names have it, exactly once. The changes of one plain key are in
 	// order, and so are those of one collection. Others have no common order.
 	//
-	// It needs a rule that keeps a history for the prefix, and feature level 7.
-	// Without them it returns FAILED_PRECONDITION. A node before release 0.9
-	// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+	// It needs a rule that keeps a history for the prefix, and otherwise returns
+	// FAILED_PRECONDITION. OUT_OF_RANGE means that changes were missed: drop the
 	// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
 	// breaks, send the same request to any node, with the last position as the only
 	// one in "positions", and without "with_values".
@@ -308,7 +303,7 @@ type DocumentsServer interface {
 	// WatchChanges, or changes the limits of one. It returns when every partition
 	// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
 	// lies inside that of another rule, or the other way round. It needs the
-	// administer permission, and feature level 7.
+	// administer permission.
 	SetHistoryRule(context.Context, *SetHistoryRuleRequest) (*SetHistoryRuleResponse, error)
 	// Removes a rule with its events, which ends the watches that need it. It
 	// needs the administer permission.
@@ -317,8 +312,7 @@ type DocumentsServer interface {
 	// administer permission.
 	ListHistoryRules(context.Context, *ListHistoryRulesRequest) (*ListHistoryRulesResponse, error)
 	// Returns the retained changes of a plain key, newest first. Returns
-	// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
-	// returns UNIMPLEMENTED, as for the three calls above.
+	// FAILED_PRECONDITION if no rule covers the key.
 	PlainHistory(context.Context, *PlainHistoryRequest) (*PlainHistoryResponse, error)
 	mustEmbedUnimplementedDocumentsServer()
 }

@@ -1829,7 +1829,6 @@ type Operation struct {
 	// As Kv.KeepTtl. Its result is that of the write inside it.
 	KeepTtl *KeepTtlRequest `protobuf:"bytes,10,opt,name=keep_ttl,json=keepTtl,proto3" json:"keep_ttl,omitempty"`
 	// An operation in the collection of a call of Transactions.Execute or Commit.
-	// A node before release 0.9 refuses the whole call, and applies nothing.
 	Item *ItemOperation `protobuf:"bytes,11,opt,name=item,proto3" json:"item,omitempty"`
 }
 
@@ -2100,8 +2099,7 @@ func (x *ItemOperation) GetTtlIfNoneMilliseconds() uint64 {
 // Lists or counts the keys of a collection with a prefix, as a transaction sees
 // them. The call needs the log entries and the unsent operations of all keys with
 // the prefix. The commit is denied with KV-TX-001 if another client has changed
-// the result, for example by creating or deleting a key. That commit needs feature
-// level 7.
+// the result, for example by creating or deleting a key.
 type ItemRange struct {
 	state         protoimpl.MessageState
 	sizeCache     protoimpl.SizeCache

@@ -31,10 +31,10 @@ type KvClient interface {
 	// is not an error.
 	Delete(ctx context.Context, in *DeleteRequest, opts ...grpc.CallOption) (*DeleteResponse, error)
 	// Compare-and-swap: writes a key if its value is the expected one. Returns
-	// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+	// NOT_FOUND if it does not exist. This call,
 	// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
 	TestAndSet(ctx context.Context, in *TestAndSetRequest, opts ...grpc.CallOption) (*TestAndSetResponse, error)
-	// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+	// Adds to a number. A missing key counts as zero. A
 	// sum that is not finite is FAILED_PRECONDITION.
 	AddOnNumber(ctx context.Context, in *AddOnNumberRequest, opts ...grpc.CallOption) (*AddOnNumberResponse, error)
 	// Like AddOnNumber, for a counter that expires. A TTL that is running is kept,
@@ -63,8 +63,8 @@ type KvClient interface {
 	// later, the outcome of each unanswered call is unknown. With gRPC, prefer
 	// service Calls.
 	//
-	// Send the calls on their own after UNIMPLEMENTED, which a node before release
-	// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+	// Send the calls on their own after UNIMPLEMENTED or PERMISSION_DENIED
+	// from a proxy, and after RESOURCE_EXHAUSTED
 	// with the outcome "not_done": a node that is short of memory still takes
 	// small requests.
 	Combine(ctx context.Context, in *CombineRequest, opts ...grpc.CallOption) (Kv_CombineClient, error)
@@ -245,10 +245,10 @@ type KvServer interface {
 	// is not an error.
 	Delete(context.Context, *DeleteRequest) (*DeleteResponse, error)
 	// Compare-and-swap: writes a key if its value is the expected one. Returns
-	// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+	// NOT_FOUND if it does not exist. This call,
 	// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
 	TestAndSet(context.Context, *TestAndSetRequest) (*TestAndSetResponse, error)
-	// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+	// Adds to a number. A missing key counts as zero. A
 	// sum that is not finite is FAILED_PRECONDITION.
 	AddOnNumber(context.Context, *AddOnNumberRequest) (*AddOnNumberResponse, error)
 	// Like AddOnNumber, for a counter that expires. A TTL that is running is kept,
@@ -277,8 +277,8 @@ type KvServer interface {
 	// later, the outcome of each unanswered call is unknown. With gRPC, prefer
 	// service Calls.
 	//
-	// Send the calls on their own after UNIMPLEMENTED, which a node before release
-	// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+	// Send the calls on their own after UNIMPLEMENTED or PERMISSION_DENIED
+	// from a proxy, and after RESOURCE_EXHAUSTED
 	// with the outcome "not_done": a node that is short of memory still takes
 	// small requests.
 	Combine(*CombineRequest, Kv_CombineServer) error

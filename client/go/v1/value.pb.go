@@ -71,7 +71,7 @@ func (NullValue) EnumDescriptor() ([]byte, []int) {
 // never a big_integer_value, and encoded_value appears only where a value is
 // nested more than 30 levels deep. Requests may use any form.
 //
-// With the header "x-kvnode-values: encoded", a node from release 0.9 on may
+// With the header "x-kvnode-values: encoded", a node may
 // return any value as encoded_value, which is much cheaper for lists and objects.
 type Value struct {
 	state         protoimpl.MessageState

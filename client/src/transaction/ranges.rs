@@ -11,7 +11,7 @@ const PAGE_KEYS_MAX: u32 = 10_000;
 
 impl Transaction {
     /// Counts the keys of this handle's collection that have a prefix, with the transaction's own writes. If another client changes
-    /// that number before the commit, the transaction runs again. The commit needs feature level 7.
+    /// that number before the commit, the transaction runs again.
     ///
     /// ```no_run
     /// # async fn example(kv: client::Client) -> Result<(), client::Error> {
@@ -34,7 +34,7 @@ impl Transaction {
 
     /// Lists up to `limit` keys of this handle's collection that have a prefix and follow the key `after`, in byte order and with
     /// the transaction's own writes. If another client changes the result before the commit, for example by creating a key, the
-    /// transaction runs again. The commit needs feature level 7.
+    /// transaction runs again.
     pub async fn ls(
         &self,
         prefix: &str,

@@ -293,14 +293,14 @@ catalogue! {
     LOGIN_NOT_REQUIRED = "KV-ACC-004", FailedPrecondition, 409, Condition, NotDone;
     /// The ring has no user or role of this name.
     USER_NOT_FOUND = "KV-ACC-005", NotFound, 404, NotFound, NotDone;
-    /// A node without a login refused a client with a public address.
+    /// A node without a login, or an agent, refused a client with a public address.
     PUBLIC_CLIENT = "KV-ACC-006", PermissionDenied, 403, Auth, NotDone;
     /// A gRPC call lacks the gRPC content type.
     NOT_GRPC = "KV-REQ-006", InvalidArgument, 415, Usage, NotDone;
-    /// The memory budget for in-flight requests is exhausted.
+    /// The memory budget has no room for the request, or for the response of a call that has written nothing.
     REQUEST_MEMORY_EXHAUSTED reason REQUESTS_FULL = "KV-REQ-007", ResourceExhausted, 507, Timeout, NotDone;
-    /// The memory budget is exhausted by responses that are being built, or that clients have not read.
-    RESPONSE_MEMORY_EXHAUSTED reason ANSWERS_FULL = "KV-REQ-008", ResourceExhausted, 507, Timeout, Unknown;
+    /// The memory budget has no room for the response to a write, which may have been applied.
+    RESPONSE_MEMORY_EXHAUSTED reason ANSWERS_FULL = "KV-REQ-008", DeadlineExceeded, 504, Timeout, Unknown;
     /// A certificate has expired.
     CERTIFICATE_EXPIRED = "KV-TLS-001", Unauthenticated, 401, Auth, NotDone;
     /// A certificate is not valid yet, or a clock is wrong.
@@ -379,6 +379,8 @@ catalogue! {
     RING_IS_STANDBY = "KV-BAK-017", FailedPrecondition, 409, Condition, NotDone;
     /// The ring is not a standby, or does not hold a whole point of its source.
     NOT_PROMOTABLE = "KV-BAK-018", FailedPrecondition, 409, Condition, NotDone;
+    /// The ring cannot be demoted, or its demotion cannot be undone.
+    NOT_DEMOTABLE = "KV-BAK-019", FailedPrecondition, 409, Condition, NotDone;
     /// The bucket or directory of the backups cannot be used.
     DESTINATION_UNUSABLE = "KV-BAK-020", Internal, 500, Storage, NotDone;
     /// The backup is encrypted, and its key was not given.
@@ -393,6 +395,8 @@ catalogue! {
     EXPORT_INCOMPLETE = "KV-BAK-025", InvalidArgument, 400, Storage, NotDone;
     /// The export would replace another ring's export, or a file with keys by one without any.
     EXPORT_WOULD_REPLACE = "KV-BAK-026", FailedPrecondition, 409, Condition, NotDone;
+    /// A promotion or a demotion takes longer than one call, and goes on. Repeat the call to wait for it.
+    ROLE_CHANGE_PENDING = "KV-BAK-027", FailedPrecondition, 409, Condition, Unknown;
     /// Another process uses the data directory.
     DATA_LOCKED = "KV-DATA-001", FailedPrecondition, 409, Storage, NotDone;
     /// The path is not a kvnode data directory: it is missing, or holds other files.
@@ -584,6 +588,13 @@ mod tests {
     fn an_unknown_outcome_is_never_unavailable() {
         for c in CATALOGUE.iter().filter(|c| c.code.starts_with("KV-OP") || c.code.starts_with("KV-NODE")) {
             assert!(c.outcome == Outcome::NotDone || c.grpc != Grpc::Unavailable, "{c:?}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_outcome_never_has_the_status_of_an_exceeded_limit() {
+        for c in CATALOGUE.iter().filter(|c| c.outcome == Outcome::Unknown) {
+            assert!(!c.is_limit_exceeded() && ![413, 429, 507].contains(&c.http), "{c:?}");
         }
     }
 

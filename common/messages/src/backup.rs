@@ -40,7 +40,7 @@ pub enum BackupOp {
     Progress,
     /// At the node that has the pins: reads a page of a delta.
     Changes(ChangesRequest),
-    /// At the leader: reads a page of a standby's entries after a position, linearizably. Needs feature level 7.
+    /// At the leader: reads a page of a standby's entries after a position, linearizably.
     StandbyPage(Option<BackupPosition>),
 }
 
@@ -82,7 +82,8 @@ pub enum BackupOpResult {
     },
     /// To `Changes`.
     Changes(ChangesPage),
-    /// Like `Page`, with the milliseconds that are left for each key with a TTL, in order. Needs protocol 9.
+    /// Like `Page`, with the milliseconds that are left for each key with a TTL, in order. From feature level 8 on, those
+    /// of the TTL leases follow, and release 0.9 would ignore them.
     ExpiringPage(BackupPage, Vec<u64>),
     /// The same for `Changes`.
     ExpiringChanges(ChangesPage, Vec<u64>),

@@ -43,9 +43,9 @@ pub enum Query {
     /// Like [`Query::Lease`], with one page of its keys. Later pages name the revision
     /// of the first, and the last key so far.
     LeaseKeysAfter(LeaseId, Option<(Index, Key)>),
-    /// Those of these revisions whose commits also wrote plain keys. Needs feature level 7.
+    /// Those of these revisions whose commits also wrote plain keys.
     JointRevisions(Vec<Index>),
-    /// A summary of each of these leases that exists. Needs feature level 7. The leader refuses it as too large if the summaries
+    /// A summary of each of these leases that exists. The leader refuses it as too large if the summaries
     /// do not fit into a message, or while it is deleting many keys.
     LeaseSummaries(Vec<LeaseId>),
 }

@@ -16,7 +16,20 @@ use serde::{Deserialize, Serialize};
 
 /// Something that this release can do, and the previous one cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// A stored user or role can have permissions for a prefix of collections.
+    CollectionPrefixGrants,
+    /// A node whose users file has no token for the nodes does not fall back to a built-in one.
+    NoBuiltInToken,
+    /// A ring that was created by accident yields to an older one, and sends joining nodes there.
+    Yielding,
+    /// A leader sends the checksum of a result that a follower supplies, and always replies with what a write has read.
+    CheckedReads,
+    /// A TTL lease has a time of expiry, in backups, in a standby and across an outage. Its renewals are logged.
+    ExpiringLeases,
+    /// A ring can be demoted, which fences its partitions.
+    Demotion,
+}
 
 /// What a capability depends on.
 #[allow(dead_code, reason = "a release may add only one kind of capability")]
@@ -29,7 +42,13 @@ enum Need {
 
 impl Capability {
     const fn need(self) -> Need {
-        match self {}
+        match self {
+            Self::CollectionPrefixGrants | Self::NoBuiltInToken => Need::Level(Level::L8),
+            Capability::Yielding => Need::Protocol(Protocol::V10),
+            Self::CheckedReads => Need::Protocol(Protocol::V10),
+            Self::ExpiringLeases => Need::Level(Level::L8),
+            Self::Demotion => Need::Level(Level::L8),
+        }
     }
 
     /// Whether it stays switched off until the upgrade is finished, even if all nodes know it.

@@ -1,4 +1,4 @@
-//! Reads and trims of a partition's history. They need feature level 7.
+//! Reads and trims of a partition's history.
 //!
 //! Source: `docs/design/history.md`.
 

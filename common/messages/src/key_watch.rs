@@ -292,7 +292,7 @@ impl ChangePollReply {
     }
 }
 
-/// A [`ChangePoll`] of a history. Needs feature level 7.
+/// A [`ChangePoll`] of a history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryPoll {
     /// The partitions and the prefixes.

@@ -2,7 +2,7 @@
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | joining a ring | `Join`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `Dissolve` |
+//! | joining a ring | `Join`, `JoinAcceptedWithLayout`, `JoinAcceptedWithVersion`, `JoinDenied`, `RejoinProbe`, `RejoinDenied`, `OlderRing`, `Dissolve` |
 //! | membership | `Gossip`, `Greeting`, `Chord`, `IdentityProbe`, `IdentityReply` |
 //! | consensus | `Log` (wraps a [`PaxosBody`]), `LeadershipCheck`, `LeadershipCheckReply` |
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
@@ -30,6 +30,7 @@ use crate::greeting::Greeting;
 use crate::history::{HistoryAnswer, HistoryOp};
 use crate::key_watch::{ChangePoll, ChangePollReply, HistoryPoll, WatchReply};
 use crate::keys::{KeyPage, KeyQuery};
+use crate::options::Options;
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
 use crate::sweep::{SweepReply, SweepRequest};
 use crate::tx::{ReservingRead, TurnEnd};
@@ -107,7 +108,7 @@ pub enum PartitionOp {
     TxStatus(TxId),
     /// Query a collection.
     Query(Key, Query),
-    /// Get the index that a replica must have applied to serve a linearizable follower read.
+    /// Get the index that a replica must have applied to serve a follower read. Only release 0.9 sends it.
     ReadIndex,
     /// Open a client session for the sender. The nonce identifies retries of this request.
     OpenSession(u64),
@@ -135,8 +136,12 @@ pub enum PartitionOp {
     Reserve(ReservingRead),
     /// Read the point for a commit.
     Point(Box<PointRead>),
-    /// Read or trim the history. Needs feature level 7.
+    /// Read or trim the history.
     History(Box<HistoryOp>),
+    /// Like `Read`, from a member that needs only the checksum of a large value. Needs protocol 10.
+    ReadOrChecksum(Key),
+    /// The same for `Query` and a large page.
+    QueryOrChecksum(Key, Query),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -217,6 +222,19 @@ pub enum AttemptResult {
     Point(ReadPoint),
     /// To a read of [`PartitionOp::History`].
     History(Box<HistoryAnswer>),
+    /// To [`PartitionOp::ReadOrChecksum`] and [`PartitionOp::QueryOrChecksum`], in place of a large result.
+    Checksum(ResultChecksum),
+}
+
+/// Identifies the result of a read, so that a member can take it from its own replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultChecksum {
+    /// The key's version, or the collection's revision.
+    pub version: Index,
+    /// Where in the partition's log it was read.
+    pub point: ReadPoint,
+    /// From `store::checksum`.
+    pub checksum: u32,
 }
 
 /// A node's replica of one partition, as reported for a forced recovery.
@@ -524,10 +542,22 @@ pub enum Message {
     /// Admits the sender of a `Join`, with the ring's feature level, the founders' profiles at bootstrap, the founding
     /// layout, and the version at which the ring has started.
     JoinAcceptedWithVersion(Box<JoinGrant>, Level, Vec<(NodeId, Profile)>, Layout, Index),
-    /// Asks for the events of a history in some partitions. Needs feature level 7.
+    /// Asks for the events of a history in some partitions.
     HistoryPoll(Box<HistoryPoll>),
     /// Replies to a `HistoryPoll`.
     HistoryPollReply(Box<WatchReply>),
+    /// Names a ring with data that has lost a member at the address of another ring's founder. That ring sends it to the
+    /// founder, which yields, and passes it on to its own members and to the nodes that ask to join.
+    OlderRing {
+        /// There are none yet.
+        options: Options<()>,
+        /// The older ring.
+        ring: RingId,
+        /// A member of it.
+        member: NodeRef,
+        /// Its first version, which shows when it was created.
+        first_version: Index,
+    },
 }
 
 impl From<VerifyMessage> for Message {
@@ -599,6 +629,7 @@ impl Message {
                 | Message::JoinDenied(_)
                 | Message::RejoinProbe { .. }
                 | Message::RejoinDenied(_)
+                | Message::OlderRing { .. }
                 | Message::IdentityProbe { .. }
                 | Message::IdentityReply { .. }
         )

@@ -166,7 +166,7 @@ fn a_response_that_does_not_fit_is_refused_with_an_error_status() {
     let assert_refused = |method, path, headers: Headers<'_>, body| {
         let response = node.http(method, path, headers, body);
         assert!(
-            response.status == 507 && response.body.contains("KV-REQ-008"),
+            response.status == 507 && response.body.contains("KV-REQ-007"),
             "{path}: {}",
             response.status
         );
@@ -211,5 +211,33 @@ fn the_command_line_refuses_json_whose_tree_exceeds_its_memory() {
         shell.env_clear().env("KVNODE_ENDPOINT", address().to_string()).current_dir(folder.path(""));
         let (code, printed) = run(&mut shell);
         assert!(code.is_some() && printed.contains(cause), "{command}: {code:?} {printed:.500}");
+    }
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_write_whose_response_does_not_fit_has_an_unknown_outcome() {
+    let (node, folder) = (launch::node_with(&["--max-memory", "16MiB"]), Folder::new("responses"));
+    // JSON takes six bytes for each of these characters.
+    let file = folder.path("input").display().to_string();
+    std::fs::write(&file, format!("\"{}\"", "\\u0001".repeat(100_000))).unwrap();
+    assert_eq!(node.run_cli(&["put", "k", "--json", "--file", &file]).0, Some(0));
+    assert_eq!(node.http("PUT", "/v1/kv/k", &[], &"v".repeat(100_000)).status, 200);
+    let consul = [r#"{"KV":{"Verb":"get","Key":"k"}}"#, r#"{"KV":{"Verb":"set","Key":"done"}}"#];
+    let native = [r#"{"get":{"key":"k"}}"#, r#"{"put":{"key":"done","value":1}}"#];
+    let in_consul = ("PUT", "/v1/txn", "[@]");
+    let as_json = ("POST", "/kvnode/v1/transactions/execute", r#"{"operations":[@],"commit":true}"#);
+    for ((method, path, body), [read, write], check) in [
+        (in_consul, consul, &["get", "done", "--collection", "consul"][..]),
+        (as_json, native, &["get", "done"]),
+    ] {
+        let send = |operations: String| node.http(method, path, &[], &body.replace('@', &operations));
+        // So many values fit into memory, but their text does not.
+        let reads = [read; 56].join(",");
+        let refused = send(reads.clone());
+        assert!(refused.status == 507 && refused.body.contains("KV-REQ-007"), "{read}: {}", refused.status);
+        let applied = send(format!("{write},{reads}"));
+        assert!(applied.status == 504 && applied.body.contains("KV-REQ-008"), "{write}: {}", applied.status);
+        assert_eq!(node.run_cli(check).0, Some(0), "{write}");
     }
 }

@@ -21,11 +21,15 @@ pub struct Permissions {
     /// Administering the ring. It implies `monitor` and `checks`.
     #[prost(bool, tag = "6")]
     pub administer: bool,
+    /// Permissions inside every collection whose name starts with `collection`.
+    /// They have no ranges, and need feature level 8.
+    #[prost(message, repeated, tag = "7")]
+    pub collection_prefixes: ::prost::alloc::vec::Vec<CollectionPermissions>,
 }
 /// Permissions inside one collection.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CollectionPermissions {
-    /// The collection's exact name.
+    /// The collection's exact name, or a prefix in `collection_prefixes`.
     #[prost(string, tag = "1")]
     pub collection: ::prost::alloc::string::String,
     /// The prefixes of the keys that may be read.
@@ -776,6 +780,13 @@ pub struct BeginRestoreRequest {
     /// The same for the largest value.
     #[prost(uint64, tag = "4")]
     pub value_bytes_max: u64,
+    /// The ring in the file's header, which the restored ring then replaces. 0 if
+    /// the data is of no ring.
+    #[prost(fixed64, tag = "5")]
+    pub source_ring: u64,
+    /// The Unix time in that header.
+    #[prost(uint64, tag = "6")]
+    pub source_time_ms: u64,
 }
 /// The response of BeginRestore.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -965,8 +976,13 @@ pub struct SaveBackupResponse {
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The request of Promote.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PromoteRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteRequest {
+    /// The name of a file in the destination. The ring opens at its point instead
+    /// of the newest. After a fork, this selects a branch.
+    #[prost(string, tag = "1")]
+    pub at: ::prost::alloc::string::String,
+}
 /// The response of Promote.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PromoteResponse {
@@ -982,6 +998,34 @@ pub struct PromoteResponse {
     /// The Unix time of that file's instant, by the source's clock.
     #[prost(uint64, tag = "4")]
     pub point_time_ms: u64,
+    /// The source was demoted, and that file has its last writes.
+    #[prost(bool, tag = "5")]
+    pub is_complete: bool,
+    /// Why the destination may have had a newer point; empty if it had none.
+    #[prost(string, tag = "6")]
+    pub shortfall: ::prost::alloc::string::String,
+}
+/// The request of Demote.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DemoteRequest {
+    /// Opens a demoted or replaced ring again, with the data that it has.
+    #[prost(bool, tag = "1")]
+    pub undo: bool,
+    /// With undo, the id of the ring that has replaced this one, if there is any.
+    /// That ring then counts as replaced in turn.
+    #[prost(string, tag = "2")]
+    pub instead_of: ::prost::alloc::string::String,
+}
+/// The response of Demote.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DemoteResponse {
+    /// The ring was in the wanted state before this call.
+    #[prost(bool, tag = "1")]
+    pub is_unchanged: bool,
+    /// The name of the file that has the ring's last writes; empty if it has saved
+    /// none.
+    #[prost(string, tag = "2")]
+    pub point: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod backups_client {
@@ -1398,9 +1442,11 @@ pub mod backups_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Save"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Opens a standby at the last whole point that it holds. Nothing stops its
-        /// source, so make sure that no client writes there any more. Idempotent.
-        /// FAILED_PRECONDITION if the ring is no standby, or holds no whole point.
+        /// Loads the newest point of a standby's source, if the destination answers,
+        /// and opens the standby. Demote the source first, or make sure that no client
+        /// writes there any more. Idempotent. FAILED_PRECONDITION if the ring is no
+        /// standby, holds no whole point, or follows a fork. With the code KV-BAK-027,
+        /// the promotion goes on, and a repeated call waits for it.
         pub async fn promote(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteRequest>,
@@ -1422,6 +1468,26 @@ pub mod backups_client {
             );
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Promote"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Closes the ring to clients, saves its last writes, and marks that end in its
+        /// --backup-to. Idempotent. It may fail with KV-BAK-027 as Promote does.
+        pub async fn demote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DemoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::DemoteResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static("/kvnode.v1.Backups/Demote");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Backups", "Demote"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
@@ -1568,13 +1634,21 @@ pub mod backups_server {
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>;
-        /// Opens a standby at the last whole point that it holds. Nothing stops its
-        /// source, so make sure that no client writes there any more. Idempotent.
-        /// FAILED_PRECONDITION if the ring is no standby, or holds no whole point.
+        /// Loads the newest point of a standby's source, if the destination answers,
+        /// and opens the standby. Demote the source first, or make sure that no client
+        /// writes there any more. Idempotent. FAILED_PRECONDITION if the ring is no
+        /// standby, holds no whole point, or follows a fork. With the code KV-BAK-027,
+        /// the promotion goes on, and a repeated call waits for it.
         async fn promote(
             &self,
             request: tonic::Request<super::PromoteRequest>,
         ) -> std::result::Result<tonic::Response<super::PromoteResponse>, tonic::Status>;
+        /// Closes the ring to clients, saves its last writes, and marks that end in its
+        /// --backup-to. Idempotent. It may fail with KV-BAK-027 as Promote does.
+        async fn demote(
+            &self,
+            request: tonic::Request<super::DemoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::DemoteResponse>, tonic::Status>;
     }
     /// Backup and restore of a whole ring, or of one collection. Every call needs
     /// the administer permission, and access to all keys of the ring or of that
@@ -2291,6 +2365,49 @@ pub mod backups_server {
                     };
                     Box::pin(fut)
                 }
+                "/kvnode.v1.Backups/Demote" => {
+                    #[allow(non_camel_case_types)]
+                    struct DemoteSvc<T: Backups>(pub Arc<T>);
+                    impl<T: Backups> tonic::server::UnaryService<super::DemoteRequest>
+                    for DemoteSvc<T> {
+                        type Response = super::DemoteResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DemoteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::demote(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DemoteSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -2489,8 +2606,7 @@ pub mod calls_client {
         /// Opening. Send one request without calls, and wait for the first response, which
         /// is empty. Send calls only after that: a proxy may repeat a request until its
         /// response has begun. If the stream fails first, send the calls on their own, so
-        /// that they get their own errors. A node before release 0.9 answers
-        /// UNIMPLEMENTED. A proxy that buffers requests does not answer, so let calls
+        /// that they get their own errors. A proxy that buffers requests does not answer, so let calls
         /// wait only briefly for a stream. Set no deadline on the stream.
         ///
         /// Numbers. The calls of a stream are numbered from 0, in the order of sending.
@@ -2501,6 +2617,13 @@ pub mod calls_client {
         /// send the calls that were not taken on a new stream. The node answers those that
         /// it has taken, and ends the stream with OK. It also does so if the client closes
         /// its sending side first.
+        ///
+        /// Proxies. A proxy may limit the size of a request, so end a stream before it has
+        /// carried 1 MB. That is not needed if the response has the header
+        /// "x-kvnode-direct". The node sets it if the request's header of that name has the
+        /// address and port from which it sees the connection come. Also end a stream after
+        /// a GOAWAY, and if a call has had no response for about two seconds: a load
+        /// balancer leaves an open stream at a node that has fallen silent.
         ///
         /// Failure. If the stream ends in any way while a call has no result, the outcome
         /// of that call is unknown, unless "taken" has excluded it. The stream's status
@@ -2556,8 +2679,7 @@ pub mod calls_server {
         /// Opening. Send one request without calls, and wait for the first response, which
         /// is empty. Send calls only after that: a proxy may repeat a request until its
         /// response has begun. If the stream fails first, send the calls on their own, so
-        /// that they get their own errors. A node before release 0.9 answers
-        /// UNIMPLEMENTED. A proxy that buffers requests does not answer, so let calls
+        /// that they get their own errors. A proxy that buffers requests does not answer, so let calls
         /// wait only briefly for a stream. Set no deadline on the stream.
         ///
         /// Numbers. The calls of a stream are numbered from 0, in the order of sending.
@@ -2568,6 +2690,13 @@ pub mod calls_server {
         /// send the calls that were not taken on a new stream. The node answers those that
         /// it has taken, and ends the stream with OK. It also does so if the client closes
         /// its sending side first.
+        ///
+        /// Proxies. A proxy may limit the size of a request, so end a stream before it has
+        /// carried 1 MB. That is not needed if the response has the header
+        /// "x-kvnode-direct". The node sets it if the request's header of that name has the
+        /// address and port from which it sees the connection come. Also end a stream after
+        /// a GOAWAY, and if a call has had no response for about two seconds: a load
+        /// balancer leaves an open stream at a node that has fallen silent.
         ///
         /// Failure. If the stream ends in any way while a call has no result, the outcome
         /// of that call is unknown, unless "taken" has excluded it. The stream's status
@@ -2749,7 +2878,7 @@ pub mod calls_server {
 /// never a big_integer_value, and encoded_value appears only where a value is
 /// nested more than 30 levels deep. Requests may use any form.
 ///
-/// With the header "x-kvnode-values: encoded", a node from release 0.9 on may
+/// With the header "x-kvnode-values: encoded", a node may
 /// return any value as encoded_value, which is much cheaper for lists and objects.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Value {
@@ -3488,7 +3617,7 @@ pub struct LeadersResponse {
     /// For each partition, in order, the index of its leader in `nodes`.
     #[prost(uint32, repeated, tag = "3")]
     pub leaders: ::prost::alloc::vec::Vec<u32>,
-    /// The ID of the ring. Nodes before release 0.9 leave it empty.
+    /// The ID of the ring.
     #[prost(string, tag = "4")]
     pub ring: ::prost::alloc::string::String,
 }
@@ -6253,7 +6382,6 @@ pub struct Operation {
     #[prost(message, optional, boxed, tag = "10")]
     pub keep_ttl: ::core::option::Option<::prost::alloc::boxed::Box<KeepTtlRequest>>,
     /// An operation in the collection of a call of Transactions.Execute or Commit.
-    /// A node before release 0.9 refuses the whole call, and applies nothing.
     #[prost(message, optional, boxed, tag = "11")]
     pub item: ::core::option::Option<::prost::alloc::boxed::Box<ItemOperation>>,
     /// The operation.
@@ -6318,8 +6446,7 @@ pub struct ItemOperation {
 /// Lists or counts the keys of a collection with a prefix, as a transaction sees
 /// them. The call needs the log entries and the unsent operations of all keys with
 /// the prefix. The commit is denied with KV-TX-001 if another client has changed
-/// the result, for example by creating or deleting a key. That commit needs feature
-/// level 7.
+/// the result, for example by creating or deleting a key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ItemRange {
     /// Only keys with this prefix.
@@ -6718,7 +6845,7 @@ pub mod kv_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Compare-and-swap: writes a key if its value is the expected one. Returns
-        /// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+        /// NOT_FOUND if it does not exist. This call,
         /// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
         pub async fn test_and_set(
             &mut self,
@@ -6741,7 +6868,7 @@ pub mod kv_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Kv", "TestAndSet"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+        /// Adds to a number. A missing key counts as zero. A
         /// sum that is not finite is FAILED_PRECONDITION.
         pub async fn add_on_number(
             &mut self,
@@ -6906,8 +7033,8 @@ pub mod kv_client {
         /// later, the outcome of each unanswered call is unknown. With gRPC, prefer
         /// service Calls.
         ///
-        /// Send the calls on their own after UNIMPLEMENTED, which a node before release
-        /// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+        /// Send the calls on their own after UNIMPLEMENTED or PERMISSION_DENIED
+        /// from a proxy, and after RESOURCE_EXHAUSTED
         /// with the outcome "not_done": a node that is short of memory still takes
         /// small requests.
         pub async fn combine(
@@ -6982,7 +7109,7 @@ pub mod kv_server {
             request: tonic::Request<super::DeleteRequest>,
         ) -> std::result::Result<tonic::Response<super::DeleteResponse>, tonic::Status>;
         /// Compare-and-swap: writes a key if its value is the expected one. Returns
-        /// NOT_FOUND if it does not exist. From feature level 7 on, this call,
+        /// NOT_FOUND if it does not exist. This call,
         /// AddOnNumber, AddDelOnList and Patch keep the key's time of expiry.
         async fn test_and_set(
             &self,
@@ -6991,7 +7118,7 @@ pub mod kv_server {
             tonic::Response<super::TestAndSetResponse>,
             tonic::Status,
         >;
-        /// Adds to a number. A missing key counts as zero. From feature level 7 on, a
+        /// Adds to a number. A missing key counts as zero. A
         /// sum that is not finite is FAILED_PRECONDITION.
         async fn add_on_number(
             &self,
@@ -7056,8 +7183,8 @@ pub mod kv_server {
         /// later, the outcome of each unanswered call is unknown. With gRPC, prefer
         /// service Calls.
         ///
-        /// Send the calls on their own after UNIMPLEMENTED, which a node before release
-        /// 0.8 returns, after a proxy's PERMISSION_DENIED, and after RESOURCE_EXHAUSTED
+        /// Send the calls on their own after UNIMPLEMENTED or PERMISSION_DENIED
+        /// from a proxy, and after RESOURCE_EXHAUSTED
         /// with the outcome "not_done": a node that is short of memory still takes
         /// small requests.
         async fn combine(
@@ -7893,7 +8020,6 @@ pub struct SetQuotaRequest {
     /// as it is.
     #[prost(oneof = "set_quota_request::Quota", tags = "2, 3")]
     pub quota: ::core::option::Option<set_quota_request::Quota>,
-    /// A node before release 0.9 refuses this, as it does an empty request.
     #[prost(oneof = "set_quota_request::KeyQuota", tags = "4, 5")]
     pub key_quota: ::core::option::Option<set_quota_request::KeyQuota>,
 }
@@ -7911,12 +8037,11 @@ pub mod set_quota_request {
         #[prost(bool, tag = "3")]
         None(bool),
     }
-    /// A node before release 0.9 refuses this, as it does an empty request.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum KeyQuota {
         /// The new quota in keys, above 0. An edit that would raise the number of keys
         /// above it changes nothing, and fails with RESOURCE_EXHAUSTED (KV-COL-008).
-        /// The key of a lock counts too. It needs feature level 7.
+        /// The key of a lock counts too.
         #[prost(uint64, tag = "4")]
         QuotaKeys(u64),
         /// Must be true. Removes the quota in keys.
@@ -8204,8 +8329,7 @@ pub mod compare {
 /// One operation of an edit. At most one operation may write a given key.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EditOperation {
-    /// Instead of "kind": a put with a TTL. A node before release 0.9 refuses the
-    /// whole edit.
+    /// Instead of "kind": a put with a TTL.
     #[prost(message, optional, tag = "6")]
     pub put_for: ::core::option::Option<PutItemFor>,
     /// The operation.
@@ -8390,6 +8514,10 @@ pub struct MovePrefixRequest {
     /// The prefix that replaces it. No key may have it yet.
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
+    /// Moves only the first keys, in one revision. Repeat the call while has_more
+    /// is set. Other keys may then have the new prefix, but none is overwritten.
+    #[prost(bool, tag = "4")]
+    pub in_parts: bool,
 }
 /// The keys were renamed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8401,6 +8529,9 @@ pub struct MovePrefixResponse {
     /// The collection's revision after the move.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// With in_parts: whether further keys have the prefix.
+    #[prost(bool, tag = "3")]
+    pub has_more: bool,
 }
 /// Grants a lease.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8471,7 +8602,7 @@ pub struct LeasesRequest {
     pub lease: i64,
     /// Up to 1000 IDs, instead of `lease`. The response then has those that exist,
     /// each with its TTLs, its `key_count` and only its first key. This needs read
-    /// permission for the whole collection. Nodes before 0.9 ignore the field.
+    /// permission for the whole collection.
     #[prost(int64, repeated, tag = "3")]
     pub summaries_of: ::prost::alloc::vec::Vec<i64>,
 }
@@ -8591,8 +8722,7 @@ pub struct WatchResponse {
     /// In the first message: whether the filter applies.
     #[prost(bool, tag = "4")]
     pub is_filtered: bool,
-    /// Set only by a node before release 0.9, which accepts words without quotes
-    /// in a filter.
+    /// Always empty.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -8827,15 +8957,15 @@ pub mod collections_client {
         }
         /// Renames all keys with a prefix, in one revision. They keep their values and
         /// leases. If the keys change meanwhile, the node tries again for a few seconds.
-        /// It needs write permission on both prefixes, and feature level 7. Nothing is
+        /// It needs write permission on both prefixes. Nothing is
         /// moved after:
         /// ABORTED              a key has the new prefix (KV-CON-001), or the keys
         /// kept changing (KV-TX-001)
         /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
         /// awaits a lock, or the collection is Consul's or the
         /// service registry
-        /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
-        /// UNIMPLEMENTED        the node runs a release before 0.9
+        /// RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+        /// of one edit
         pub async fn move_prefix(
             &mut self,
             request: impl tonic::IntoRequest<super::MovePrefixRequest>,
@@ -9236,15 +9366,15 @@ pub mod collections_server {
         ) -> std::result::Result<tonic::Response<super::EditResponse>, tonic::Status>;
         /// Renames all keys with a prefix, in one revision. They keep their values and
         /// leases. If the keys change meanwhile, the node tries again for a few seconds.
-        /// It needs write permission on both prefixes, and feature level 7. Nothing is
+        /// It needs write permission on both prefixes. Nothing is
         /// moved after:
         /// ABORTED              a key has the new prefix (KV-CON-001), or the keys
         /// kept changing (KV-TX-001)
         /// INVALID_ARGUMENT     one prefix begins with the other, a key holds or
         /// awaits a lock, or the collection is Consul's or the
         /// service registry
-        /// RESOURCE_EXHAUSTED   the keys and values exceed the size of one edit
-        /// UNIMPLEMENTED        the node runs a release before 0.9
+        /// RESOURCE_EXHAUSTED   there are over 20,000 keys, or they exceed the size
+        /// of one edit
         async fn move_prefix(
             &self,
             request: tonic::Request<super::MovePrefixRequest>,
@@ -10329,8 +10459,7 @@ pub struct FindResponse {
     /// How this page was found.
     #[prost(message, optional, tag = "4")]
     pub plan: ::core::option::Option<FindPlan>,
-    /// Set only by a node before release 0.9, which accepts words without quotes
-    /// in a filter.
+    /// Always empty.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -10483,8 +10612,7 @@ pub struct WatchKeysResponse {
     /// changes follow when it can.
     #[prost(uint32, tag = "4")]
     pub partitions_unreachable: u32,
-    /// Set only by a node before release 0.9, which accepts words without quotes
-    /// in a filter.
+    /// Always empty.
     #[prost(string, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -10569,6 +10697,12 @@ pub struct WatchChangesResponse {
     /// pass; 0 if it has caught up.
     #[prost(uint64, tag = "6")]
     pub lag_milliseconds: u64,
+    /// An upper bound for the time since the node made the last response of this
+    /// stream; 0 in the first one. The lag lacks the time for which a response has
+    /// waited in buffers. To learn that, date each response at the date of the last one
+    /// plus this interval, or at its arrival if that is earlier or the interval is 0.
+    #[prost(uint64, tag = "7")]
+    pub interval_microseconds: u64,
 }
 /// Overwrites a part of a position. It never changes the position's length.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11228,8 +11362,7 @@ pub mod documents_client {
         }
         /// Returns one page of a listing or a find, of plain keys or of a collection.
         /// The page can start after any key, and group keys into folders. The call can
-        /// also count keys. It is as consistent as Find. A node before release 0.9
-        /// returns UNIMPLEMENTED.
+        /// also count keys. It is as consistent as Find.
         pub async fn page(
             &mut self,
             request: impl tonic::IntoRequest<super::PageRequest>,
@@ -11284,9 +11417,8 @@ pub mod documents_client {
         /// whose names have it, exactly once. The changes of one plain key are in
         /// order, and so are those of one collection. Others have no common order.
         ///
-        /// It needs a rule that keeps a history for the prefix, and feature level 7.
-        /// Without them it returns FAILED_PRECONDITION. A node before release 0.9
-        /// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+        /// It needs a rule that keeps a history for the prefix, and otherwise returns
+        /// FAILED_PRECONDITION. OUT_OF_RANGE means that changes were missed: drop the
         /// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
         /// breaks, send the same request to any node, with the last position as the only
         /// one in "positions", and without "with_values".
@@ -11444,7 +11576,7 @@ pub mod documents_client {
         /// WatchChanges, or changes the limits of one. It returns when every partition
         /// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
         /// lies inside that of another rule, or the other way round. It needs the
-        /// administer permission, and feature level 7.
+        /// administer permission.
         pub async fn set_history_rule(
             &mut self,
             request: impl tonic::IntoRequest<super::SetHistoryRuleRequest>,
@@ -11522,8 +11654,7 @@ pub mod documents_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the retained changes of a plain key, newest first. Returns
-        /// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
-        /// returns UNIMPLEMENTED, as for the three calls above.
+        /// FAILED_PRECONDITION if no rule covers the key.
         pub async fn plain_history(
             &mut self,
             request: impl tonic::IntoRequest<super::PlainHistoryRequest>,
@@ -11574,8 +11705,7 @@ pub mod documents_server {
         ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status>;
         /// Returns one page of a listing or a find, of plain keys or of a collection.
         /// The page can start after any key, and group keys into folders. The call can
-        /// also count keys. It is as consistent as Find. A node before release 0.9
-        /// returns UNIMPLEMENTED.
+        /// also count keys. It is as consistent as Find.
         async fn page(
             &self,
             request: tonic::Request<super::PageRequest>,
@@ -11608,9 +11738,8 @@ pub mod documents_server {
         /// whose names have it, exactly once. The changes of one plain key are in
         /// order, and so are those of one collection. Others have no common order.
         ///
-        /// It needs a rule that keeps a history for the prefix, and feature level 7.
-        /// Without them it returns FAILED_PRECONDITION. A node before release 0.9
-        /// returns UNIMPLEMENTED. OUT_OF_RANGE means that changes were missed: drop the
+        /// It needs a rule that keeps a history for the prefix, and otherwise returns
+        /// FAILED_PRECONDITION. OUT_OF_RANGE means that changes were missed: drop the
         /// copy, and start again with "with_values". After UNAVAILABLE, or if the stream
         /// breaks, send the same request to any node, with the last position as the only
         /// one in "positions", and without "with_values".
@@ -11669,7 +11798,7 @@ pub mod documents_server {
         /// WatchChanges, or changes the limits of one. It returns when every partition
         /// has the rule, and can be repeated. Returns FAILED_PRECONDITION if the prefix
         /// lies inside that of another rule, or the other way round. It needs the
-        /// administer permission, and feature level 7.
+        /// administer permission.
         async fn set_history_rule(
             &self,
             request: tonic::Request<super::SetHistoryRuleRequest>,
@@ -11696,8 +11825,7 @@ pub mod documents_server {
             tonic::Status,
         >;
         /// Returns the retained changes of a plain key, newest first. Returns
-        /// FAILED_PRECONDITION if no rule covers the key. A node before release 0.9
-        /// returns UNIMPLEMENTED, as for the three calls above.
+        /// FAILED_PRECONDITION if no rule covers the key.
         async fn plain_history(
             &self,
             request: tonic::Request<super::PlainHistoryRequest>,

@@ -15,8 +15,10 @@ pub mod etcd;
 mod file;
 mod io_threads;
 pub mod log_filter;
+mod machine;
 mod memory;
 mod parse;
+mod paths;
 pub mod root_token;
 pub mod safeguard;
 mod scalaris_file;
@@ -30,10 +32,11 @@ pub use effective::EffectiveSetting;
 pub use environment::{check_client_variables, check_variables, env_value, environment};
 pub use file::parse as parse_file;
 pub use parse::{Host, Listen, boolean, duration, host, listen, size, socket_addr};
+pub use paths::check_path;
 pub use scalaris_file::parse as parse_scalaris_file;
 pub use security::files;
 pub use settings::Settings;
-pub use validation::VALUE_BYTES_CEILING;
+pub use validation::{VALUE_BYTES_CEILING, request_bytes_max};
 
 use core::fmt;
 use environment::image_default;
@@ -143,7 +146,7 @@ pub const SETTINGS: &[Setting] = &[
         "DESTINATION",
         "",
         "Make a new ring a standby, which follows the backups in another ring's --backup-to and serves no client until \
-         'kvnode promote' has run",
+         'kvnode promote' has run. An open ring closes when that ring replaces it, and follows it after 'kvnode demote'",
     ),
     setting(
         "standby-ring",
@@ -220,7 +223,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_TRUSTED_NETWORKS"],
         "CIDR,...",
         "",
-        "Public addresses whose clients and peers a node without a login serves, in addition to the private networks",
+        "Public addresses whose clients and peers need no credential, in addition to the private networks",
     ),
     setting(
         "http-names",
@@ -234,7 +237,7 @@ pub const SETTINGS: &[Setting] = &[
         &["KVNODE_ROOT_TOKEN"],
         "SECRET",
         "",
-        "Like --root-token-file, with the token itself; prefer the variable, because other users can see a flag",
+        "Like --root-token-file, with the token itself",
     ),
     setting(
         "root-token-file",
@@ -280,6 +283,13 @@ pub const SETTINGS: &[Setting] = &[
         "Maximum size of an etcd put or transaction, like etcd's --max-request-bytes; --value-bytes-max applies too",
     ),
     setting(
+        "etcd-txn-ops-max",
+        &["KVNODE_ETCD_TXN_OPS_MAX"],
+        "N",
+        "128",
+        "Maximum number of operations, and of comparisons, in an etcd transaction, like etcd's --max-txn-ops; at most 4096",
+    ),
+    setting(
         "etcd-progress-interval",
         &["KVNODE_ETCD_PROGRESS_INTERVAL"],
         "TIME",
@@ -292,6 +302,14 @@ pub const SETTINGS: &[Setting] = &[
         "NAME",
         "consul",
         "Collection that holds the keys and sessions of Consul's API",
+    ),
+    setting(
+        "consul-request-bytes-max",
+        &["KVNODE_CONSUL_REQUEST_BYTES_MAX"],
+        "SIZE",
+        "512KiB",
+        "Maximum size of a value or a transaction in Consul's API, like Consul's kv_max_value_size and txn_max_req_len; \
+         --value-bytes-max applies too",
     ),
     setting(
         "erlang-listen",
@@ -364,13 +382,7 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "File with the ring's secret, from 'kvnode secret new'; a node then requires TLS and a login, and a client command acts as root",
     ),
-    setting(
-        "secret",
-        &["KVNODE_SECRET"],
-        "SECRET",
-        "",
-        "Like --secret-file, with the secret itself; prefer the variable, because other users can see a flag",
-    ),
+    setting("secret", &["KVNODE_SECRET"], "SECRET", "", "Like --secret-file, with the secret itself"),
     setting(
         "ca-file",
         &["KVNODE_CA_FILE"],
@@ -662,13 +674,6 @@ impl Layers {
         }
         let mut layers = Layers { values, emptied, warnings: Vec::new() };
         derived::fit_failure_detector(&mut layers);
-        if let Some(by) = layers.emptied.get("join")
-            && boolean(layers.get("create").0) != Ok(true)
-        {
-            warnings.push(format!(
-                "{by} is set but empty, so this node bootstraps its own ring; list nodes of the ring to join, or unset it"
-            ));
-        }
         if *layers.get("listen").1 == Origin::Default
             && let Some(name) = ["LISTEN_ADDRESS", "KVNODE_LISTEN"].into_iter().find(|n| env.contains_key(*n))
         {
@@ -794,36 +799,8 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_join_list_produces_a_warning() {
-        let path = std::env::temp_dir().join(format!("kvnode-empty-{}.toml", std::process::id()));
-        std::fs::write(&path, "join = []").unwrap();
-        let none = BTreeMap::new();
-        let warnings_of = |flags: &BTreeMap<_, _>, e: &[(&str, &str)], path: Option<&Path>| {
-            Layers::resolve(flags, &env(e), path).expect("valid").warnings().join("; ")
-        };
-        for empty in ["", " ", "\"\"", ",", "\r"] {
-            let first_warning = warnings_of(&none, &[("JOIN_IP", empty)], None);
-            assert!(first_warning.contains("JOIN_IP is set but empty"), "{empty:?}: {first_warning}");
-        }
-        assert!(
-            warnings_of(&BTreeMap::from([("join", String::new())]), &[], None)
-                .contains("--join is set but empty")
-        );
-        assert!(warnings_of(&none, &[], Some(&path)).contains(":1 is set but empty"));
-        assert_eq!(warnings_of(&none, &[], None), "");
-        assert_eq!(
-            warnings_of(&none, &[("JOIN_IP", ""), ("KVNODE_JOIN", "10.2.1.3")], None),
-            "",
-            "the other variable supplies the hosts"
-        );
-        assert_eq!(
-            warnings_of(&none, &[("JOIN_IP", ""), ("KVNODE_CREATE", "true")], None),
-            "",
-            "bootstrapping was requested"
-        );
-        assert!(
-            warnings_of(&none, &[("LISTEN_ADDRESS", "")], None).contains("LISTEN_ADDRESS is set but empty")
-        );
-        std::fs::remove_file(&path).unwrap();
+    fn an_empty_listen_address_produces_a_warning() {
+        let layers = Layers::resolve(&BTreeMap::new(), &env(&[("LISTEN_ADDRESS", "")]), None).expect("valid");
+        assert!(layers.warnings().join("; ").contains("LISTEN_ADDRESS is set but empty"));
     }
 }

@@ -74,6 +74,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "it follows the backups of its source, and serves no client until it is promoted",
             "use a node of the source; if the source is lost, an administrator has to run 'kvnode promote'",
         ),
+        Failure::Closed(closure) => crate::closure::refusal(*closure),
         Failure::Stalled => Diagnostic::new(
             errors::NODE_NOT_READY,
             "this node has just resumed from a pause; this request has applied nothing",
@@ -171,7 +172,7 @@ pub fn failure(f: &Failure, key: &str) -> ApiError {
             "read fewer keys in each call, or raise --max-memory (KVNODE_MAX_MEMORY)",
         ),
         Failure::ResponseTooLarge { size_bytes, limit_bytes } => Diagnostic::new(
-            errors::RESPONSE_MEMORY_EXHAUSTED,
+            errors::REQUEST_MEMORY_EXHAUSTED,
             "not enough memory for the response; nothing was applied",
             format!(
                 "its values have {size_bytes} bytes, and the node's data leaves room for {limit_bytes} as JSON"

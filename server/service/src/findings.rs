@@ -4,9 +4,9 @@ use crate::Api;
 use crate::error::AWAITED_RESTORE_FIX;
 use crate::finding_kind::{Finding, FindingKind};
 use crate::info::ServerInfo;
-use crate::{availability, durability, memory};
+use crate::{availability, closure, durability, memory};
 use errors::count_text;
-use messages::api::{Degradation, MemberView, NodeStatus, Phase};
+use messages::api::{Closure, Degradation, MemberView, NodeStatus, Phase};
 use runtime::peer::{PACKETS_FIX, PeerError};
 
 /// All findings, with the worst first. The caller supplies the one about quotas, because that can take a call to every member.
@@ -78,6 +78,10 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
                 .with(format!("the ring awaits a restore, and serves no client: {AWAITED_RESTORE_FIX}")),
         );
     }
+    if let Some(why) = s.availability.closure {
+        let (cause, fix) = (closure::cause(why), closure::fix(why));
+        out.push(FindingKind::Closed.with(format!("this node serves no client, because {cause}: {fix}")));
+    }
     // A dead member stays in the table for a while, but is no problem once its replicas are replaced.
     if s.members_suspected > 0 || s.members_lost > 0 && !s.is_fully_replicated {
         let verb = if s.members_lost == 1 { "does" } else { "do" };
@@ -111,7 +115,9 @@ fn findings(s: &NodeStatus) -> Vec<Finding> {
             n.addr
         )),
     }));
-    if let Some(ring) = s.foreign_ring {
+    if let Some(ring) = s.foreign_ring
+        && s.availability.closure != Some(Closure::Yielded { to: ring })
+    {
         out.push(FindingKind::SplitBrain.with(format!("split brain: another ring, {ring}, answers at an address of this ring: the log names it; see 'kvnode dissolve --help'")));
     }
     out.extend(durability::findings(s));

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 pub struct CollectionQuota {
     /// The limit on [`Collection::data_bytes`].
     pub bytes: Option<u64>,
-    /// The limit on the number of keys. Needs feature level 7.
+    /// The limit on the number of keys.
     pub keys: Option<u64>,
 }
 

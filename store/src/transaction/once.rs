@@ -106,7 +106,6 @@ pub enum Guard {
     /// A lease, which must not have ended.
     Lease(LeaseId),
     /// A range that the transaction has read. If it has changed, the denial is [`CollectionDenial::Changed`] with its first bound.
-    /// Needs feature level 7 of the ring's command set.
     Range(Box<RangeGuard>),
 }
 

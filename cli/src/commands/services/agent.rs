@@ -13,6 +13,7 @@ use clap::Args;
 use client::{Client, Error, Files};
 use config::DNS_PORT;
 use config::discovery::{Networks, PRIVATE, Recursion, ZONE, zone};
+use config::sources::Sources;
 use errors::{Diagnostic, Exit, key_text};
 use formats::discovery::host::HOST_TTL_S;
 use formats::discovery::parse_meta;
@@ -54,6 +55,9 @@ pub(crate) struct Agent {
     /// Address to bind for DNS; off unless set
     #[arg(long, value_name = "ADDR[:PORT]", value_parser = |text: &str| config::socket_addr(text, DNS_PORT))]
     dns_listen: Option<SocketAddr>,
+    /// Public addresses that both ports serve without a token, in addition to the private networks
+    #[arg(long, value_name = "CIDR,...", value_parser = Networks::parse)]
+    trusted_networks: Option<Networks>,
     /// DNS zone of the services, whatever the nodes call it
     #[arg(long, value_name = "NAME", default_value = ZONE, requires = "dns_listen", value_parser = zone)]
     dns_zone: String,
@@ -91,6 +95,9 @@ pub(crate) struct Agent {
     /// The most memory for registrations, requests and responses
     #[arg(long, value_name = "SIZE", default_value = "256MiB", value_parser = memory_bytes)]
     max_memory: usize,
+    /// Maximum size of a value or a transaction. The nodes have a setting of the same name
+    #[arg(long, value_name = "SIZE", default_value = "512KiB", value_parser = config::request_bytes_max)]
+    consul_request_bytes_max: usize,
 }
 
 fn memory_bytes(text: &str) -> Result<usize, String> {
@@ -116,6 +123,7 @@ impl Agent {
                 .unwrap_or_default(),
             state_dir: self.state_dir.clone(),
             memory_bytes: self.max_memory,
+            request_bytes_max: self.consul_request_bytes_max,
             timeout: target.timeout(),
             log,
         };
@@ -236,7 +244,11 @@ impl Agent {
             log(Level::Info, format!("serving DNS at {address}"));
         }
         log(Level::Info, format!("serving Consul's API at http://{}", self.http_listen));
-        Ok(Ports { http, dns })
+        Ok(Ports {
+            http,
+            dns,
+            sources: Sources::PrivateAnd(self.trusted_networks.clone().unwrap_or_default()),
+        })
     }
 
     /// The host's address. It waits for a node, because before that the network may not be up, and the members are unknown.

@@ -7,10 +7,14 @@ use super::super::text::Text;
 use super::row::{Cell, Dialect, Row};
 use std::io::Read;
 
-pub(super) const COLUMNS: [&str; 6] = ["key", "value", "type", "ttl_ms", "collection", "key_base64"];
+pub(super) const COLUMNS: [&str; 7] =
+    ["key", "value", "type", "ttl_ms", "collection", "key_base64", "expires_at"];
 const KEY: usize = 0;
 const VALUE: usize = 1;
 const TYPE: usize = 2;
+const TTL: usize = 3;
+/// The exports of releases before 0.10 have only the columns before it.
+const EXPIRES_AT: usize = 6;
 const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 /// How many non-empty lines may precede the header.
 const TITLE_LINES_MAX: usize = 100;
@@ -72,6 +76,7 @@ impl Header {
                 if candidate.row.is_open() {
                     open.extend((candidate.bytes <= OPEN_HEADER_BYTES_MAX).then_some(candidate));
                 } else if let Some(header) = Header::of(candidate.row) {
+                    header.check_names(candidate.line)?;
                     return header.without_duplicates(candidate.line).map(Some);
                 }
             }
@@ -97,6 +102,19 @@ impl Header {
         Some(Header { dialect, names, ignored, is_key_quoted, is_type_quoted, indexes })
     }
 
+    fn check_names(&self, line: u64) -> Result<(), ReadError> {
+        for name in self.names.iter().filter(|name| !COLUMNS.contains(&name.as_str())) {
+            if let Some(fix) = super::misnamed::fix(name, &self.names) {
+                let cause = format!(
+                    "the column \"{}\" would be ignored, and seems misnamed",
+                    errors::abbreviate(name)
+                );
+                return Err(ReadError::new(line, cause, fix));
+            }
+        }
+        Ok(())
+    }
+
     fn without_duplicates(self, line: u64) -> Result<Header, ReadError> {
         let count = |column: &str| self.names.iter().filter(|name| *name == column).count();
         let Some(column) = COLUMNS.into_iter().find(|column| count(column) > 1) else { return Ok(self) };
@@ -110,7 +128,7 @@ impl Header {
 
     /// Whether the file has all the columns of an export.
     pub(super) fn is_export(&self) -> bool {
-        self.indexes.iter().all(Option::is_some)
+        self.indexes[..EXPIRES_AT].iter().all(Option::is_some)
     }
 
     /// Whether it has the mark with which an export begins.
@@ -127,8 +145,13 @@ impl Header {
         }
         let selected = self.select(cells);
         // A row that lacks its last cells may have been cut.
+        let is_filled = |column: usize| selected[column].is_some_and(|cell| !cell.text.is_empty());
+        let lacks_expiry = self.indexes[EXPIRES_AT].is_some_and(|index| {
+            cells.len() <= index || (cells.len() == index + 1 && is_filled(TTL) && !is_filled(EXPIRES_AT))
+        });
         let is_marked = self.starts_export()
-            && selected.iter().all(Option::is_some)
+            && selected[..EXPIRES_AT].iter().all(Option::is_some)
+            && !lacks_expiry
             && selected[TYPE].is_some_and(|cell| cell.is_quoted);
         *if is_record { &mut bounds.ends } else { &mut bounds.starts } += u64::from(is_marked);
         is_marked

@@ -1,7 +1,8 @@
 //! What one call, and one connection, have taken from the budget.
 
+use super::room::{Awaited, Prospect};
 use super::tenant::{PLAIN_KEYS, UPLOADS, identity, key_space_of};
-use super::{Budget, Claim, Class, Demand, Holder, Holders, Limits, Slot, Tenant, Work, wait_max};
+use super::{Budget, Claim, Class, Demand, Holder, Holders, Limits, Refusal, Slot, Tenant, Work, wait_max};
 use crate::{allocator, json_scan, value_trees};
 use auth::Caller;
 use auth::audit::{AuditSource, AuditedRequest, MemoryMeter};
@@ -155,6 +156,7 @@ struct Call {
     origin: Arc<Origin>,
     /// It changes only under the lock of `state`.
     is_watch: AtomicBool,
+    may_have_written: AtomicBool,
     state: Mutex<CallState>,
 }
 
@@ -171,10 +173,12 @@ struct CallState {
     waited: Duration,
     /// What is left of the client's own deadline for such waits.
     patience: Duration,
-    /// The last refusal, if room is being made for it.
-    awaited: Option<(Class, usize)>,
+    /// The last refusal, if there may be room for it later.
+    awaited: Option<Awaited>,
     /// Whether the caller has no permission to write, or has yet to log in.
     is_read_only: bool,
+    /// Whether its method writes nothing.
+    only_reads: bool,
     builds_value_trees: bool,
     responds_with_text: bool,
     /// The name of its user, if there is an audit log.
@@ -216,12 +220,21 @@ impl Call {
             let is_concurrent = claim == Claim::Reply && state.responds_with_text;
             let call_bytes = if is_concurrent { state.held } else { state.counted }.iter().sum();
             let holders = self.holders(state.tenant, class);
-            let (bytes, is_read_only) = (new - old, state.is_read_only);
+            let (bytes, is_read_only) = (new - old, state.is_read_only || state.only_reads);
             match budget.take(Demand { holders, class, bytes, call_bytes, claim, is_read_only }) {
                 Ok(overdrawn) => state.overdrawn += overdrawn,
-                Err(refusal) => {
-                    state.awaited = refusal.is_making_room.then_some((class, bytes));
-                    return Err(refusal.report);
+                Err(Refusal { report, prospect }) => {
+                    let is_arriving = matches!(claim, Claim::Patient { is_arriving: true, .. });
+                    state.awaited = (prospect != Prospect::None).then_some(Awaited {
+                        class,
+                        bytes,
+                        is_arriving,
+                        prospect,
+                    });
+                    if self.may_have_written.load(Ordering::Relaxed) {
+                        return Err(class.refusal_after_write(report));
+                    }
+                    return Err(report);
                 }
             }
         } else if new < old {
@@ -265,7 +278,8 @@ impl Drop for Call {
 impl Account {
     #[inline]
     fn new(origin: Arc<Origin>) -> Account {
-        Account(Arc::new(Call { origin, is_watch: AtomicBool::new(false), state: Mutex::default() }))
+        let (is_watch, may_have_written, state) = Default::default();
+        Account(Arc::new(Call { origin, is_watch, may_have_written, state }))
     }
 
     /// An account for the node's own work, which belongs to no tenant.
@@ -382,6 +396,11 @@ impl Account {
         self.0.state.lock().is_read_only = true;
     }
 
+    /// Declares that the call writes nothing, so that nothing is lost for its sake.
+    pub fn expect_read(&self) {
+        self.0.state.lock().only_reads = true;
+    }
+
     /// Charges the call to its user's share in a collection.
     pub fn charge_to_collection(&self, name: &Key) {
         self.update_tenant(|tenant| tenant.key_space = identity(name.as_bytes()));
@@ -405,6 +424,12 @@ impl Account {
         (tenant, core::mem::take(&mut self.0.state.lock().waited))
     }
 
+    /// Declares that the call submits a write. If its response does not fit, its outcome is then unknown.
+    #[inline]
+    pub fn note_write(&self) {
+        self.0.may_have_written.store(true, Ordering::Relaxed);
+    }
+
     pub(crate) fn add_wait(&self, time: Duration) {
         self.0.state.lock().waited += time;
     }
@@ -422,15 +447,16 @@ impl Account {
         grant.resize(bytes).map(|()| grant)
     }
 
-    /// The class and the bytes of the last refusal, if room is being made for them.
-    pub(super) fn take_awaited(&self) -> Option<(Class, usize)> {
+    /// The last refusal, if there may be room for it later.
+    pub(super) fn take_awaited(&self) -> Option<Awaited> {
         self.0.state.lock().awaited.take()
     }
 
     /// Whether these bytes would be refused although room is being made for them, which then continues.
-    pub(super) fn lacks_room(&self, class: Class, bytes: usize, is_urgent: bool) -> bool {
-        let claim = if is_urgent { Claim::Urgent } else { Claim::Shared };
-        self.grant(class).set(bytes, claim).is_err() && self.take_awaited().is_some()
+    pub(super) fn lacks_room(&self, awaited: Awaited, is_urgent: bool) -> bool {
+        let Awaited { class, bytes, is_arriving, .. } = awaited;
+        self.grant(class).set(bytes, Claim::Patient { is_urgent, is_arriving }).is_err()
+            && self.take_awaited().is_some_and(|again| again.prospect == Prospect::Soon)
     }
 
     /// Counts memory that is used regardless. The caller must bound it.
@@ -604,6 +630,16 @@ impl Grant {
     #[inline]
     pub fn resize(&mut self, bytes: usize) -> Result<(), Diagnostic> {
         self.set(bytes, Claim::Shared)
+    }
+
+    /// Like [`Grant::resize`], for a request that has yet to arrive, and for which no history is discarded so far.
+    ///
+    /// If history would have to give way to `bytes`, it takes only the `buffer_bytes` that receive the request.
+    pub fn resize_ahead(&mut self, bytes: usize, buffer_bytes: usize) -> Result<(), Diagnostic> {
+        let claim = Claim::Patient { is_urgent: false, is_arriving: true };
+        let Err(report) = self.set(bytes, claim) else { return Ok(()) };
+        let awaited = self.account.0.state.lock().awaited.take_if(|a| a.prospect == Prospect::AfterArrival);
+        if awaited.is_some() { self.set(buffer_bytes, claim) } else { Err(report) }
     }
 
     /// Like [`Grant::resize`], for one of the core's replies to a call.

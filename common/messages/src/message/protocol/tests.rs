@@ -107,9 +107,9 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
-    check::<Message>(MESSAGES_RELEASED, &[]);
-    check::<crate::message::PartitionOp>(18, &[]);
-    check::<crate::message::AttemptResult>(14, &[]);
+    check::<Message>(MESSAGES_RELEASED, &["OlderRing"]);
+    check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum"]);
+    check::<crate::message::AttemptResult>(14, &["Checksum"]);
     check::<crate::message::Rejection>(7, &[]);
     check::<crate::message::JoinRefusal>(5, &[]);
     check::<crate::message::ReplicaKeyState>(4, &[]);
@@ -161,8 +161,8 @@ fn every_new_variant_of_a_command_or_its_result_is_classified() {
     check::<store::collection::TxnOpResult>(5, &[]);
     check::<store::patch::Patch>(2, &[]);
     check::<store::patch::PatchReason>(14, &[]);
-    check::<store::restore::RestoreState>(4, &[]);
-    check::<store::restore::RestoreStep>(6, &[]);
+    check::<store::restore::RestoreState>(4, &["Demoted"]);
+    check::<store::restore::RestoreStep>(6, &["Demote", "Reopen"]);
     check::<store::transaction::access::Access>(5, &[]);
     check::<store::transaction::access::Evaluation>(3, &[]);
     check::<store::transaction::once::CollectionDenial>(4, &[]);

@@ -10,6 +10,7 @@ use super::inventory::InventoryCache;
 use super::proof::Proof;
 use super::record::ScheduleRecord;
 use super::request::Requests;
+use super::sign_of_life::Signs;
 use crate::Api;
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};
@@ -45,6 +46,9 @@ impl Observed {
 
     fn findings(&self, interval: Duration) -> Vec<String> {
         let (record, waited) = (&self.record, age(self.succeeded_at));
+        if record.is_paused {
+            return Vec::new();
+        }
         let failed = record.failure.as_ref().filter(|_| record.failures > 0);
         let failed = failed.map(|last| format!("the last backup failed at {}: {}", last.node, last.error));
         let usual = Duration::from_millis(record.success.as_ref().map_or(0, |last| last.duration_ms));
@@ -71,6 +75,7 @@ pub(crate) struct ScheduleView {
     pub(super) requests: Requests,
     pub(super) chain: ChainView,
     pub(super) proof: Proof,
+    pub(super) signs: Signs,
     /// Whether it is this node's turn to save deltas, and whether the node is about to stop.
     pub(super) is_holding: watch::Sender<bool>,
     pub(super) stopping: CancellationToken,
@@ -86,7 +91,11 @@ impl ScheduleView {
         let (written_at, succeeded_at) = match &*observed {
             Some(before) => (
                 if before.revision == revision { before.written_at } else { now },
-                if before.record.success == record.success { before.succeeded_at } else { now },
+                if before.record.success == record.success && !before.record.is_paused {
+                    before.succeeded_at
+                } else {
+                    now
+                },
             ),
             None => (
                 if record.is_running || revision == 0 { now } else { at(record.time_s) },
@@ -120,7 +129,10 @@ impl ScheduleView {
     fn unsaved_or_waited(&self) -> Option<Duration> {
         self.unsaved().or_else(|| {
             let observed = self.observed.lock();
-            observed.as_ref().filter(|observed| observed.record.sequence > 0).map(|o| age(o.succeeded_at))
+            observed
+                .as_ref()
+                .filter(|o| o.record.sequence > 0 && !o.record.is_paused)
+                .map(|o| age(o.succeeded_at))
         })
     }
 
