@@ -92,6 +92,8 @@ pub(crate) struct Context {
     pub(crate) restore_wait: RestoreWait,
     /// Why the server process has closed this node to clients, if it has.
     pub(crate) imposed_closure: Option<Closure>,
+    /// `Closure::Stopping` once the server process has set it. It is kept apart, because nothing ends it.
+    pub(crate) final_closure: Option<Closure>,
     /// The older ring to which this node's ring has yielded, if it has.
     pub(crate) yielded_to: Option<OlderRing>,
     /// The member table, which gossip and the failure detector maintain.
@@ -169,6 +171,7 @@ impl Context {
         Context {
             me,
             imposed_closure: config.closure,
+            final_closure: None,
             config,
             now,
             running_time: Time(0),

@@ -447,7 +447,7 @@ impl DhtNode {
                 ctx.reply(id, Reply::Ok);
             }
             Request::SetClosure(closure) => {
-                ctx.imposed_closure = closure;
+                ctx.set_closure(closure);
                 ctx.reply(id, Reply::Ok);
             }
 

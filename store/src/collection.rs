@@ -172,8 +172,7 @@ pub enum CollectionEdit {
         ttl_s: u64,
     },
     /// Like [`CollectionEdit::LiveTxn`], in a commit that also writes *plain* keys, which are those outside any collection. It
-    /// marks its revision as *joint*, because the collection's history shows only a part of that commit. Needs feature level 7,
-    /// that is, a ring whose nodes all support it.
+    /// marks its revision as *joint*, because the collection's history shows only a part of that commit.
     JointTxn(Txn),
     /// Like [`CollectionEdit::LiveTxn`] or [`CollectionEdit::JointTxn`], and grants the leases for its TTLs.
     GrantingTxn(Box<GrantingTxn>),

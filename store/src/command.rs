@@ -56,6 +56,9 @@ const INTENT_FIELDS_BYTES: usize = 32;
 /// What a key of [`Command::Expire`] counts for its length and its version.
 const EXPIRY_FIELDS_BYTES: usize = 16;
 
+/// The size up to which [`CommandResult::has_reads`] takes a transaction's value for a counter.
+const COUNTER_BYTES_MAX: usize = 16;
+
 /// Identifies an operation by client session and sequence number, which makes retries idempotent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionSeq {
@@ -340,10 +343,14 @@ impl CommandResult {
         }
     }
 
-    /// Whether it returns stored values or ranges, as a transaction that also reads does.
+    /// Whether it returns stored values or ranges, as a transaction that also reads does. The counters that a
+    /// transaction adds to do not count, as the sum of a single addition does not.
     #[inline]
     pub fn has_reads(&self) -> bool {
-        let has_values = |evaluated: &Evaluated| evaluated.reads.iter().any(|read| read.value.is_some());
+        let is_long = |value: &Value| value.as_bytes().len() > COUNTER_BYTES_MAX;
+        let has_values = |evaluated: &Evaluated| {
+            evaluated.reads.iter().any(|read| read.value.as_ref().is_some_and(is_long))
+        };
         let has_items = |edited: &EditResult| edited.txn.as_ref().is_some_and(TxnResult::has_reads);
         match self {
             CommandResult::Refused { value, .. } => value.is_some(),

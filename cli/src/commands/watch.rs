@@ -125,8 +125,10 @@ impl Watch {
         if every_change.is_requested || may_use_history {
             match every_change.start(positions).await {
                 Ok(watch) => return every_change.follow(watch, format).await,
-                // No rule covers the prefix. Any other refusal either concerns only histories, or follows again.
-                Err(Error::Rejected(_)) if !every_change.is_requested && !is_resumed => {}
+                Err(error) if every_change.is_requested || is_resumed => return Err(diagnose(error)),
+                Err(error) if has_any_code(&error, &[errors::NO_HISTORY]) => {}
+                // Such a refusal either concerns only histories, or follows again.
+                Err(Error::Rejected(_)) => {}
                 Err(error) => return Err(diagnose(error)),
             }
         }

@@ -72,6 +72,8 @@ pub enum Request {
     SeedsUnresolved(bool),
     /// Closes this node to clients, or with `None` opens it again, in any phase. It does not affect a node's own
     /// [`Closure::Yielded`]. Operations that have begun go on, as [`AvailabilityStatus::is_closing`] shows.
+    ///
+    /// [`Closure::Stopping`] is never undone, and shows only while there is no other reason.
     SetClosure(Option<Closure>),
     /// A linearizable read.
     Get {

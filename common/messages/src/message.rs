@@ -547,7 +547,8 @@ pub enum Message {
     /// Replies to a `HistoryPoll`.
     HistoryPollReply(Box<WatchReply>),
     /// Names a ring with data that has lost a member at the address of another ring's founder. That ring sends it to the
-    /// founder, which yields, and passes it on to its own members and to the nodes that ask to join.
+    /// founder, which yields, and passes it on to its own members and to the nodes that ask to join. One that names its
+    /// receiver withdraws the claim.
     OlderRing {
         /// There are none yet.
         options: Options<()>,

@@ -29,6 +29,16 @@ impl Context {
             .map(|older| Closure::Yielded { to: older.ring })
             .or(self.imposed_closure)
             .or(self.restore_wait.is_demoted().then_some(Closure::Demoted))
+            .or(self.final_closure)
+    }
+
+    /// Handles `Request::SetClosure`.
+    pub(crate) fn set_closure(&mut self, closure: Option<Closure>) {
+        if closure == Some(Closure::Stopping) {
+            self.final_closure = closure;
+        } else {
+            self.imposed_closure = closure;
+        }
     }
 
     /// The reply with which this node refuses a request, or `None` if it serves the request.

@@ -56,6 +56,7 @@ use ring::members::{MemberInfo, MemberState};
 use ring::{NodeId, NodeRef, Partitions, Profile, RingId, Space, Time};
 use seeds::SeedStates;
 use std::net::SocketAddr;
+pub(crate) use yielding::withdraw_claim;
 
 /// A foreign ring is forgotten after this long without contact. A live one sends several probes per second.
 const FOREIGN_RING_TTL: Duration = Duration::from_secs(10);
@@ -122,6 +123,8 @@ pub(crate) struct Joining {
     admitted_by: Option<(RingId, NodeRef)>,
     /// When this node last admitted another while it was alone.
     alone_at: Option<Time>,
+    /// The ring that an operator has dissolved in favour of this one. Its late claims are ignored.
+    dissolved: Option<RingId>,
     /// Whether some host name in `--join` does not resolve.
     pub(crate) has_unresolved_seeds: bool,
     /// Creates rings, and keeps the nodes that wait to become founders.
@@ -432,7 +435,7 @@ impl Joining {
         self.join_pending_until = ctx.now;
         self.record_refusal(ctx, from.addr, refusal);
         if refusal == JoinRefusal::NotReady && self.former_members.contains(from) {
-            return self.forget_former_member(ctx, from.addr);
+            return self.on_former_member_absent(ctx, from.addr);
         }
         // The sender is leaving a ring that may still have data, so this node must not start a second one yet.
         if refusal == JoinRefusal::FormerRing && ctx.phase == Phase::Probation {

@@ -22,7 +22,7 @@
 
 use crate::context::Context;
 use crate::context::timing::Timing;
-use crate::membership::joining::ForeignRing;
+use crate::membership::joining::{ForeignRing, withdraw_claim};
 use crate::rebalance::room::is_last_copy;
 use crate::replication::Replicas;
 use core::time::Duration;
@@ -251,6 +251,7 @@ pub(crate) fn on_dissolve_request(
         && named == Some(ring)
         && let Some(other) = other
     {
+        withdraw_claim(ctx, other.by, other.ring);
         dissolve_ring(ctx, ring, other.ring, other.by.addr);
         is_dissolved = true;
     }

@@ -167,8 +167,15 @@ impl NodeProcess {
         let hand_over = async {
             // Draining ends every backup.
             _ = last_writes.set(api.save_before_stop().await);
-            clients.before_exit().await;
-            handle.request(Request::Stop).await
+            let stopped = async {
+                clients.before_exit().await;
+                handle.request(Request::Stop).await
+            };
+            tokio::pin!(stopped);
+            tokio::select! {
+                left = &mut stopped => left,
+                () = api.close_when_last() => stopped.await,
+            }
         };
         let stop_timeout = self.setup.settings.core.stop_timeout;
         // A memory-only node may hold last copies, which only a second signal or a kill takes from it.

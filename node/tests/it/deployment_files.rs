@@ -93,6 +93,14 @@ fn every_deployment_waits_for_the_stop_timeout() {
 }
 
 #[test]
+fn the_systemd_unit_has_a_writable_directory_for_the_members_file() {
+    let unit = include_str!("../../../deploy/debian/files/kvnode.service");
+    let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)).unwrap();
+    let state = value("Environment=XDG_STATE_HOME=/var/lib/");
+    assert!(state != "kvnode" && value("StateDirectory=").split(' ').any(|name| name == state), "{unit}");
+}
+
+#[test]
 fn the_swarm_stack_stops_nodes_with_a_signal_that_may_be_repeated() {
     let (_, stack) = texts().into_iter().find(|(path, _)| path == "deploy/three-hosts/stack.yml").unwrap();
     assert!(stack.lines().any(|line| line.trim() == "stop_signal: SIGPWR"));

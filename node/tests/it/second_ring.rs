@@ -67,7 +67,7 @@ fn a_second_ring_yields_and_its_keys_can_be_exported() {
     let [first, second, third] = launch::ring();
     assert_eq!(second.run_cli(&["put", "owner", "ann"]).0, Some(0));
     signal(&[&second, &third], "STOP");
-    let first = launch::recreate(first);
+    let mut first = launch::recreate(first);
     assert_eq!(first.run_cli(&["put", "plain", "1"]).0, Some(0));
     assert_eq!(first.run_cli(&["put", "item", "2", "--collection", "jobs", "--ttl", "1h"]).0, Some(0));
     signal(&[&second, &third], "CONT");
@@ -88,4 +88,7 @@ fn a_second_ring_yields_and_its_keys_can_be_exported() {
 
     let fourth = launch::joining(&first);
     assert_eq!(fourth.run_cli(&["get", "owner"]), (Some(0), "ann\n".to_owned()));
+
+    first.signal("TERM").unwrap();
+    assert_eq!(first.wait_exit(launch::TIMEOUT).unwrap().0.code(), Some(8), "{}", first.log());
 }

@@ -24,7 +24,7 @@ const BASE: &[u8] = include_bytes!("data/format-1-base.backup");
 const FORMAT_4: &[u8] = include_bytes!("data/format-4.delta");
 const EXPIRING_BASE: &[u8] = include_bytes!("data/format-1-expiring.backup");
 const EXPIRING_DELTA: &[u8] = include_bytes!("data/format-4-expiring.delta");
-const EXPIRING_LEASES: &[u8] = include_bytes!("data/format-1-expiring-leases.backup");
+const EXPIRING_LEASE: &[u8] = include_bytes!("data/format-2-expiring-lease.backup");
 const PARTITIONS: u32 = 2;
 
 type State = BTreeMap<BackupPosition, BackupEntry>;
@@ -553,9 +553,9 @@ fn the_golden_times_of_expiry_survive_a_merge_and_decide_the_ttls() {
 }
 
 #[test]
-fn the_golden_times_of_leases_survive_a_merge_and_an_expired_lease_takes_its_keys_along() {
+fn the_times_of_leases_survive_a_merge_and_an_expired_lease_takes_its_keys_along() {
     const NOW_MS: u64 = 1_790_000_100_000;
-    let id = |number| LeaseId((LeaseId::TTL_MARK | number).cast_signed());
+    let id = |number: u64| LeaseId((LeaseId::TTL_MARK | number).cast_signed());
     let leased = |key: &str, lease| {
         let BackupEntry::Item { collection, item } = entry(&item("c", key), 1) else { unreachable!() };
         BackupEntry::Item { collection, item: CollectionItem { lease, ..item } }
@@ -574,11 +574,6 @@ fn the_golden_times_of_leases_survive_a_merge_and_an_expired_lease_takes_its_key
     let leases = [id(1), id(2), id(3), LeaseId(4)].map(|lease| granted(lease, 60));
     writer.write_expiring(&leases, &times(&[(1, NOW_MS), (2, NOW_MS + 2500), (3, NOW_MS - 1)])).unwrap();
     let base = writer.finish().concat();
-    if EXPIRING_LEASES.is_empty() {
-        std::fs::write("/work/main/server/backup/tests/data/format-1-expiring-leases.backup", &base).unwrap();
-    } // TEMP
-    assert_eq!(base, EXPIRING_LEASES);
-
     let end = ChainEnd::of(&verify(&base).unwrap()).unwrap();
     let mut writer = DeltaWriter::new(&end.next_header(header(1, "ann"), cut(1)));
     writer.write_expiring(&[Put(granted(id(3), 60))], &times(&[(3, NOW_MS + 9000)])).unwrap();
@@ -599,4 +594,16 @@ fn the_golden_times_of_leases_survive_a_merge_and_an_expired_lease_takes_its_key
     let left = [granted(id(2), 3), granted(id(3), 9), granted(LeaseId(4), 60)];
     assert_eq!(loaded(TtlRule::LeftAt(NOW_MS)), (state_with(&keys[1..], &left), vec![keys[0].clone()]));
     assert_eq!(loaded(TtlRule::Full), (state_with(&keys, &leases), Vec::new()));
+}
+
+/// The file has one key of a collection, which was written with a TTL of an hour on 9 January 2027.
+#[test]
+fn the_golden_lease_has_its_time_of_expiry() {
+    for (now_ms, expired) in [(1_799_452_800_000, 0), (1_799_539_200_000, 1)] {
+        let rule = TtlRule::LeftAt(now_ms);
+        let (mut first_pass, mut second_pass) = (EXPIRING_LEASE, EXPIRING_LEASE);
+        let leases = ExpiredLeases::read(&mut Reader::open(&mut first_pass, "").unwrap(), rule).unwrap();
+        let block = Reader::open(&mut second_pass, "").unwrap().next_block().unwrap().unwrap();
+        assert_eq!(block.with_ttls(rule, &leases).unwrap().1.len(), expired);
+    }
 }

@@ -15,8 +15,7 @@ use super::{Collection, KeyRange};
 use crate::record::Index;
 use serde::{Deserialize, Serialize};
 
-/// A range of a collection, as a transaction has listed or counted it. Needs feature level 7, the version of the command set
-/// that all nodes must support first.
+/// A range of a collection, as a transaction has listed or counted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeGuard {
     /// The range. If the read had a limit on the number of keys, the range ends at the last key that it returned.

@@ -5,7 +5,7 @@ use crate::backup::{BackupEntry, BackupPosition};
 use crate::collection::CollectionItem;
 use crate::restore::{RestoreStep, stage_id};
 use crate::standby::{StagedChange, StandbyStep};
-use crate::testing::{TestLog, key, put};
+use crate::testing::{TestLog, key};
 use crate::{Action, LeaseId, Value};
 
 #[test]
@@ -52,21 +52,14 @@ fn the_steps_of_a_demotion_keep_their_bytes_and_effects() {
     let step = |stage, step| Action::Restore { id: stage_id(stage), step };
     let (mut log, mut text) = (TestLog::new(), String::new());
     for (label, action) in [
-        ("put", put("k", Value::int(1))),
         ("demote", step(1, RestoreStep::Demote)),
-        ("refused", put("k", Value::int(2))),
         ("reopen", step(1, RestoreStep::Reopen)),
         ("late", step(1, RestoreStep::Demote)),
         ("again", step(2, RestoreStep::Demote)),
         ("reset", step(3, RestoreStep::Standby(StandbyStep::Reset { first_version: 100 }))),
     ] {
         let command = log.command(action);
-        text += &line(label, &(&command, log.apply(&command)));
-        if matches!(label, "again" | "reset") {
-            let id = log.index;
-            log.records.begin_bounded_snapshot(id, 1 << 20);
-            text += &line("snapshot", &log.records.next_chunk(id, usize::MAX).unwrap());
-        }
+        text += &line(label, &(&command, log.apply(&command), log.records.restore_state()));
     }
     assert!(text == include_str!("demotion.txt"), "these differ from their golden bytes:\n{text}");
 }

@@ -55,24 +55,24 @@ pub(super) async fn write(
     }
     // A lease may follow its keys.
     let mut leases = BTreeMap::new();
-    let missing = read(&file, |entry, _| {
+    let missing = read(&file, |entry, expires_at_ms| {
         if let BackupEntry::Lease { collection, lease, ttl_s } = entry {
-            leases.insert((collection, lease), Duration::from_secs(ttl_s));
+            leases.insert((collection, lease), (Duration::from_secs(ttl_s), expires_at_ms));
         }
         Ok(())
     })?;
     let (mut counts, mut collections) = (Counts { missing, ..Counts::default() }, BTreeSet::new());
     read(&file, |entry, expires_at_ms| {
-        let left = expires_at_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms())));
-        let (collection, key, value, ttl) = match entry {
+        let (collection, key, value, ttl, expires_at_ms) = match entry {
             BackupEntry::Key { key, value, ttl_ms, .. } => {
-                (None, key, Some(value), ttl_ms.map(Duration::from_millis))
+                (None, key, Some(value), ttl_ms.map(Duration::from_millis), expires_at_ms)
             }
             BackupEntry::Item { collection, item } => {
                 let name = String::from_utf8_lossy(collection.as_bytes()).into_owned();
-                let granted = || leases.get(&(collection, item.lease)).copied().unwrap_or_default();
-                let ttl = (item.lease != LeaseId::NONE).then(granted);
-                (Some(name), item.key, item.value, ttl)
+                let (granted, expires_at_ms) =
+                    leases.get(&(collection, item.lease)).copied().unwrap_or_default();
+                let ttl = (item.lease != LeaseId::NONE).then_some(granted);
+                (Some(name), item.key, item.value, ttl, expires_at_ms)
             }
             BackupEntry::Lease { .. } | BackupEntry::Quota { .. } | BackupEntry::KeyQuota { .. } => {
                 return Ok(());
@@ -88,7 +88,9 @@ pub(super) async fn write(
             }
             None => counts.plain_keys += 1,
         }
-        sink.write(Record { collection, key: key.as_bytes().to_vec(), value, ttl: left.or(ttl), flags: None })
+        let left = expires_at_ms.map(|at| Duration::from_millis(at.saturating_sub(now_ms())));
+        let key = key.as_bytes().to_vec();
+        sink.write(Record { collection, key, value, ttl: left.or(ttl), expires_at_ms, flags: None })
     })?;
     counts.warnings.push(format!("these are the keys of a node that is closed to clients, because {why}"));
     Ok(counts)

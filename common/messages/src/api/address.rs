@@ -7,7 +7,7 @@ use ring::{NodeId, RingId};
 pub enum AddressReport {
     /// No node of this ring is there: no connection could be made, or something else has answered.
     Vacant,
-    /// Follows `Vacant` if the host is reachable, so that no node of this ring can be running there unseen.
+    /// Follows `Vacant` if the connection was refused, or a stranger has answered. A firewall can refuse it too.
     Refused,
     /// A process accepts connections there. It may be a paused node of this ring.
     Occupied,

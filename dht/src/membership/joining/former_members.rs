@@ -7,6 +7,7 @@
 //! Invariants:
 //! 1. A node creates no ring while a former member is silent, until `former_members_timeout`.
 //! 2. It asks its join addresses only when no former member is left, or after one probation. A second ring may be there.
+//! 3. A durable member outlasts its process. It has ended only if another node answers at its address.
 //!
 //! Source: `docs/design/bootstrap.md`, "Former members".
 
@@ -59,8 +60,15 @@ impl Joining {
         }
     }
 
+    /// Handles a sign that no member of a ring runs at an address (invariant 3).
+    pub(super) fn on_former_member_absent(&mut self, ctx: &Context, addr: SocketAddr) {
+        if !self.former_members.0.iter().any(|member| member.addr == addr && member.id.is_durable()) {
+            self.forget_former_member(ctx, addr);
+        }
+    }
+
     /// Stops waiting for the former member at an address.
-    pub(super) fn forget_former_member(&mut self, ctx: &Context, addr: SocketAddr) {
+    fn forget_former_member(&mut self, ctx: &Context, addr: SocketAddr) {
         let members = &mut self.former_members.0;
         let had_any = !members.is_empty();
         members.retain(|member| member.addr != addr);

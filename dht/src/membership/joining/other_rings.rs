@@ -52,7 +52,7 @@ impl Joining {
     pub(crate) fn on_address(&mut self, ctx: &mut Context, addr: SocketAddr, report: AddressReport) {
         match report {
             AddressReport::Vacant => self.record_occupancy(addr, false),
-            AddressReport::Refused => self.forget_former_member(ctx, addr),
+            AddressReport::Refused => self.on_former_member_absent(ctx, addr),
             AddressReport::Occupied => self.record_occupancy(addr, true),
             // A ring whose release or security settings do not match this node's is in contact.
             AddressReport::LockedOut => self.on_locked_out(ctx),

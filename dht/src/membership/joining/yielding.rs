@@ -11,6 +11,7 @@
 //! 1. Two rings never yield to each other. The older one had a member at the founder's address before the founder started.
 //! 2. Only a ring whose founder is alone, or was alone a moment ago, yields. A stray node cannot close an established ring.
 //! 3. A node that has yielded keeps its replicas, and admits and invites no node. Silence never opens it again.
+//! 4. A ring that was restored or promoted does not yield to what is left of the ring that it replaces.
 //!
 //! Source: `docs/design/bootstrap.md`, "Split brain".
 
@@ -24,8 +25,10 @@ use messages::api::{Event, Phase};
 use messages::compat::Capability;
 use messages::message::{JoinRefusal, Message};
 use messages::options::Options;
-use ring::NodeRef;
 use ring::members::{Life, Member};
+use ring::{NodeRef, RingId};
+use store::first_version::VersionScale;
+use store::restore::RestoreState;
 
 /// When the network heals, a node that has been waiting to join can reach the founder sooner than the older ring does. So a
 /// founder still counts as alone for this long.
@@ -42,10 +45,32 @@ fn is_alone(ctx: &Context) -> bool {
     ctx.members.iter().all(is_out)
 }
 
+/// Whether an operator has restored, promoted, opened or demoted this ring, so that it is no accident.
+fn is_deliberate(replicas: &Replicas) -> bool {
+    replicas
+        .iter()
+        .any(|p| !matches!(p.records.restore_state(), RestoreState::None | RestoreState::Standby(_)))
+}
+
+/// The Unix time at which a ring with this first version was created. Versions of different scales cannot be compared directly.
+fn created_ms(first_version: paxos::Index) -> u64 {
+    let scale = VersionScale::of(first_version);
+    // A binary search for the latest time whose version is not higher.
+    (0..48).rev().fold(0, |ms: u64, bit: u32| {
+        let later = ms | (1 << bit);
+        if scale.version_at(later) <= first_version { later } else { ms }
+    })
+}
+
 fn tell(ctx: &mut Context, to: NodeRef, OlderRing { ring, member, first_version }: OlderRing) {
     if ctx.peer_has(to.id, Capability::Yielding) {
         ctx.send(to, Message::OlderRing { options: Options(()), ring, member, first_version });
     }
+}
+
+/// Tells a member of `ring` that the older ring was dissolved in its favour. The message names the receiver and its own ring.
+pub(crate) fn withdraw_claim(ctx: &mut Context, to: NodeRef, ring: RingId) {
+    tell(ctx, to, OlderRing { ring, member: to, first_version: 0 });
 }
 
 /// Refuses a node that asks to join a ring which has yielded, and sends it to the older one.
@@ -87,14 +112,20 @@ impl Joining {
         from: NodeRef,
         older: OlderRing,
     ) {
-        if ctx.ring == Some(older.ring) || older.member.addr == ctx.me.addr {
+        if ctx.ring == Some(older.ring) && older.member == ctx.me {
+            return self.on_claim_withdrawn(ctx, older.ring);
+        }
+        if ctx.ring == Some(older.ring)
+            || self.dissolved == Some(older.ring)
+            || older.member.addr == ctx.me.addr
+        {
             return;
         }
         let is_from_founder = self.bootstrap.founders().first().is_some_and(|(_, founder)| *founder == from);
         let was_asked = self.seeds.contains(&from.addr) || self.former_members.contains(from);
         match ctx.phase {
             Phase::Member if from == older.member => {
-                if self.must_yield(ctx, older) {
+                if self.must_yield(ctx, replicas, older) {
                     self.yield_to(ctx, older);
                     let others: Vec<NodeRef> =
                         ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node).collect();
@@ -119,17 +150,27 @@ impl Joining {
         }
     }
 
+    /// Opens this node and the other members again, if they have yielded.
+    fn on_claim_withdrawn(&mut self, ctx: &mut Context, own: RingId) {
+        let Some(older) = ctx.yielded_to.take() else { return };
+        self.dissolved = Some(older.ring);
+        let others: Vec<NodeRef> =
+            ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node).collect();
+        others.into_iter().for_each(|member| withdraw_claim(ctx, member, own));
+    }
+
     /// Whether this node is the founder of a ring that has to yield.
-    fn must_yield(&self, ctx: &Context, older: OlderRing) -> bool {
+    fn must_yield(&self, ctx: &Context, replicas: &Replicas, older: OlderRing) -> bool {
         if let Some(known) = ctx.yielded_to {
             return known.ring == older.ring;
         }
         // This compares the address too, which a durable node may have changed.
         let is_founder = self.bootstrap.founders().first().is_some_and(|(_, founder)| *founder == ctx.me);
         // The other ring's member may have used this address between two boots of a durable node. Only the clocks can tell.
-        let is_younger = !ctx.me.id.is_durable() || older.first_version <= ctx.first_version;
+        let is_younger =
+            !ctx.me.id.is_durable() || created_ms(older.first_version) <= created_ms(ctx.first_version);
         let was_alone = self.alone_at.is_some_and(|at| ctx.now.since(at) < ALONE_GRACE);
-        is_founder && is_younger && (was_alone || is_alone(ctx))
+        is_founder && is_younger && (was_alone || is_alone(ctx)) && !is_deliberate(replicas)
     }
 
     fn yield_to(&mut self, ctx: &mut Context, older: OlderRing) {
@@ -138,5 +179,20 @@ impl Joining {
         if ctx.yielded_to.replace(older).is_none() {
             ctx.emit(Event::Yielded { to: older.ring, member: older.member });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{VersionScale, created_ms};
+
+    #[test]
+    fn the_ages_of_rings_are_comparable_across_version_scales() {
+        for scale in [VersionScale::Short, VersionScale::Long] {
+            for ms in [1_800_000_000_000, 1_800_000_000_001, 1_900_000_000_999] {
+                assert_eq!(created_ms(scale.version_at(ms)), ms, "{scale:?}");
+            }
+        }
+        assert_eq!(created_ms(0), 0);
     }
 }

@@ -3,7 +3,7 @@
 use super::StopOutcome;
 use errors::Exit;
 use messages::Reply;
-use messages::api::{NodeStatus, StopReason, StopReport};
+use messages::api::{Closure, NodeStatus, StopReason, StopReport};
 use ring::RingId;
 use service::backup::schedule::stop::LastWrites;
 use std::path::Path;
@@ -78,6 +78,8 @@ pub(super) enum Loss {
     Unsaved,
     /// Another ring answers at its addresses, so restarted members may have gone there.
     SplitFrom(RingId),
+    /// It has yielded to this ring, which lacks its keys.
+    YieldedTo(RingId),
 }
 
 impl Loss {
@@ -86,7 +88,11 @@ impl Loss {
         if last_writes == Some(LastWrites::Unsaved) {
             return Some(Loss::Unsaved);
         }
-        status.filter(|s| s.keys > 0 && s.availability.closure.is_none())?.foreign_ring.map(Loss::SplitFrom)
+        let status = status.filter(|s| s.keys > 0)?;
+        if let Some(Closure::Yielded { to }) = status.availability.closure {
+            return Some(Loss::YieldedTo(to));
+        }
+        status.foreign_ring.filter(|_| status.availability.closure.is_none()).map(Loss::SplitFrom)
     }
 
     fn log(self) {
@@ -98,6 +104,10 @@ impl Loss {
             Loss::SplitFrom(ring) => {
                 let fix = "if that ring was created by accident, restore this ring's backups";
                 error!(other = %ring, fix, "the ring's data has ended during a split brain");
+            }
+            Loss::YieldedTo(ring) => {
+                let fix = "if they matter, import an export of them into the older ring, or write them again";
+                error!(older = %ring, fix, "the keys of a ring that had yielded have ended with this node");
             }
         }
     }
@@ -135,7 +145,7 @@ mod tests {
 
     #[test]
     fn only_the_last_nodes_report_the_loss_of_a_ring() {
-        for loss in [Loss::Unsaved, Loss::SplitFrom(RingId(1))] {
+        for loss in [Loss::Unsaved, Loss::SplitFrom(RingId(1)), Loss::YieldedTo(RingId(1))] {
             assert_eq!([code(0, 9, Some(loss)), code(1, 0, Some(loss))], [8, 0]);
         }
     }

@@ -77,3 +77,19 @@ fn they_acknowledge_no_write_after_their_last_backup() {
         assert!(saved_keys(&destination) > acknowledged, "{flag}: {}", nodes[0].log());
     }
 }
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn they_save_what_a_node_acknowledges_that_stopped_just_before_them() {
+    let folder = Folder::new("last-nodes-apart");
+    let (mut nodes, destination) = saved_ring(&folder, &[]);
+    terminate(&nodes[..1]);
+    nodes[0].wait_log("have every write from before the stop", launch::TIMEOUT).unwrap();
+    done(&nodes[1], &["put", "between the signals", "v"]);
+    terminate(&nodes[1..]);
+    let write =
+        |number: u64| nodes[0].run_cli(&["put", &format!("k{number}"), "v", "--timeout", "1s"]).0 == Some(0);
+    let acknowledged = (0..).find(|number| !write(*number)).unwrap();
+    assert_eq!(exit_codes(&mut nodes[1..]), [Some(0); 2]);
+    assert!(saved_keys(&destination) >= 2 + acknowledged, "{}", nodes[1].log());
+}

@@ -17,6 +17,7 @@ use super::record::ScheduleRecord;
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingRecord, RingRecords};
 use config::backup::BackupSettings;
+use core::future::pending;
 use core::time::Duration;
 use destination::save::Occasion;
 use jiff::Timestamp;
@@ -39,7 +40,7 @@ const CLOSED: &[u8] = b"closed";
 /// handover.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(4);
 const LONE_SAVE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long the last nodes wait for those that stopped just before them, and still serve clients during their handover.
+/// How long the last nodes wait for those that stopped just before them, and have yet to close.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long they wait for a quorum that they lose meanwhile.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -108,7 +109,13 @@ impl Api {
     pub async fn save_before_stop(&self) -> LastWrites {
         let Some(settings) = &self.info.settings.backup else { return LastWrites::Settled };
         let (view, mut last_writes) = (&self.administration.backups, LastWrites::Settled);
-        if let Ok(Ok(status)) = timeout(RELEASE_TIMEOUT, self.node_status()).await
+        // An overloaded node answers late. If it is memory-only, it may still be the last that can save.
+        let is_memory_only = self.info.settings.data_dir.is_none();
+        let limit = if is_memory_only { self.info.settings.core.stop_timeout } else { RELEASE_TIMEOUT };
+        let status = timeout(limit, self.node_status()).await;
+        if is_memory_only && status.is_err() {
+            last_writes = LastWrites::Unsaved;
+        } else if let Ok(Ok(status)) = status
             && status.phase == Phase::Member
             && crate::backup::standby::is_saving(&status, &self.ring_collection.copy().unwrap_or_default())
             && !matches!(status.availability.closure, Some(Closure::Yielded { .. }))
@@ -202,17 +209,22 @@ impl Api {
             if ScheduleRecord::read(&*self.ring_collection.sync().await?).success.is_none() {
                 self.save_writes(is_continuous).await?;
             }
-            self.call_core(Request::SetClosure(Some(Closure::Stopping))).await?;
-            while self.node_status().await?.availability.is_closing {
-                sleep(CHECK_INTERVAL).await;
-            }
-            self.write_mark(own, CLOSED).await?;
+            self.close_for_stop(own).await?;
             let others = async {
                 while self.is_any_other(own, |_, mark| mark != Some(CLOSED)).await {
                     sleep(CHECK_INTERVAL).await;
                 }
             };
-            _ = timeout(OTHERS_TIMEOUT, others).await;
+            // The platform may kill this node before that wait ends.
+            let meanwhile = async {
+                _ = self.save_writes(true).await;
+                pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                _ = timeout(OTHERS_TIMEOUT, others) => {}
+                () = meanwhile, if is_continuous => {}
+            }
             self.save_writes(is_continuous).await
         };
         loop {
@@ -221,6 +233,30 @@ impl Api {
             }
             sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// Refuses clients, and tells the others once this node acknowledges no more writes.
+    async fn close_for_stop(&self, own: NodeId) -> Result<(), ApiError> {
+        self.call_core(Request::SetClosure(Some(Closure::Stopping))).await?;
+        while self.node_status().await?.availability.is_closing {
+            sleep(CHECK_INTERVAL).await;
+        }
+        self.write_mark(own, CLOSED).await
+    }
+
+    /// Runs beside the handover. If all others stop after this node has written its mark, it closes too, so that their last
+    /// backup has the writes that it has acknowledged.
+    pub async fn close_when_last(&self) {
+        let Ok(own) = self.node_status().await.map(|status| status.node.id) else { return };
+        let records = self.ring_collection.copy().unwrap_or_default();
+        if records.get(mark_key(own).as_bytes()).is_none_or(|mark| mark.bytes() == CLOSED) {
+            return;
+        }
+        while !self.is_last(own).await {
+            sleep(CHECK_INTERVAL).await;
+        }
+        // Without the mark, the others go on after `OTHERS_TIMEOUT`.
+        _ = self.close_for_stop(own).await;
     }
 
     /// Completes when further attempts are in vain, or a node has joined that takes the data over.
@@ -292,14 +328,20 @@ impl Api {
     /// Returns when all earlier writes are saved, with the moment at which it was called.
     async fn save_writes(&self, is_continuous: bool) -> Result<Moment, ApiError> {
         let (began, records) = (Moment::now(), self.ring_collection.sync().await?);
+        let before = ScheduleRecord::read(&records);
         if !is_continuous {
             let answer = self.administration.backups.requests.add(Occasion::Request)?;
-            answer.await.map_err(|_| super::claim::superseded())??;
+            // Nodes that stop together share a backup.
+            tokio::select! {
+                answer = answer => {
+                    answer.map_err(|_| super::claim::superseded())??;
+                }
+                () = until(self, |records| has_new_backup(&before, &ScheduleRecord::read(records))) => {}
+            }
             return Ok(began);
         }
         let write = RecordWrite { key: Key::new(REQUEST_KEY), bytes: Some(Vec::new()) };
         let own = self.ring_collection.write(&self.collections, vec![write]).await?;
-        let before = ScheduleRecord::read(&records);
         until(self, |records| {
             // The later requests are of nodes that stop at the same time, and whose cut needs this one.
             ChainRecord::read(records).answered >= request_in(records).max(Some(own))

@@ -167,3 +167,20 @@ fn a_demoted_ring_refuses_clients_through_a_restart_and_is_promoted_again_as_a_s
     assert_eq!(back_up(&mut h, 4), Ok(point(3)));
     (1..=4).for_each(|host| assert!(matches!(h.call(host, get("key 030")), Reply::Value { .. })));
 }
+
+#[test]
+fn a_stop_is_never_undone_and_hides_no_other_closure() {
+    let mut h = empty_ring(1, 3, 3);
+    steps().iter().for_each(|step| take(&mut h, 1, step));
+    let replaced = Closure::Replaced { by: ring::RingId(7) };
+    for (set, shown) in
+        [(Some(Closure::Stopping), Closure::Stopping), (Some(replaced), replaced), (None, Closure::Stopping)]
+    {
+        assert_eq!(h.call(1, Request::SetClosure(set)), Reply::Ok);
+        assert_eq!(h.call(1, get("key 020")), Reply::Failed(Failure::Closed(shown)));
+    }
+    let demoted = backup_step(&mut h, 2, BackupRequest::Standby(StandbyRequest::Demote(4)));
+    assert_eq!(demoted, Ok(BackupReply::Standby(StandbyReply::Done)));
+    h.advance_ms(2000);
+    assert_eq!(h.status(1).availability.closure, Some(Closure::Demoted));
+}

@@ -88,3 +88,25 @@ fn a_node_prefers_them_to_an_established_second_ring_at_its_join_address() {
     h.advance_ms(5000);
     assert!(h.status(2).ring == Some(ring) && h.has(2, "key"));
 }
+
+#[test]
+fn a_first_node_waits_for_durable_members_whose_hosts_refuse_connections() {
+    let mut h = Hosts::new(1);
+    h.start(1, &[1], true);
+    h.write(1, "key");
+    for host in [2, 3] {
+        h.start_durable(host, &[1]);
+    }
+    h.until("a ring of three", |h| h.is_fully_replicated(3));
+    h.advance_ms(5000);
+    let members = h.cluster.serving();
+    h.crash(1);
+    h.cut_all_power();
+    restart(&mut h, 1, &members);
+    [2, 3].into_iter().for_each(|host| h.cluster.report_address(host, AddressReport::Refused));
+    h.advance_ms(20_000);
+    assert_eq!(h.status(1).phase, Phase::Probation);
+    h.restart(&[2, 3]);
+    h.until("it rejoins", |h| h.is_fully_replicated(3));
+    assert!(h.has(1, "key"));
+}

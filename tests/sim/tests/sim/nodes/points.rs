@@ -177,8 +177,13 @@ fn assert_limit_denies_only_growth(failure: Failure, set_limit: impl Fn(&mut Hos
         let guards = vec![Guard::Lock { key: name("lock"), token }, Guard::Lease(LEASE)];
         once(id, point, steps, Some(CollectionPart { guards, ..part(ops) }))
     };
-    let growth =
-        |id| guarded(id, keys.map(|key| add(key, 1)).into(), vec![put_item("new", Value::int(1), LEASE)]);
+    let growth = |id| {
+        guarded(
+            id,
+            keys.map(|key| add(key, 1)).into(),
+            vec![put_item(&format!("new {id}"), Value::int(1), LEASE)],
+        )
+    };
     commit(&mut h, 1, growth(1));
     set_limit(&mut h, true);
     h.advance_ms(2000);

@@ -1,7 +1,7 @@
 //! A memory-only ring is split at its first node, which restarts and creates a second ring. That one yields, and the keys of the
 //! older ring survive any order of restarts.
 
-use messages::api::backup::{BackupError, BackupRequest};
+use messages::api::backup::{BackupError, BackupReply, BackupRequest};
 use messages::api::{Closure, Phase};
 use messages::partition_set::PartitionSet;
 use messages::{Failure, Reply, Request};
@@ -171,4 +171,41 @@ fn a_lone_node_does_not_yield_to_a_ring_that_only_lists_its_address() {
         assert!(status.phase == Phase::Member && status.foreign_ring.is_some(), "{status:?}");
         assert!(h.has(host, key));
     }
+}
+
+#[test]
+fn a_restored_ring_does_not_yield_to_the_rest_of_its_predecessor() {
+    let mut h = Hosts::ring(1, 3);
+    h.write(2, "a");
+    let older = h.cluster.ring();
+    h.crash(2);
+    let cut = h.isolate(1);
+    h.start(1, &[1], false);
+    wait(&mut h, "it creates a ring", |h| h.status(1).is_serving());
+    h.advance_ms(1000);
+    let mut step = |request| match h.call(1, Request::Backup(Box::new(request))) {
+        Reply::Backup(result) => (*result).expect("the step succeeds"),
+        other => panic!("{other:?}"),
+    };
+    let begun = step(BackupRequest::BeginRestore { backup: 1, first_version: 1 << 50 });
+    let BackupReply::RestoreBegun { restore, .. } = begun else { panic!("{begun:?}") };
+    step(BackupRequest::FinishRestore { restore });
+    h.write(1, "restored");
+    h.reconnect(cut);
+    wait(&mut h, "the rings are in contact", |h| h.status(1).foreign_ring == older);
+    h.advance_ms(5000);
+    assert_eq!(h.status(1).availability.closure, None);
+    assert!(h.has(1, "restored"));
+}
+
+#[test]
+fn a_ring_that_has_yielded_opens_again_if_the_older_one_is_dissolved() {
+    let (mut h, older, cut) = split(1);
+    h.reconnect(cut);
+    wait_yielded(&mut h, 1, older);
+    let younger = h.status(1).ring;
+    wait(&mut h, "the rings are in contact", |h| h.status(2).foreign_ring == younger);
+    h.submit(2, Request::Dissolve { ring: Some(older) });
+    h.until("one ring of three", |h| h.is_fully_replicated(3));
+    assert!(h.status(1).is_serving() && h.has(2, "accidental") && !h.has(1, "a"));
 }
