@@ -146,6 +146,8 @@ impl Selection {
         let Some(at_ms) = record.expires_at_ms else { return Some(record) };
         let full_ms = match record.ttl {
             Some(ttl) => u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
+            // There is no TTL to restart.
+            None if self.ttl_rule == TtlRule::Full && at_ms <= now_ms() => return None,
             None => at_ms.saturating_sub(now_ms()).clamp(1, TTL_MS_MAX),
         };
         Some(Record { ttl: Some(self.ttl(full_ms, Some(at_ms))?), expires_at_ms: None, ..record })

@@ -580,6 +580,7 @@ impl Partition {
         }
         if has_overdue {
             self.expiry.overdue_index = self.log.last();
+            self.extend_catch_up(ctx);
         }
     }
 

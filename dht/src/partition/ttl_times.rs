@@ -4,7 +4,8 @@
 //! time for which the node was down passes for its TTLs.
 //!
 //! The keys that have expired meanwhile still exist until a leader has logged their expiry. So the first leader after a restart
-//! *catches up*: it turns clients away until then, but for at most [`CATCH_UP_MAX`].
+//! or a lost quorum *catches up*: it turns clients away until then, unless it proposes no round of expiries for
+//! [`CATCH_UP_MAX`].
 //!
 //! Source: `docs/design/collections.md`, "Times of expiry".
 
@@ -12,6 +13,7 @@ use super::Partition;
 use crate::context::Context;
 use core::time::Duration;
 use messages::collections::Query;
+use messages::compat::Capability;
 use messages::message::PartitionOp;
 use paxos::{Ballot, Entry, EntryPayload, Index, LogUpdate};
 use ring::Time;
@@ -21,14 +23,14 @@ use store::expiry::starts::{TtlEvent, event_time_ms};
 
 const CATCH_UP_MAX: Duration = Duration::from_secs(5);
 
-/// Whether the replica may have keys that expired while its node was down.
+/// Whether the replica may have keys that expired during an outage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum CatchUp {
     #[default]
     Done,
-    /// It has applied no entry since the restart, so the partition may have had no leader yet.
+    /// It has applied no entry since the outage, so the partition may have had no leader yet.
     Due,
-    /// It ends at this running time at the latest.
+    /// It ends at this running time, unless a round of expiries comes first.
     Until(Time),
 }
 
@@ -87,8 +89,20 @@ impl Partition {
         self.records.convert_ttl_starts(convert);
         self.ttl_times.written.values_mut().for_each(|(_, time_ms)| *time_ms = convert(*time_ms));
         self.records.assume_ttl_starts(self.log.chosen(), now_ms);
+        self.note_outage();
+    }
+
+    /// Notes that nothing could expire for a while, because the node was down or has reached no quorum.
+    pub(crate) fn note_outage(&mut self) {
         if self.records.has_ttls() || !self.ttl_times.written.is_empty() {
             self.ttl_times.catch_up = CatchUp::Due;
+        }
+    }
+
+    /// Keeps a catch-up going, because it has proposed another round of expiries.
+    pub(super) fn extend_catch_up(&mut self, ctx: &Context) {
+        if matches!(self.ttl_times.catch_up, CatchUp::Until(end) if end > ctx.running_time) {
+            self.ttl_times.catch_up = CatchUp::Until(ctx.running_time + CATCH_UP_MAX);
         }
     }
 
@@ -96,6 +110,15 @@ impl Partition {
     #[inline]
     pub(super) fn update_ttl_times(&mut self, ctx: &Context, has_applied: bool) {
         self.records.assume_ttl_starts(self.log.chosen(), event_time_ms(ctx.running_time));
+        if has_applied && self.records.has_ttls() && !ctx.ring_has(Capability::ExpiringLeases) {
+            // A leader of release 0.9 may have renewed a TTL lease without logging it. The first entry of its
+            // successor tells every replica by when.
+            self.records.note_ttl_event(
+                TtlEvent::Renewal,
+                self.log.chosen(),
+                event_time_ms(ctx.running_time),
+            );
+        }
         self.ttl_times.catch_up = match self.ttl_times.catch_up {
             CatchUp::Due if has_applied => CatchUp::Until(ctx.running_time + CATCH_UP_MAX),
             CatchUp::Until(end) if end <= ctx.running_time => CatchUp::Done,
@@ -103,7 +126,7 @@ impl Partition {
         };
     }
 
-    /// Whether this leader may still have keys that expired while its node was down.
+    /// Whether this leader may still have keys that expired during an outage.
     #[inline]
     pub(crate) fn is_catching_up(&self, ctx: &Context) -> bool {
         match self.ttl_times.catch_up {

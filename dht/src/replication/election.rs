@@ -143,6 +143,7 @@ impl Replicas {
             return false;
         }
         self.drive(ctx, id, |replica, ctx, out| {
+            replica.note_outage();
             replica.log.resign(out);
             request_catch_up(ctx, replica, out);
         });

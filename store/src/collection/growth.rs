@@ -9,10 +9,11 @@ use super::history::{KeyTotals, VERSION_BYTES};
 use super::update::PlannedUpdates;
 use super::{Collection, CollectionEdit, KEY_BYTES, LeaseId, Op, RangeEnd, Txn, Update, VersionRef};
 use crate::key::Key;
+use crate::record::Index;
 use crate::value::ValueRef;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most keys that are visited in deleted ranges.
+/// The most keys that are visited in deleted ranges, including those that are deleted already.
 const DELETED_KEYS_MAX: usize = 1 << 15;
 /// The most bytes that computing the updates may process.
 const UPDATED_BYTES_MAX: usize = 4 << 20;
@@ -115,12 +116,14 @@ impl Forecast<'_> {
         let mut deleted = BTreeSet::new();
         for op in ops {
             let Op::Delete { span, .. } = op else { continue };
-            for (key, version) in collection.live_versions(span) {
+            for (key, version) in collection.versions_at(span, Index::MAX) {
                 if balance.growth() == 0 {
                     break;
                 }
                 self.deleted_keys_left = self.deleted_keys_left.checked_sub(1)?;
-                if deleted.insert(key) {
+                if let Some(version) = version
+                    && deleted.insert(key)
+                {
                     balance.freed += stored_bytes(key, version);
                     self.keys.insert(key.clone());
                 }
@@ -258,6 +261,25 @@ mod tests {
                 assert_eq!(predict_and_apply(&mut log, CollectionEdit::LiveTxn(txn)), (fits, true));
             }
         }
+    }
+
+    #[test]
+    fn keys_that_are_deleted_already_count_as_visited() {
+        let mut log = TestLog::new();
+        log.execute(txn((0..4).map(|number| put_op(&name(number), text(9))).collect()));
+        log.execute(txn((0..3).map(|number| op((0, number, 0))).collect()));
+        let collection = log.records.collections().get(&key("c")).into_owned();
+        let growth = |deleted_keys_left| {
+            let mut forecast = Forecast {
+                collection: &collection,
+                keys: BTreeSet::new(),
+                named_leases: BTreeSet::new(),
+                deleted_keys_left,
+                updated_bytes_left: 0,
+            };
+            forecast.branch_growth(&[put_op("a", text(9)), op((1, 0, 9))], 0)
+        };
+        assert_eq!([growth(3), growth(4)], [None, Some(0)]);
     }
 
     proptest! {

@@ -224,9 +224,27 @@ impl Records {
     pub fn ttl_lease_left_ms(&self, now: Time, lease: &Lease) -> u64 {
         let ttl_ms = lease.ttl_s.saturating_mul(1000);
         let Some(starts) = &self.ttl_starts else { return lease.remaining_ms.unwrap_or(ttl_ms) };
+        // A logged time also covers the renewals that a leader of release 0.9 has not logged.
+        if let Some(logged_ms) = lease.remaining_ms {
+            return logged_ms.saturating_sub(since_ms(now, starts.leases_logged_ms)).min(ttl_ms);
+        }
         let age_ms = starts.versions.age_ms(now, lease.granted).min(since_ms(now, starts.renewed_ms));
-        let logged_ms =
-            lease.remaining_ms.map(|ms| ms.saturating_sub(since_ms(now, starts.leases_logged_ms)));
-        ttl_ms.saturating_sub(age_ms).min(logged_ms.unwrap_or(ttl_ms))
+        ttl_ms.saturating_sub(age_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_logged_remaining_time_counts_although_the_grant_is_older_than_the_ttl() {
+        let mut starts = TtlStarts::at(0, 5);
+        starts.leases_logged_ms = 100_000;
+        let mut log = crate::testing::TestLog::new();
+        log.records.ttl_starts = Some(Box::new(starts));
+        let left_ms =
+            |logged_ms| log.records.ttl_lease_left_ms(Time(110_000_000), &Lease::new(5, 60, logged_ms));
+        assert_eq!([left_ms(None), left_ms(Some(50_000))], [0, 40_000]);
     }
 }

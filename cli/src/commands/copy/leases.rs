@@ -1,13 +1,16 @@
 //! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can keep renewing them there.
 //!
-//! Invariant: a mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full TTL, as after a
-//! leader change.
+//! Invariants:
+//! 1. A mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full TTL,
+//!    as after a leader change.
+//! 2. A TTL lease has no holder. It gets only the time that it has left, and is never renewed.
 
 use client::v1::{GrantRequest, LeasesRequest, RenewRequest};
 use client::{Client, Error};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use store::LeaseId;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -19,6 +22,7 @@ const RENEWAL_TICK: Duration = Duration::from_millis(200);
 struct Mirrored {
     ttl: Duration,
     renewed: Instant,
+    is_renewed: bool,
 }
 
 /// By collection and lease id.
@@ -74,19 +78,24 @@ impl Leases {
             Err(Error::NotFound(_)) => return Ok(false),
             answer => answer?,
         };
-        let Some(ttl_seconds) = source.leases.first().map(|l| l.ttl_seconds.max(1)) else { return Ok(false) };
+        let Some(source) = source.leases.first() else { return Ok(false) };
+        let is_renewed = !LeaseId(lease).is_for_ttl();
+        let left_seconds = u32::try_from(source.left_milliseconds.div_ceil(1000)).unwrap_or(u32::MAX);
+        let ttl_seconds = if is_renewed { source.ttl_seconds.max(1) } else { left_seconds.max(1) };
         let renewed = Instant::now();
         let grant =
             GrantRequest { collection: collection.clone(), ttl_seconds, lease, ends_with_keys: false };
         match self.to.grant_lease(grant).await {
             // An earlier run has granted it. If it has just expired, the next pass grants it again.
             Err(Error::Conflict { .. }) => {
-                drop(self.to.renew_lease(RenewRequest { collection, lease }).await)
+                if is_renewed {
+                    drop(self.to.renew_lease(RenewRequest { collection, lease }).await);
+                }
             }
             answer => drop(answer?),
         }
         let ttl = Duration::from_secs(ttl_seconds.into());
-        self.table.lock().await.insert(name, Mirrored { ttl, renewed });
+        self.table.lock().await.insert(name, Mirrored { ttl, renewed, is_renewed });
         Ok(true)
     }
 }
@@ -102,7 +111,9 @@ async fn keep_alive(to: Client, table: Arc<Mutex<Table>>) {
     loop {
         sleep(RENEWAL_TICK).await;
         let mut due = Vec::new();
-        for (name, lease) in table.lock().await.iter_mut().filter(|(_, l)| l.renewed.elapsed() >= l.ttl / 3) {
+        for (name, lease) in
+            table.lock().await.iter_mut().filter(|(_, l)| l.is_renewed && l.renewed.elapsed() >= l.ttl / 3)
+        {
             lease.renewed = Instant::now();
             due.push(name.clone());
         }

@@ -76,3 +76,31 @@ async fn the_expired_keys_of_collections_and_exports_stay_gone() {
         assert!(reader.json(&format!("{line} --restart-ttls"), 0)["expired"].is_null(), "{line}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow, but in the gate"]
+async fn a_copy_gives_both_kinds_of_keys_only_the_time_that_they_have_left() {
+    let (source, target) = (Site::new().await, Site::new().await);
+    for space in ["", "--collection c"] {
+        source.expect(&format!("put long 1 --ttl 1h {space}"), 0, "");
+    }
+    let copy = format!("copy --from {} --to {}", source.node.endpoint(), target.node.endpoint());
+    // The second run finds the lease at the destination, and must not renew it.
+    for passed in [Duration::from_secs(4), Duration::from_secs(8)] {
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        source.json(&copy, 0);
+        let exported = target.run("export --collection c").out;
+        let item_ms = exported.parse::<serde_json::Value>().unwrap()["ttl_ms"].as_u64().unwrap();
+        for time in [left(&target, "long").await, Duration::from_millis(item_ms)] {
+            assert!((HOUR / 2..HOUR - passed + Duration::from_secs(3)).contains(&time), "{time:?}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_key_without_a_ttl_cannot_restart_it() {
+    let site = Site::new().await;
+    let record = r#"{"key":"old","value":1,"expires_at":"2020-01-01T00:00:00Z"}"#;
+    std::fs::write(site.folder.path("old.jsonl"), record).unwrap();
+    assert_eq!(site.json("import @old.jsonl --restart-ttls", 0)["expired"], 1);
+}

@@ -99,6 +99,21 @@ fn the_first_read_after_a_power_cut_finds_no_key_that_has_expired_meanwhile() {
 }
 
 #[test]
+fn the_first_read_after_a_lost_quorum_finds_no_key_that_has_expired_meanwhile() {
+    for survivor in ALL {
+        let mut h = ring();
+        put_both(&mut h, "k", 10);
+        h.advance_ms(1000);
+        let others: Vec<u16> = ALL.into_iter().filter(|host| *host != survivor).collect();
+        others.iter().for_each(|host| h.cut_power(*host));
+        h.advance_ms(15_000);
+        h.restart(&others);
+        assert!(!h.has(survivor, "k"), "host {survivor}");
+        assert_eq!(has_both(&mut h, "k"), [false; 2]);
+    }
+}
+
+#[test]
 fn the_last_write_before_a_power_cut_expires_during_it() {
     let mut h = ring();
     put_both(&mut h, "last", 5);
