@@ -28,6 +28,10 @@ pub struct ParsedOperation {
     pub(super) operation: Operation,
     /// Whether it attaches its key to a lease.
     pub(super) has_lease: bool,
+    /// Whether it leaves the key's value as it is.
+    pub(super) keeps_value: bool,
+    /// Its merge patch, if it is one.
+    pub(super) merge: Option<Value>,
     /// The same operation with byte values, for a key that was written from a file.
     bytes_variant: Option<Operation>,
 }
@@ -39,6 +43,8 @@ impl ParsedOperation {
             collection: None,
             operation,
             has_lease: false,
+            keeps_value: false,
+            merge: None,
             bytes_variant: None,
         }
     }
@@ -129,7 +135,7 @@ fn parse_plain_words(text: &str, is_json: bool) -> Result<ParsedOperation, Strin
             (_, "") => return Err("it needs the ID of a lease and a value".into()),
             (lease, text) => return put_with(key, parse_lease_id(lease), &value(text)?),
         },
-        "patch" if !is_alone => patch(key, rest)?,
+        "patch" if !is_alone => return patch(key, rest),
         "ttl" => set_ttl(key, rest.trim())?,
         "incr" => {
             let by = if is_alone { "1" } else { rest.trim() };
@@ -151,7 +157,7 @@ fn parse_plain_words(text: &str, is_json: bool) -> Result<ParsedOperation, Strin
             );
         }
     };
-    Ok(ParsedOperation::new(key, operation))
+    Ok(ParsedOperation { keeps_value: matches!(verb, "get" | "ttl"), ..ParsedOperation::new(key, operation) })
 }
 
 /// Splits off the first word and the whitespace after it.
@@ -178,12 +184,14 @@ fn set_ttl(key: &str, ttl: &str) -> Result<Operation, String> {
     Ok(Operation::set_ttl(key, ttl, Condition::Always))
 }
 
-fn patch(key: &str, text: &str) -> Result<Operation, String> {
+fn patch(key: &str, text: &str) -> Result<ParsedOperation, String> {
     let patch = patch_text::parse(text, None).map_err(|e| format!("{}: {}", e.message, e.cause))?;
     if matches!(&patch, Patch::Merge(value) if patch_text::is_operation(value)) {
         return Err("a JSON Patch needs [ and ] around its operations".into());
     }
-    Ok(Operation::patch(key, &patch, Condition::Always))
+    let operation = Operation::patch(key, &patch, Condition::Always);
+    let merge = if let Patch::Merge(value) = patch { Some(value) } else { None };
+    Ok(ParsedOperation { merge, ..ParsedOperation::new(key, operation) })
 }
 
 fn cas(key: &str, old: &Value, new: &Value) -> ParsedOperation {
@@ -233,7 +241,7 @@ fn parse_array(all: &[Json]) -> Result<ParsedOperation, String> {
         ("put-for", [Json::String(ttl), v]) => put_for(key, ttl, &value(v)?)?,
         ("put-with", [Json::String(lease), v]) => return put_with(key, parse_lease_id(lease), &value(v)?),
         ("ttl", [Json::String(ttl)]) => set_ttl(key, ttl)?,
-        ("patch", [document]) => patch(key, &document.to_string())?,
+        ("patch", [document]) => return patch(key, &document.to_string()),
         ("incr", []) => Operation::add_on_number(key, &Value::encode(&Data::Int(1.into()))),
         ("incr", [by @ Json::Number(_)]) => Operation::add_on_number(key, &value(by)?),
         ("cas", [old, new]) => return Ok(cas(key, &value(old)?, &value(new)?)),
@@ -244,7 +252,7 @@ fn parse_array(all: &[Json]) -> Result<ParsedOperation, String> {
             ));
         }
     };
-    Ok(ParsedOperation::new(key, operation))
+    Ok(ParsedOperation { keeps_value: matches!(verb, "get" | "ttl"), ..ParsedOperation::new(key, operation) })
 }
 
 /// The lines of a file with their numbers, without empty ones and those that start with `#`.

@@ -20,6 +20,14 @@ func (c *Collection) MovePrefix(ctx context.Context, from, to string) (moved uin
 	return response.GetMoved(), err
 }
 
+// MovePrefixPart is like [Collection.MovePrefix], which moves at most 20,000 keys, but moves only the first ones.
+// Repeat it until it returns 0. Other keys may have the new prefix, but none is overwritten.
+func (c *Collection) MovePrefixPart(ctx context.Context, from, to string) (moved uint64, err error) {
+	request := &pb.MovePrefixRequest{Collection: c.collection, From: from, To: to, InParts: true}
+	response, err := pb.NewCollectionsClient(c.transport).MovePrefix(ctx, request)
+	return response.GetMoved(), err
+}
+
 // SetKeyQuota makes the ring refuse every write that would raise the number of keys above a limit. 0 removes the limit.
 func (c *Collection) SetKeyQuota(ctx context.Context, keys uint64) error {
 	request := &pb.SetQuotaRequest{Collection: c.collection, KeyQuota: &pb.SetQuotaRequest_QuotaKeys{QuotaKeys: keys}}

@@ -40,6 +40,8 @@ func TestAQuotaLimitsKeysAndAMoveKeepsTTLs(t *testing.T) {
 	ok(tenant.SetKeyQuota(ctx, 0))
 	must(tenant.Put(ctx, "old/c", 3))
 	fails(t, errorOf(tenant.MovePrefix(ctx, "old/", "new/")), codeKeyExists, ErrConflict)
+	equal(t, must(tenant.MovePrefixPart(ctx, "old/", "new/")), uint64(1))
+	equal(t, must(tenant.MovePrefixPart(ctx, "old/", "new/")), uint64(0))
 }
 
 func TestTransactionsThatCountAPrefixKeepTheirLimit(t *testing.T) {

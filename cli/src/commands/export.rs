@@ -208,8 +208,7 @@ impl Export {
             && target.endpoints().len() == 1
             && sink.restart()?
         {
-            return closed::write(client, self.collection.as_deref(), &self.prefix, &refusal.cause, sink)
-                .await;
+            return closed::write(client, self, &refusal.cause, sink).await;
         }
         result
     }

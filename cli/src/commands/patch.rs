@@ -1,7 +1,7 @@
 //! `patch`: changes a part of a JSON document.
 
 use crate::client_error::diagnose;
-use crate::confirm::confirm;
+use crate::confirm::{confirm, has_terminal};
 use crate::input::read_text;
 use crate::options::ClientOptions;
 use crate::output::{Output, written};
@@ -51,7 +51,7 @@ pub(crate) struct Patch {
 /// Why a merge patch is probably a mistake, if it is. The node itself refuses to replace strings and bytes.
 ///
 /// The patch is not made conditional on this read, because concurrent patches would then conflict.
-async fn doubt(keys: &Keys, key: &str, patch: &Value) -> Result<Option<String>, Diagnostic> {
+pub(super) async fn doubt(keys: &Keys, key: &str, patch: &Value) -> Result<Option<String>, Diagnostic> {
     if is_operation(patch) {
         let doubt = "the patch sets members named \"op\" and \"path\"; a JSON Patch needs [ and ] around its operations";
         return Ok(Some(doubt.to_owned()));
@@ -83,8 +83,12 @@ impl Patch {
         if let (DocumentPatch::Merge(value), None, false) = (&patch, self.format, self.yes)
             && let Some(doubt) = doubt(&keys, &self.key, value).await?
         {
-            let fix = "correct the patch; if this merge is intended, add --type merge".to_owned();
-            confirm(&doubt).map_err(|refusal| Diagnostic { fix, ..refusal })?;
+            let fix = "correct the patch; if this merge is intended, add --type merge";
+            if !has_terminal() {
+                let message = "the patch looks like a mistake; nothing was changed";
+                return Err(Diagnostic::new(errors::NOT_CONFIRMED, message, doubt, fix));
+            }
+            confirm(&doubt).map_err(|refusal| Diagnostic { fix: fix.to_owned(), ..refusal })?;
             // The connection was not served while the question waited.
             keys = target.connect().await?.keys(self.collection.as_deref());
         }

@@ -1,5 +1,6 @@
 //! `txn`: runs several operations as one atomic transaction.
 
+use super::patch::doubt;
 use crate::client_error::diagnose;
 use crate::input::{read_text, usage};
 use crate::lease_id::parse_lease_id;
@@ -13,7 +14,7 @@ use client::{Answer, Client, Error, Guard, Holding, Operation};
 use errors::{Diagnostic, count_text, key_text};
 use formats::json;
 use serde_json::{Value as Json, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// Run operations as one transaction.
@@ -165,6 +166,23 @@ impl TxnCommand {
         lock.into_iter().map(Ok).chain(leases).collect()
     }
 
+    /// Refuses a merge patch that would destroy a stored value. Only the first write of a key meets that value.
+    async fn check_merges(&self, kv: &Client, written: &[ParsedOperation]) -> Result<(), Diagnostic> {
+        let mut changed = BTreeSet::new();
+        for parsed in written {
+            let collection = self.collection_of(parsed);
+            let is_first_write = !parsed.keeps_value && changed.insert((collection, parsed.key.as_str()));
+            if is_first_write
+                && let Some(merge) = &parsed.merge
+                && let Some(cause) = doubt(&kv.keys(collection), &parsed.key, merge).await?
+            {
+                let fix = "correct the patch; to replace the value, use put, or del before the patch";
+                return Err(usage("a patch looks like a mistake; nothing was applied", cause, fix));
+            }
+        }
+        Ok(())
+    }
+
     async fn commit(
         &self,
         kv: &Client,
@@ -195,6 +213,7 @@ impl TxnCommand {
         };
         let guards = self.guards(&written, env)?;
         let kv = target.connect().await?;
+        self.check_merges(&kv, &written).await?;
         let answers = loop {
             match self.commit(&kv, &written, &guards).await {
                 Ok(answers) => break answers,

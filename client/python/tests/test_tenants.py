@@ -111,6 +111,8 @@ class Tenants(Case):
         self.assertEqual([self.keys.move_prefix("old/", "new/") for _ in range(2)], [2, 0])
         self.assertEqual({each.key: each.value for each in self.keys.find()}, {"new/a": 1, "new/b": 2, "used/a": 3})
         self.assertGreater(self.keys.ttl("new/b"), 500)
+        self.keys.put("old/c", 4)
+        self.assertEqual([self.keys.move_prefix_part("old/", "new/") for _ in range(2)], [1, 0])
 
     def test_a_listing_and_a_count_see_the_writes_of_their_transaction(self):
         self.keys.commit(Operation.put(key, {}) for key in ("a/1", "a/2", "a/3", "b"))

@@ -100,6 +100,21 @@ fn in_a_script_a_doubtful_merge_patch_needs_its_type() {
 }
 
 #[test]
+fn a_merge_patch_in_a_transaction_destroys_no_stored_value() {
+    let node = launch::node();
+    let expect = |args: &[&str], code, part: &str| expect_at(&node, args, code, part);
+    let patch = r#"patch k {"a":1}"#;
+    for collection in [&[][..], &["--collection", "c"][..]] {
+        let run = |args: &[&str], code, part: &str| expect(&[args, collection].concat(), code, part);
+        run(&["put", "k", "--json", "[1]"], 0, "written");
+        run(&["txn", "get k", patch], 2, "the patch replaces a list");
+        run(&["get", "k"], 0, "[1]");
+        run(&["txn", "del k", patch], 0, "");
+        run(&["get", "k"], 0, r#"{"a":1}"#);
+    }
+}
+
+#[test]
 #[ignore = "needs script"]
 fn on_a_terminal_a_doubtful_merge_patch_needs_a_confirmation() {
     let node = launch::node();

@@ -83,6 +83,12 @@ fn a_second_ring_yields_and_its_keys_can_be_exported() {
     let (code, export) = first.run_cli(&["export", "--timeout", "2s"]);
     assert_eq!((code, export.lines().count()), (Some(8), 2), "{export}");
     assert!(export.lines().any(|line| line.contains("jobs") && line.contains("ttl_ms")), "{export}");
+    for (prefix, keys) in [("jo", 1), ("other", 0)] {
+        let (code, export) = first.run_cli(&["export", "--collections", prefix, "--timeout", "2s"]);
+        assert_eq!((code, export.lines().count()), (Some(8), keys), "{export}");
+        assert!(export.lines().all(|line| line.contains("jobs")), "{export}");
+    }
+    assert_eq!(first.run_cli(&["export", "--prefix", "jobs", "--timeout", "2s"]).0, Some(2));
     let export = first.run_cli(&["export", "--endpoint", &both]).1;
     assert!(export.contains("ann") && !export.contains("plain"), "{export}");
 

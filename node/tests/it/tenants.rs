@@ -285,6 +285,9 @@ async fn a_large_move_is_refused_within_the_memory_limit_and_can_be_made_in_part
     let acme = kv.collection("acme");
     fill(&kv, (0..20_001).map(|n| format!("old/{n}"))).await;
     assert_eq!(code(&acme.move_prefix("old/", "new/").await.unwrap_err()), "KV-COL-005");
+    let (exit, report) = command(&node, "mv --prefix old/ new/ --collection acme");
+    let text = report.to_string();
+    assert!(exit == 2 && text.contains("more than 20000 keys") && text.contains("--in-parts"), "{text}");
 
     // The new names would take over a gigabyte.
     let refused = acme.move_prefix("old/", &"n".repeat(60_000)).await.unwrap_err();

@@ -1,7 +1,7 @@
 //! Exports the keys of a node that is closed to clients. Such a node still takes a partial backup, so they come from that.
 
-use super::Counts;
 use super::sink::Sink;
+use super::{Counts, Export};
 use crate::backups::ttls::now_ms;
 use crate::client_error::diagnose;
 use crate::partial::Missing;
@@ -40,11 +40,10 @@ fn read(
     Ok(Missing::of_backup(reader.header()))
 }
 
-/// Writes the keys with a prefix, of one collection or of all key spaces. `why` is the cause of the node's refusal.
+/// Writes the keys that `export` selects. `why` is the cause of the node's refusal.
 pub(super) async fn write(
     client: &Client,
-    only: Option<&str>,
-    prefix: &str,
+    export: &Export,
     why: &str,
     sink: &mut Sink,
 ) -> Result<Counts, Diagnostic> {
@@ -62,6 +61,7 @@ pub(super) async fn write(
         Ok(())
     })?;
     let (mut counts, mut collections) = (Counts { missing, ..Counts::default() }, BTreeSet::new());
+    let mut all_collections = BTreeSet::<String>::new();
     read(&file, |entry, expires_at_ms| {
         let (collection, key, value, ttl, expires_at_ms) = match entry {
             BackupEntry::Key { key, value, ttl_ms, .. } => {
@@ -78,8 +78,12 @@ pub(super) async fn write(
                 return Ok(());
             }
         };
-        let is_selected = key.as_bytes().starts_with(prefix.as_bytes())
-            && only.is_none_or(|name| collection.as_deref() == Some(name));
+        let is_covered = match &collection {
+            Some(name) => export.covers(name) && export.collection.as_ref().is_none_or(|only| only == name),
+            None => export.collection.is_none() && export.collections.is_none(),
+        };
+        all_collections.extend(collection.clone());
+        let is_selected = is_covered && key.as_bytes().starts_with(export.prefix.as_bytes());
         let (Some(value), true) = (value, is_selected) else { return Ok(()) };
         match &collection {
             Some(name) => {
@@ -92,6 +96,9 @@ pub(super) async fn write(
         let key = key.as_bytes().to_vec();
         sink.write(Record { collection, key, value, ttl: left.or(ttl), expires_at_ms, flags: None })
     })?;
+    for name in all_collections.difference(&collections) {
+        export.count_collection(&mut counts, name.clone(), 0);
+    }
     counts.warnings.push(format!("these are the keys of a node that is closed to clients, because {why}"));
     Ok(counts)
 }

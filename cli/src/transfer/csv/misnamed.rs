@@ -8,15 +8,17 @@ pub(super) fn fix(name: &str, names: &[String]) -> Option<&'static str> {
     let lacks = |column: &str| !names.iter().any(|other| other == column);
     let words = || name.split(|c: char| !c.is_alphabetic());
     let letters = String::from_iter(words());
-    let is_like = |column| letters.len() >= 3 && config::suggestion(&letters, [column]).is_some();
+    let is_collection = letters.contains("collection")
+        || (letters.len() >= 4 && "collection".starts_with(letters.as_str()))
+        || strsim::damerau_levenshtein(&letters, "collection") <= 1;
     let is_expiry = words()
         .any(|word| word.starts_with("ttl") || word.ends_with("ttl") || word.starts_with("expir"))
         || letters.starts_with("timetolive");
     if is_expiry && EXPIRY_COLUMNS.into_iter().all(lacks) {
         Some("name it \"ttl_ms\" and give it milliseconds; if it is no TTL, remove it")
-    } else if lacks("collection") && (is_like("collection") || letters.contains("collection")) {
+    } else if lacks("collection") && is_collection {
         Some("name it \"collection\"; if it means something else, remove it")
-    } else if lacks("type") && (is_like("type") || ["valuetype", "datatype"].contains(&letters.as_str())) {
+    } else if lacks("type") && ["typ", "tpye", "types", "valuetype", "datatype"].contains(&letters.as_str()) {
         Some("name it \"type\"; if it means something else, remove it")
     } else {
         None
@@ -39,8 +41,9 @@ mod tests {
                 assert_eq!(fix(name, &[column.to_owned()]), None, "{name}");
             }
         }
-        for name in "note id time title total settled color comment column created content_type 3".split(' ')
-        {
+        let harmless = "note id time title total settled color comment column created content_type 3 \
+            location college collected_at collector connection correction type_id typo";
+        for name in harmless.split(' ') {
             assert_eq!(fix(name, &[]), None, "{name}");
         }
     }

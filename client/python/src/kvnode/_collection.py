@@ -145,6 +145,11 @@ class Collection(KeySpace):
         request = {"collection": self.name, "from": old, "to": new}
         return int((await write(self._transport, "collections/move_prefix", request))["moved"])
 
+    async def move_prefix_part(self, old: str, new: str) -> int:
+        """Like `kvnode.Collection.move_prefix_part`."""
+        request = {"collection": self.name, "from": old, "to": new, "in_parts": True}
+        return int((await write(self._transport, "collections/move_prefix", request))["moved"])
+
     async def set_key_quota(self, keys: int | None) -> None:
         """Like `kvnode.Collection.set_key_quota`."""
         await self._set_quota({"no_key_quota": True} if keys is None else {"quota_keys": keys})

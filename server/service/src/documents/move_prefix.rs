@@ -180,7 +180,13 @@ impl PrefixMove<'_> {
                 if self.in_parts && (renamed.puts.len() >= PART_KEYS || renamed.size_bytes >= PART_BYTES) {
                     return Ok(Renamed { has_more: true, ..renamed });
                 }
-                self.rename(item, &mut renamed)?;
+                match self.rename(item, &mut renamed) {
+                    // The next part begins with this key, which may fit alone.
+                    Err(_) if self.in_parts && !renamed.puts.is_empty() => {
+                        return Ok(Renamed { has_more: true, ..renamed });
+                    }
+                    result => result?,
+                }
             }
             let Some(next) = page.next else { return Ok(renamed) };
             range.span.from = next;
@@ -214,9 +220,13 @@ impl PrefixMove<'_> {
         if keys <= KEYS_MAX && size_bytes <= bytes_max {
             return Ok(());
         }
-        let cause =
-            format!("one revision can move {KEYS_MAX} keys, with {} in all", size_text(to_u64(bytes_max)));
-        let fix = "move them in several revisions, with 'kvnode mv --in-parts' or by longer prefixes";
+        let cause = if keys > KEYS_MAX {
+            format!("it has more than {KEYS_MAX} keys, which is the most that one revision can move")
+        } else {
+            let size = size_text(to_u64(bytes_max));
+            format!("its keys and values exceed {size}, which is the most that one revision can move")
+        };
+        let fix = "move it in several revisions, with 'kvnode mv --in-parts' or the API's in_parts";
         Err(refused(errors::CHANGE_TOO_LARGE, cause, fix))
     }
 

@@ -62,6 +62,13 @@ class Collection(KeySpace):
         """
         return run(self._inner.move_prefix(old, new))
 
+    def move_prefix_part(self, old: str, new: str) -> int:
+        """Like `move_prefix`, for any number of keys. It moves only the first ones, so repeat it until it returns 0.
+
+        Other keys may have the new prefix, but none is overwritten.
+        """
+        return run(self._inner.move_prefix_part(old, new))
+
     def set_key_quota(self, keys: int | None) -> None:
         """Limits the number of keys, or with None removes that limit. It needs the administer permission.
 
