@@ -166,6 +166,10 @@ async fn a_peer_counts_as_a_duplicate_only_with_a_proof() {
 
     let listener = TcpListener::bind(loopback()).await.unwrap();
     let copy = Peers::new(NodeRef { addr: listener.local_addr().unwrap(), ..original.me }, with_login());
+    let impostor = node(77).await;
+    assert!(runtime::peer::find_duplicate(&listener, &copy, &[impostor.me.addr]).await.is_none());
+    assert!(copy.watch_duplicates().borrow().is_none());
+
     let addrs = [original.me.addr];
     tokio::select! {
         noted = timeout(TIMEOUT, duplicates.changed()) => noted.unwrap().unwrap(),

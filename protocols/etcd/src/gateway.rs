@@ -9,6 +9,7 @@ use super::errors::status_of_write;
 use super::health::Check;
 use super::maintenance::VERSION;
 use crate::limits::{check_operations, request_check};
+use auth::identity::PublicAddress;
 use bytes::{Bytes, BytesMut};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -129,6 +130,9 @@ impl JsonGateway {
         let path = request.uri().path();
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let query = request.uri().query().unwrap_or_default();
+        // The reasons of a failed probe can name the ring's members.
+        let shows_reasons =
+            request.extensions().get::<PublicAddress>().is_none() || etcd.api.handle().caller().is_user();
         if let Some(check) = Check::at(path) {
             if !is_read {
                 return method_not_allowed("GET, HEAD");
@@ -136,7 +140,8 @@ impl JsonGateway {
             let name = path.rsplit('/').next().unwrap_or_default();
             return match etcd.check_page(&self.readiness, check, name, query).await {
                 Ok(text) => with_body(StatusCode::OK, TEXT, text),
-                Err(text) => with_body(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
+                Err(text) if shows_reasons => with_body(StatusCode::SERVICE_UNAVAILABLE, TEXT, text),
+                Err(_) => with_body(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("[-]{name} failed\n")),
             };
         }
         match path {
@@ -144,7 +149,7 @@ impl JsonGateway {
                 let version = json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" });
                 return with_body(StatusCode::OK, JSON, version.to_string());
             }
-            "/health" if is_read => return self.health(etcd, query).await,
+            "/health" if is_read => return self.health(etcd, query, shows_reasons).await,
             _ => {}
         }
         let named = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
@@ -204,8 +209,8 @@ impl JsonGateway {
         Ok(with_body(StatusCode::OK, JSON, "").map(|_| lines))
     }
 
-    async fn health(&self, etcd: &Etcd, query: &str) -> Response<Body> {
-        let reason = etcd.unhealthy(&self.readiness, query).await;
+    async fn health(&self, etcd: &Etcd, query: &str, shows_reasons: bool) -> Response<Body> {
+        let reason = etcd.unhealthy(&self.readiness, query, shows_reasons).await;
         let code = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let health = json!({ "health": reason.is_none().to_string(), "reason": reason.unwrap_or_default() });
         with_body(code, JSON, health.to_string())

@@ -67,12 +67,17 @@ fn check_intact(status: &NodeStatus) -> Result<(), String> {
 
 impl Etcd {
     /// Why the node is unhealthy, if it is. `serializable=true` in the query makes this a liveness check that needs no quorum,
-    /// and `exclude=NOSPACE` ignores that alarm.
-    pub(super) async fn unhealthy(&self, readiness: &Readiness, query: &str) -> Option<String> {
+    /// and `exclude=NOSPACE` ignores that alarm. Without `shows_reasons`, a failed check gives only its name.
+    pub(super) async fn unhealthy(
+        &self,
+        readiness: &Readiness,
+        query: &str,
+        shows_reasons: bool,
+    ) -> Option<String> {
         let checks = readiness.checks().await;
         let mut failed = checks.into_iter().filter(|check| !check.is_ok);
         if let Some(check) = failed.clone().find(|check| matches!(check.name, "loop" | "joined")) {
-            return Some(check.reason);
+            return Some(if shows_reasons { check.reason } else { check.name.to_owned() });
         }
         let is_liveness = has(query, "serializable=true");
         if !has(query, "exclude=NOSPACE") {
@@ -90,7 +95,7 @@ impl Etcd {
         if self.leadership.proves_missing().await {
             return Some("RAFT NO LEADER".to_owned());
         }
-        failed.next().map(|check| check.reason)
+        failed.next().map(|check| if shows_reasons { check.reason } else { check.name.to_owned() })
     }
 
     /// The text of a check's page, which is the error if the check fails.

@@ -1,6 +1,7 @@
 //! A one-sentence summary of who has access to the client port, for the log, `status` and the dashboard.
 
 use super::AccessControl;
+use crate::peer_tokens::NO_TOKEN_FIX;
 use config::AutoAddress;
 use config::sources::{Sources, is_private};
 use std::net::SocketAddr;
@@ -30,7 +31,13 @@ impl AccessControl {
                 users.ring_count.filter(|count| *count > 0).map(|count| format!("{count} in the ring")),
             ];
             let sources: Vec<String> = sources.into_iter().flatten().collect();
-            return quiet(format!("authentication is on ({}); {rest}", sources.join(", ")));
+            let sentence = format!("authentication is on ({}); {rest}", sources.join(", "));
+            let tokens = users.peer_tokens();
+            if tokens.is_empty() && tokens.is_required() && !self.has_tls {
+                let sentence = format!("{sentence}; nodes need a token to form a ring: {NO_TOKEN_FIX}");
+                return Exposure { sentence, is_warning: true };
+            }
+            return quiet(sentence);
         }
         // A wildcard bind is as exposed as the address of the outgoing interface.
         let ip = if at.ip().is_unspecified() { AutoAddress::without_seed().ip } else { at.ip() };

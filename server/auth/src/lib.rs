@@ -79,6 +79,8 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub struct AccessControl {
     trusted_hosts: TrustedHosts,
     sources: Sources,
+    /// Whether TLS is configured, so that node certificates can identify the peers.
+    has_tls: bool,
     /// `None` if authentication is off.
     logins: Option<Logins>,
     secrets: Option<Arc<LoadedSecrets>>,
@@ -125,6 +127,7 @@ impl AccessControl {
         Ok(AccessControl {
             trusted_hosts: TrustedHosts::new(&settings.http_names),
             sources: Sources::PrivateAnd(settings.trusted_networks.clone()),
+            has_tls: settings.security.is_some(),
             logins,
             secrets,
             reloads: watch::Sender::default(),

@@ -33,7 +33,7 @@ impl PeerTokens {
         self.tokens.is_empty()
     }
 
-    /// What such a node uses until its ring's upgrade is finished.
+    /// What such a node uses with node certificates, or until its ring's upgrade is finished.
     pub fn built_in() -> PeerTokens {
         PeerTokens::new(vec![BUILT_IN_TOKEN.to_owned()], true)
     }

@@ -7,6 +7,10 @@ use std::net::IpAddr;
 pub const PUBLIC_FIX: &str = "start every node with a login (--secret-file FILE), or add that address or its network to \
     --trusted-networks (KVNODE_TRUSTED_NETWORKS)";
 
+/// The fix for an address that a port refuses without asking for a credential.
+pub const TRUST_FIX: &str =
+    "to serve it, add that address or its network to --trusted-networks (KVNODE_TRUSTED_NETWORKS)";
+
 /// Which source addresses are served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sources {

@@ -6,7 +6,7 @@
 use super::query::Query;
 use super::responder::{Request, Responder};
 use super::response::Transport;
-use config::sources::{PUBLIC_FIX, Sources};
+use config::sources::{Sources, TRUST_FIX};
 use core::time::Duration;
 use futures_util::FutureExt;
 use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::time::sleep;
-use tracing::debug;
+use tracing::{debug, warn};
 
 /// The kernel may coalesce datagrams of one sender up to this size (UDP_GRO).
 const BUFFER_BYTES: usize = 1 << 16;
@@ -75,7 +75,7 @@ pub(super) async fn serve(socket: Socket, sources: &Sources, responder: &Arc<Res
         let local_ip = meta.dst_ip.unwrap_or(socket.bound_ip);
         // An answer would go to whatever source the datagram claims.
         if !sources.admits(meta.addr.ip(), local_ip) {
-            debug!(client = %meta.addr, fix = PUBLIC_FIX, "ignored a DNS query from a public address");
+            warn!(client = %meta.addr, fix = TRUST_FIX, "ignored a DNS query from a public address");
             continue;
         }
         let datagrams = buffer.get(..meta.len).unwrap_or_default().chunks(meta.stride.max(1));

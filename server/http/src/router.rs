@@ -194,7 +194,7 @@ impl Router {
             "wait, or stop the remaining nodes of the former ring",
         );
         let mut answer = self.error_response(request.uri().path(), is_grpc(&request), report.into());
-        if let Some(ring) = self.own_ring() {
+        if let Some(ring) = self.own_ring().filter(|_| self.check_address(&request).is_ok()) {
             answer.headers_mut().insert(RING_HEADER, ring);
         }
         Box::pin(ready(Ok(drain_request(answer, request.into_body()))))

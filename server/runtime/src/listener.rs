@@ -1,6 +1,6 @@
 //! Binds TCP listeners, and accepts their connections.
 
-use config::sources::{PUBLIC_FIX, Sources};
+use config::sources::{Sources, TRUST_FIX};
 use core::time::Duration;
 use rustix::io::Errno;
 use std::io;
@@ -37,7 +37,7 @@ pub async fn accept_from(listener: &TcpListener, sources: &Sources) -> (TcpStrea
         if stream.local_addr().is_ok_and(|local| sources.admits(from.ip(), local.ip())) {
             return (stream, from);
         }
-        tracing::debug!(%from, fix = PUBLIC_FIX, "closed a connection from a public address");
+        tracing::warn!(%from, fix = TRUST_FIX, "closed a connection from a public address");
     }
 }
 

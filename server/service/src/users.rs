@@ -174,7 +174,9 @@ impl Api {
         let status = self.node_status().await?;
         let has_none = self.info.access.peer_tokens().is_some_and(|tokens| tokens.is_empty());
         let has_peers = status.members_alive + status.members_lost > 1;
-        if has_none && has_peers && !status.durability.feature_level.has(Capability::NoBuiltInToken) {
+        let needs_certificates = self.info.tls().is_some_and(|secure| !secure.accepts_plain());
+        let depends_on_token = has_peers && !needs_certificates;
+        if has_none && depends_on_token && !status.durability.feature_level.has(Capability::NoBuiltInToken) {
             let cause =
                 "the users file has no token for the nodes, and the built-in one ends with the upgrade";
             let message = "the upgrade was not finished";

@@ -238,6 +238,42 @@ fn a_caller_needs_a_credential_or_a_private_or_trusted_address_at_every_port() {
                 }
             }
         }
+        script.push_str("grep -q 'ignored a DNS query' node.log || echo 'no warning of DNS' >>wrong\n");
         isolated(&format!("{script}if [ -e wrong ]; then echo \"with $flags:\"; cat wrong; exit 1; fi"));
     }
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn node_certificates_admit_peers_whose_users_file_has_no_token_for_the_nodes() {
+    const SCRIPT: &str = r#"
+        echo "[users.anonymous]" >bare.toml
+        address=100.64.0.9 patience=20s peer="$certificates --users bare.toml"
+        kvnode --listen $node $peer 2>node.log &
+        joins
+    "#;
+    isolated(&format!("{OUTSIDE}{FUNCTIONS}{FILES}{SCRIPT}"));
+}
+
+#[test]
+#[ignore = "needs namespaces"]
+fn a_public_caller_learns_neither_why_a_node_is_unready_nor_its_ring() {
+    const SCRIPT: &str = r#"
+        kvnode --listen $node --etcd-listen $node --join 100.64.0.9 --join-timeout 80s 2>joining.log &
+        kvnode --listen 198.51.100.3 --root-token-file root.token 2>member.log &
+        retry curl -qsf --noproxy '*' 198.51.100.3:8000/readyz
+        from() { for to in $node 198.51.100.3; do ip -n outside route replace $to dev far src $1; done; }
+        ask() { ip netns exec outside curl -qsi --noproxy '*' "$@"; }
+        shows() { text=$1; shift; ask "$@" | grep -i "$text"; }
+        from 100.64.0.9
+        retry shows 'failed: the node is not a member' $node:2379/readyz/non_learner
+        shows '"reason":"[^"]* ' $node:2379/health
+        shows '^x-kvnode-ring' -H 'x-kvnode-ring: other' 198.51.100.3:8000/metrics
+        from 203.0.113.9
+        shows 'non_learner failed$' $node:2379/readyz/non_learner
+        shows '"reason":"[a-z]*"' $node:2379/health
+        ask -H 'x-kvnode-ring: other' 198.51.100.3:8000/metrics >answer
+        if grep -i '^x-kvnode-ring' answer; then exit 1; fi
+    "#;
+    isolated(&format!("{OUTSIDE}{FUNCTIONS}{FILES}{SCRIPT}"));
 }

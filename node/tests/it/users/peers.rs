@@ -126,6 +126,7 @@ fn users_files_without_a_token_for_the_nodes_share_none() {
     let [own, other] = ["own.toml", "other.toml"].map(|name| file_without_nodes_token(&folder, name));
     let first = launch::ready(folder.spawn(ip, ip, None, &["--users", "own.toml"]));
     folder.run_as(&own, &first, "put k v").ok();
+    first.wait_log("nodes need a token to form a ring", launch::TIMEOUT).unwrap();
     let stranger = join(&folder, &first, &["--users", "other.toml"]);
     assert_is_refused(&folder, &stranger, &other);
     stranger.wait_log("the first line of the users file", launch::TIMEOUT).unwrap();

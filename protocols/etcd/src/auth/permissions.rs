@@ -54,7 +54,12 @@ pub(super) fn to_grant(key_space: &str, permission: &Permission) -> Result<Grant
 
 /// The permission that a grant gives in a key space, if any.
 pub(super) fn to_permission(key_space: &str, grant: &Grant) -> Option<Permission> {
-    let (collection, access, span) = grant.keys()?;
+    let (collection, access, span) = if let Grant::Collections { names, access, prefix } = grant {
+        let collection = key_space.starts_with(names.as_str()).then_some(key_space)?;
+        (Some(collection), *access, KeyRange::prefix(prefix.as_bytes()))
+    } else {
+        grant.keys()?
+    };
     let span = match collection {
         Some(name) => (name == key_space).then_some(span)?,
         None => (span == KeyRange::all()).then_some(span)?,
@@ -77,6 +82,14 @@ pub(super) fn is_for(grant: &Grant, key_space: &str, wanted: &KeyRange) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_of_collections_is_a_permission_in_the_key_spaces_that_it_covers() {
+        let grant = Grant::Collections { names: "t/".into(), access: Access::Read, prefix: "/a/".into() };
+        let shown = to_permission("t/one", &grant).unwrap();
+        assert_eq!((&shown.key[..], &shown.range_end[..]), (&b"/a/"[..], &b"/a0"[..]));
+        assert_eq!(to_permission("other", &grant), None);
+    }
 
     #[test]
     fn a_permission_reads_back_unchanged_or_is_refused() {

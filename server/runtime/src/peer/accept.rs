@@ -213,7 +213,7 @@ async fn accept_handshake(
         peers.record_mismatch(hello.ring, &problem);
     };
     let name_conflict = peers.identity.name_conflict(&identity);
-    let exchange = Exchange::begin(peers, Side::Accepting);
+    let exchange = Exchange::begin(peers, Side::Accepting, stream);
     let (is_admitted, public) =
         (peers.admits(stream, from.ip()), PeerError::Public { ip: from.ip().to_canonical() });
     if !is_admitted && !exchange.has_proofs(&identity) {

@@ -59,7 +59,8 @@ async fn ask_all(peers: &Arc<Peers>, addrs: &[SocketAddr]) -> Option<Duplicate> 
     for addr in addrs.iter().copied().filter(|addr| *addr != peers.me.addr) {
         let peers = Arc::clone(peers);
         asked.spawn(async move {
-            let Answer { welcome, identity, .. } = ask_identity(addr, &peers).await.ok()?;
+            let answer = ask_identity(addr, &peers).await.ok();
+            let Answer { welcome, identity, .. } = answer.filter(|answer| answer.is_credible)?;
             peers.note_duplicate(welcome.sender, welcome.ring, &identity)
         });
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proto::peer::{HandshakeRejection, Hello, Identity, PeerWireError, Welcome};
 use std::io;
 use std::net::SocketAddr;
+use tls::MaybeTlsStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A handshake message is a few dozen bytes, so anything longer than this is invalid.
@@ -25,6 +26,8 @@ pub(super) struct Answer {
     pub(super) identity: Identity,
     /// Whether it has proved a token.
     pub(super) is_proved: bool,
+    /// Whether it may be a peer. Only then does its claim to this node's id count, for which this node may stop.
+    pub(super) is_credible: bool,
 }
 
 /// Why a handshake message could not be read.
@@ -101,7 +104,7 @@ async fn foreign(stream: &mut (impl AsyncRead + Unpin), mut head: Vec<u8>) -> Ha
 
 /// Performs the connecting side of the handshake, and returns the answer.
 pub(super) async fn perform_handshake(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    stream: &mut MaybeTlsStream,
     hello: &Hello,
     addr: SocketAddr,
     peers: &Peers,
@@ -111,7 +114,7 @@ pub(super) async fn perform_handshake(
         Some(cause) => PeerError::Security { addr, cause },
         None => PeerError::Closed { addr, cause: e.to_string() },
     };
-    let exchange = Exchange::begin(peers, Side::Connecting);
+    let exchange = Exchange::begin(peers, Side::Connecting, stream);
     write_handshake(stream, &exchange.identity.append_to(hello.encode())).await.map_err(broken)?;
     let body = read_handshake(stream).await.map_err(|e| match e {
         HandshakeError::Io(e) => broken(e),
@@ -141,19 +144,20 @@ pub(super) async fn perform_handshake(
             sent.map_err(broken)?;
         }
     }
-    Ok(Answer { welcome, identity, is_proved })
+    let is_credible = is_proved || !token::needs_proof(peers, &identity) && peers.admits(stream, addr.ip());
+    Ok(Answer { welcome, identity, is_proved, is_credible })
 }
 
 /// Returns the protocol version, if the answer to `hello` allows a connection.
 pub(super) fn check_welcome(
     hello: &Hello,
-    Answer { welcome, identity, is_proved }: &Answer,
+    Answer { welcome, identity, is_proved, is_credible }: &Answer,
     addr: SocketAddr,
     peers: &Peers,
 ) -> Result<u32, PeerError> {
     if let Some((ours, theirs)) = peers.identity.name_conflict(identity) {
         return Err(PeerError::RingName { addr, theirs: theirs.to_owned(), ours: ours.to_owned() });
-    } else if peers.note_duplicate(welcome.sender, welcome.ring, identity).is_some() {
+    } else if *is_credible && peers.note_duplicate(welcome.sender, welcome.ring, identity).is_some() {
         return Err(PeerError::Duplicate { addr });
     } else if welcome.sender == peers.me && addr != peers.me.addr {
         return Err(PeerError::Itself { addr });

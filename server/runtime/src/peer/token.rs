@@ -6,7 +6,8 @@
 //! Invariants:
 //! 1. A proof holds for one direction of one handshake, so it can be neither replayed nor reflected.
 //! 2. A node that requires a token keeps no connection without a proof, even one that it accepted earlier.
-//! 3. The built-in token counts only between nodes that have no other, in a ring without [`Capability::NoBuiltInToken`].
+//! 3. The built-in token counts only between nodes that have no other: if they have shown node certificates,
+//!    or in a ring without [`Capability::NoBuiltInToken`].
 //!
 //! Source: `docs/design/bootstrap.md`, "Peers that require a login".
 
@@ -18,6 +19,7 @@ use messages::compat::Capability;
 use proto::peer::{Hello, Identity};
 use ring::NodeId;
 use std::net::SocketAddr;
+use tls::MaybeTlsStream;
 
 /// How often a connection without a proof is checked against the users file.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,12 +35,14 @@ pub(super) enum Side {
 pub(super) struct Exchange {
     tokens: Option<PeerTokens>,
     side: Side,
+    /// Whether TLS has verified the node certificates of both sides.
+    is_certified: bool,
     /// What it says about itself.
     pub(super) identity: Identity,
 }
 
 impl Exchange {
-    pub(super) fn begin(peers: &Peers, side: Side) -> Exchange {
+    pub(super) fn begin(peers: &Peers, side: Side, stream: &MaybeTlsStream) -> Exchange {
         let tokens = peers.options.access.peer_tokens();
         let identity = Identity {
             challenge: tokens
@@ -49,7 +53,7 @@ impl Exchange {
             feature_level: peers.ring_level(),
             ..peers.identity.clone()
         };
-        Exchange { tokens, side, identity }
+        Exchange { tokens, side, is_certified: !matches!(stream, MaybeTlsStream::Plain(_)), identity }
     }
 
     /// The tokens, if both sides have a challenge.
@@ -62,7 +66,8 @@ impl Exchange {
         let levels = || self.identity.feature_level.iter().chain(&theirs.feature_level);
         let is_upgrading =
             levels().next().is_some() && levels().all(|level| !level.has(Capability::NoBuiltInToken));
-        Some(if tokens.is_empty() && is_upgrading { PeerTokens::built_in() } else { tokens.clone() })
+        let uses_built_in = tokens.is_empty() && (self.is_certified || is_upgrading);
+        Some(if uses_built_in { PeerTokens::built_in() } else { tokens.clone() })
     }
 
     /// Whether the handshake has a third message.

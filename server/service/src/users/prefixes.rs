@@ -137,7 +137,7 @@ impl Api {
         let raise = Request::FinishUpgrade { level, is_dry_run };
         let node = self.on_behalf_of(Caller::default());
         let status = node.node_status().await?;
-        if !is_dry_run && level.has(Capability::NoBuiltInToken) && self.handle.caller().may_submit(&raise) {
+        if level.has(Capability::NoBuiltInToken) && self.handle.caller().may_submit(&raise) {
             node.check_nodes_token().await?;
         }
         let may_have_users = status.phase == Phase::Member && !status.availability.awaits_restore;
