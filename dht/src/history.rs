@@ -31,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const BUSY_INTERVAL: Duration = Duration::from_millis(10);
 /// The entries that one pass proposes.
 const STEPS_MAX: usize = 64;
+/// The collections that one pass surveys for status reports.
+const SURVEYED_MAX: usize = 4096;
 /// A rule that is near its limit is checked again when it may have grown by the limit divided by this.
 const RECHECK_DIVISOR: usize = 16;
 
@@ -45,6 +47,8 @@ pub(crate) struct HistoryKeeper {
     unchecked_bytes_max: usize,
     /// The same for the events and the histories of collections together, if a rule selects collections.
     unchecked_history_bytes_max: Option<usize>,
+    /// The position of the partition that is surveyed next.
+    next_surveyed: usize,
 }
 
 impl HistoryKeeper {
@@ -81,6 +85,7 @@ impl HistoryKeeper {
         }
         self.last_pass = ctx.now;
         self.has_work = replicas.log_history_steps(ctx, STEPS_MAX) > 0;
+        self.next_surveyed = replicas.renew_surveys(ctx, self.next_surveyed, SURVEYED_MAX);
 
         let limits = ctx.history_rules.all.iter().filter_map(|rule| usize::try_from(rule.bytes_max).ok());
         // By how much the events may grow before the next check: the least room that any rule has left, but not less than a

@@ -58,6 +58,7 @@ mod undecided;
 mod watches;
 
 use crate::context::{Context, OwnEntry};
+use crate::reclaim::held::Survey;
 pub(crate) use backup::HOLD_MAX;
 use backup::Holds;
 use blocked::{BlockedRead, KeyRead};
@@ -304,6 +305,8 @@ pub struct Partition {
     pub(crate) hashing: Hashing,
     /// When the events of the history were applied here.
     event_ages: EventAges,
+    /// The last survey of each queue of collections, by the queue's id.
+    pub(crate) surveys: Vec<(u64, Survey)>,
     /// The expiry timers, which only the leader has.
     expiry: Expiry,
     /// What the WAL has said about the times of TTLs.
@@ -371,6 +374,7 @@ impl Partition {
             freshness: Freshness::default(),
             hashing: Hashing::default(),
             event_ages: EventAges::default(),
+            surveys: Vec::new(),
             expiry: Expiry::default(),
             ttl_times: TtlTimes::default(),
             led_until: None,

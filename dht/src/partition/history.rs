@@ -13,6 +13,7 @@
 use super::reads::ReadTarget;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
+use crate::reclaim::held::Survey;
 use core::time::Duration;
 use messages::history::{
     HistoryAnswer, HistoryOp, HistoryRead, KeyEvents, KeyEventsQuery, RuleUsage, SearchEnd,
@@ -109,31 +110,33 @@ impl Partition {
         match read {
             HistoryRead::Summary(_) => HistoryAnswer::Summary {
                 revision: self.records.history().revision(),
-                rules: self.rule_usages(ctx).collect(),
+                rules: (self.records.history().queues().iter())
+                    .map(|queue| self.rule_usage(ctx, queue, self.survey(ctx, queue)))
+                    .collect(),
             },
             HistoryRead::Key(query) => HistoryAnswer::Key(self.id, self.search_history(ctx, query)),
         }
     }
 
-    /// What each rule keeps in this replica.
+    /// What each rule keeps in this replica. It uses the last surveys, and so visits no collection.
     pub(crate) fn rule_usages<'a>(&'a self, ctx: &'a Context) -> impl Iterator<Item = RuleUsage> + use<'a> {
-        self.records.history().queues().iter().map(move |queue| self.rule_usage(ctx, queue))
+        self.records.history().queues().iter().map(move |queue| {
+            let last = self.surveys.iter().find(|(id, _)| *id == queue.id());
+            self.rule_usage(ctx, queue, last.map(|(_, survey)| *survey).unwrap_or_default())
+        })
     }
 
     /// It counts only the events that a watch can get without a gap.
-    fn rule_usage(&self, ctx: &Context, queue: &Queue) -> RuleUsage {
+    fn rule_usage(&self, ctx: &Context, queue: &Queue, survey: Survey) -> RuleUsage {
         let age_ms = |index| milliseconds(self.event_age(ctx, index));
-        let compacted = self.last_compacted_event(queue);
+        let compacted = survey.last_compacted_event;
         let is_compacted_early = compacted.is_some_and(|index| age_ms(index) < queue.rule().retention_ms);
         let complete_after = compacted.unwrap_or(0);
-        let held = self.held_collections(ctx, queue);
         RuleUsage {
             rule: queue.rule().clone(),
             partitions: 1,
             events: queue.count_after(complete_after),
-            bytes: to_u64(
-                queue.bytes() + held.iter().map(|held| held.collection.history_bytes()).sum::<usize>(),
-            ),
+            bytes: to_u64(queue.bytes() + survey.held_bytes),
             oldest_age_ms: queue.first_after(complete_after).map_or(0, |event| age_ms(event.index)),
             // A collection does not record why it was compacted.
             cut_by_bytes: u32::from(queue.floor().loss == Loss::Bytes || is_compacted_early),

@@ -29,6 +29,13 @@ pub(crate) struct HeldCollection<'a> {
     pub(crate) own_first: Index,
 }
 
+/// What a visit of the collections under a rule has found in one replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Survey {
+    pub(crate) last_compacted_event: Option<Index>,
+    pub(crate) held_bytes: usize,
+}
+
 /// The limits on the size of a collection's history, where no rule holds it.
 pub(crate) fn own_limits(config: &Config, collection: &Collection) -> HistoryLimits {
     let bytes =
@@ -42,6 +49,25 @@ impl Partition {
         from_prefix.take_while(|(name, _)| rule.covers(Scope::Collections, name))
     }
 
+    /// Visits all collections under the queue's rule.
+    pub(crate) fn survey(&self, ctx: &Context, queue: &Queue) -> Survey {
+        let held = self.held_collections(ctx, queue);
+        Survey {
+            last_compacted_event: self.last_compacted_event(queue),
+            held_bytes: held.iter().map(|held| held.collection.history_bytes()).sum(),
+        }
+    }
+
+    /// Renews the surveys that status reports use. Returns the number of collections that it has visited.
+    pub(crate) fn renew_surveys(&mut self, ctx: &Context) -> usize {
+        let queues = self.records.history().queues().iter();
+        let queues = queues.filter(|queue| queue.rule().scope == Scope::Collections && !queue.is_empty());
+        let visited = queues.clone().map(|queue| self.collections_under(queue.rule()).count()).sum();
+        let surveys = queues.map(|queue| (queue.id(), self.survey(ctx, queue))).collect();
+        self.surveys = surveys;
+        visited
+    }
+
     /// The collections whose compaction this queue holds back.
     pub(crate) fn held_collections<'a>(&'a self, ctx: &Context, queue: &'a Queue) -> Vec<HeldCollection<'a>> {
         if queue.is_empty() {
@@ -51,6 +77,8 @@ impl Partition {
         let mut young_from = None;
         if own_retention < Duration::from_millis(queue.rule().retention_ms)
             && let Some(old) = self.last_entry_older_than(ctx, own_retention)
+            // Otherwise the first young events were trimmed, and those that are left say nothing about that age.
+            && old >= queue.floor().index
         {
             young_from = Some(queue.first_after(old).map_or(Index::MAX, |event| event.version));
         }
@@ -67,7 +95,7 @@ impl Partition {
     }
 
     /// The log index of the last event that a watch cannot get any more, because its revision was compacted.
-    pub(crate) fn last_compacted_event(&self, queue: &Queue) -> Option<Index> {
+    fn last_compacted_event(&self, queue: &Queue) -> Option<Index> {
         let oldest = queue.oldest()?.version;
         let last_lost = |(name, collection): (&Key, &Collection)| {
             let first = collection.compacted();

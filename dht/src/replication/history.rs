@@ -29,6 +29,19 @@ impl Replicas {
         RuleUsage::totals(self.iter().flat_map(|replica| replica.rule_usages(ctx)))
     }
 
+    /// Renews the surveys from the partition at position `first` on, until it has visited `collections_max`. Returns the
+    /// position at which to continue.
+    pub(crate) fn renew_surveys(&mut self, ctx: &Context, first: usize, collections_max: usize) -> usize {
+        let mut visited = 0;
+        for (position, id) in ctx.partitions.all().enumerate().skip(first) {
+            if visited >= collections_max {
+                return position;
+            }
+            visited += self.all.get_mut(id).map_or(0, |replica| replica.renew_surveys(ctx));
+        }
+        0
+    }
+
     /// Updates the ages of events, and logs up to `steps_max` of the steps that are due. Returns how many it has logged.
     pub(crate) fn log_history_steps(&mut self, ctx: &mut Context, steps_max: usize) -> usize {
         let mut steps = 0;

@@ -45,7 +45,7 @@ const LARGE_OPERATIONS_DIVISOR: usize = 8;
 pub(super) struct Charge {
     bytes: usize,
     operations: usize,
-    /// Whether the call's transaction certainly writes nothing, so that no history is discarded for it.
+    /// Whether the call's transaction certainly writes nothing, so that no rule loses history for it.
     only_reads: bool,
 }
 
@@ -123,7 +123,9 @@ impl Quota {
         if fits {
             return Ok(());
         }
-        if is_only_large_call && !charge.only_reads {
+        // Without a rule, nothing has promised to keep the history.
+        let spares_history = charge.only_reads && !ctx.history_rules.all.is_empty();
+        if is_only_large_call && !spares_history {
             // No other large call will return memory. So the node's *history*, its old revisions and events, has to make room for
             // the retry.
             let lacking_bytes =
@@ -132,8 +134,7 @@ impl Quota {
             ctx.memory.history_bytes_max = self.core.history_bytes.checked_sub(lacking_bytes);
         }
         // Other calls end, so only the current (live) data and the history that stays limit what a retry can get.
-        let staying_bytes =
-            self.core.live_bytes + if charge.only_reads { self.core.history_bytes } else { 0 };
+        let staying_bytes = self.core.live_bytes + if spares_history { self.core.history_bytes } else { 0 };
         let limit_bytes = ctx.call_bytes_max(staying_bytes).saturating_add(UNCOUNTED_BYTES);
         if charge.bytes > limit_bytes {
             return Err(Failure::TooMuchRead { size_bytes: charge.bytes, limit_bytes });

@@ -8,12 +8,31 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::history::Scope;
 use telemetry::metrics::Exposition;
+use tokio::time::Instant;
+
+/// A shorter wait for the client does not count, so that a consumer which keeps up has a lag of 0.
+const COUNTED_WAIT_MIN: Duration = Duration::from_secs(1);
+
+/// How far a watch is behind.
+#[derive(Clone, Copy, Debug, Default)]
+struct Lag {
+    of_last_batch: Duration,
+    /// When that batch was made, while it has changes and the connection has no room for it.
+    waiting_since: Option<Instant>,
+}
+
+impl Lag {
+    fn current(self) -> Duration {
+        let waited = self.waiting_since.map(|since| since.elapsed());
+        self.of_last_batch + waited.filter(|waited| *waited >= COUNTED_WAIT_MIN).unwrap_or_default()
+    }
+}
 
 /// The open watches of every change, and the totals of all.
 #[derive(Debug, Default)]
 pub struct ChangeWatchStats {
-    /// What each open watch follows, and its last lag.
-    open: Mutex<BTreeMap<u64, (Scope, Duration)>>,
+    /// What each open watch follows, and its lag.
+    open: Mutex<BTreeMap<u64, (Scope, Lag)>>,
     opened: AtomicU64,
     events: AtomicU64,
     gaps: AtomicU64,
@@ -30,7 +49,7 @@ pub(crate) struct OpenWatch {
 impl ChangeWatchStats {
     pub(crate) fn open(self: &Arc<Self>, scope: Scope) -> OpenWatch {
         let id = self.opened.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(id, (scope, Duration::ZERO));
+        self.open.lock().insert(id, (scope, Lag::default()));
         OpenWatch { stats: Arc::clone(self), id }
     }
 
@@ -39,7 +58,7 @@ impl ChangeWatchStats {
     }
 
     fn highest_lag(&self) -> Duration {
-        self.open.lock().values().map(|(_, lag)| *lag).max().unwrap_or_default()
+        self.open.lock().values().map(|(_, lag)| lag.current()).max().unwrap_or_default()
     }
 
     pub(crate) fn report(&self) -> Watchers {
@@ -65,7 +84,15 @@ impl OpenWatch {
         self.stats.events.fetch_add(ring::to_u64(events), Ordering::Relaxed);
         self.stats.gaps.fetch_add(ring::to_u64(gaps), Ordering::Relaxed);
         if let Some((_, last)) = self.stats.open.lock().get_mut(&self.id) {
-            *last = lag;
+            let is_behind = events > 0 || !lag.is_zero();
+            *last = Lag { of_last_batch: lag, waiting_since: is_behind.then(Instant::now) };
+        }
+    }
+
+    /// Notes that the connection has taken the last batch.
+    pub(crate) fn end_wait(&self) {
+        if let Some((_, lag)) = self.stats.open.lock().get_mut(&self.id) {
+            lag.waiting_since = None;
         }
     }
 }
@@ -73,5 +100,23 @@ impl OpenWatch {
 impl Drop for OpenWatch {
     fn drop(&mut self) {
         self.stats.open.lock().remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_that_waits_for_its_client_adds_to_the_lag() {
+        let (stats, lag) = (Arc::new(ChangeWatchStats::default()), Duration::from_secs(5));
+        let watch = stats.open(Scope::Keys);
+        watch.record(1, 0, lag);
+        for (_, lag) in stats.open.lock().values_mut() {
+            lag.waiting_since = lag.waiting_since.map(|since| since - COUNTED_WAIT_MIN);
+        }
+        assert!(stats.highest_lag() >= lag + COUNTED_WAIT_MIN);
+        watch.end_wait();
+        assert_eq!(stats.highest_lag(), lag);
     }
 }

@@ -8,10 +8,12 @@ use crate::output::{Format, print_stderr};
 use client::{ChangeAction, ChangeBatch, ChangeEvent, ChangeWatch, Error, WatchChanges};
 use errors::Diagnostic;
 use serde_json::{Value as Json, json};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The pause before the watch tries again to reach a node.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A watch that prints only changes repeats its position this often, so that the last one does not age out.
+const POSITION_INTERVAL: Duration = Duration::from_secs(60);
 /// The node's default for the events of one batch.
 const BATCH_EVENTS: u32 = 1000;
 
@@ -99,6 +101,7 @@ impl EveryChange {
         }
         let (mut printed, mut unreachable) = (watch.position().to_vec(), 0);
         let mut was_listing = self.is_initial;
+        let mut printed_at: Option<Instant> = None;
         while printer.events_left > 0 {
             let batch = match watch.next().await {
                 Ok(batch) => batch,
@@ -117,13 +120,14 @@ impl EveryChange {
             let has_reach_changed = warn_of_reach(&mut unreachable, batch.partitions_unreachable);
             let has_listed = core::mem::replace(&mut was_listing, batch.is_listing) && !batch.is_listing;
             let has_progress = watch.position() != printed || !batch.lag.is_zero();
+            let is_position_old = printed_at.is_some_and(|at| at.elapsed() >= POSITION_INTERVAL);
             if !batch.events.is_empty()
                 || has_reach_changed
                 || has_listed
-                || self.is_requested && has_progress
+                || (self.is_requested || is_position_old) && has_progress
             {
                 printer.print_changes(&batch.events, || batch_json(&batch, watch.position()))?;
-                printed = watch.position().to_vec();
+                (printed, printed_at) = (watch.position().to_vec(), Some(Instant::now()));
             }
         }
         Ok(())

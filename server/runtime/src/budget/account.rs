@@ -175,6 +175,8 @@ struct CallState {
     patience: Duration,
     /// The last refusal, if there may be room for it later.
     awaited: Option<Awaited>,
+    /// Whether its wait for the memory of a request that has yet to arrive has become urgent.
+    is_arrival_urgent: bool,
     /// Whether the caller has no permission to write, or has yet to log in.
     is_read_only: bool,
     /// Whether its method writes nothing.
@@ -455,6 +457,7 @@ impl Account {
     /// Whether these bytes would be refused although room is being made for them, which then continues.
     pub(super) fn lacks_room(&self, awaited: Awaited, is_urgent: bool) -> bool {
         let Awaited { class, bytes, is_arriving, .. } = awaited;
+        self.0.state.lock().is_arrival_urgent = is_urgent && is_arriving;
         self.grant(class).set(bytes, Claim::Patient { is_urgent, is_arriving }).is_err()
             && self.take_awaited().is_some_and(|again| again.prospect == Prospect::Soon)
     }
@@ -636,10 +639,14 @@ impl Grant {
     ///
     /// If history would have to give way to `bytes`, it takes only the `buffer_bytes` that receive the request.
     pub fn resize_ahead(&mut self, bytes: usize, buffer_bytes: usize) -> Result<(), Diagnostic> {
-        let claim = Claim::Patient { is_urgent: false, is_arriving: true };
-        let Err(report) = self.set(bytes, claim) else { return Ok(()) };
-        let awaited = self.account.0.state.lock().awaited.take_if(|a| a.prospect == Prospect::AfterArrival);
-        if awaited.is_some() { self.set(buffer_bytes, claim) } else { Err(report) }
+        let claim = |is_urgent| Claim::Patient { is_urgent, is_arriving: true };
+        let Err(report) = self.set(bytes, claim(false)) else { return Ok(()) };
+        let awaited = {
+            let state = &mut *self.account.0.state.lock();
+            let is_urgent = core::mem::take(&mut state.is_arrival_urgent);
+            state.awaited.take_if(|a| is_urgent || a.prospect == Prospect::AfterArrival)
+        };
+        if awaited.is_some() { self.set(buffer_bytes, claim(false)) } else { Err(report) }
     }
 
     /// Like [`Grant::resize`], for one of the core's replies to a call.

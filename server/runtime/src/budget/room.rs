@@ -5,8 +5,9 @@
 //!
 //! Invariants:
 //! 1. Nothing gives way to a call that would not fit anyway.
-//! 2. History gives way only to a request that has arrived whole, from a caller that may write, and only as far as that request
-//!    would need if it were alone. Watches give way first, because they resume without loss.
+//! 2. History gives way only to a request that has arrived whole, from a caller that may write. Until that request
+//!    is urgent, it displaces only what it would if it were alone. Watches give way first, because they resume
+//!    without loss.
 
 use super::stall::STALL_TIME;
 use super::{Account, Budget, Claim, Class, Demand, Freed, Holdings, wait_max};
@@ -90,23 +91,24 @@ impl Budget {
         };
         let Some(beside_others_bytes) = history_needed(watch_bytes, 0) else { return Prospect::None };
         // The other calls may be reads, or may have stalled. Each trim for their sake would admit more of them.
+        // But they must not keep a write out, so an urgent request no longer expects them to end.
         let watch_response_bytes = watch_bytes.saturating_sub(self.held_by(Class::Events));
         let others_bytes = (self.held_by(Class::Requests) + self.held_by(Class::Responses))
             .saturating_sub(demand.call_bytes + watch_response_bytes);
-        let mut needed_bytes = history_needed(watch_bytes, others_bytes).unwrap_or(0);
+        let mut needed_bytes = if is_urgent {
+            beside_others_bytes
+        } else {
+            history_needed(watch_bytes, others_bytes).unwrap_or(0)
+        };
         if is_arriving && needed_bytes > 0 {
             return Prospect::AfterArrival;
         }
         let (shortage, now) = (&mut *self.shortage.lock(), Instant::now());
         shortage.stalled_watches_until = Some(now + SHORTAGE_TIME);
         if may_be_write && is_urgent {
-            match history_needed(0, others_bytes) {
+            match history_needed(0, 0) {
                 Some(bytes @ 1..) if !is_arriving => needed_bytes = bytes,
-                _ if needed_bytes == beside_others_bytes => {
-                    shortage.slow_watches_until = Some(now + URGENCY_TIME)
-                }
-                // It would not fit even without them.
-                _ => {}
+                _ => shortage.slow_watches_until = Some(now + URGENCY_TIME),
             }
         }
         if needed_bytes > 0 {

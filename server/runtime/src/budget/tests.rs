@@ -134,7 +134,7 @@ async fn a_request_waits_for_other_calls_instead_of_displacing_history() {
         budget.exchange_usage(with_history(64 * MIB));
         let (other, account) = (call(&budget, "jobs").force(class, 30 * MIB), call(&budget, "jobs"));
         let end_other = async {
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
             assert_eq!(budget.exchange_usage(with_history(64 * MIB)).history_bytes_max, None);
             drop(other);
             Instant::now()
@@ -145,6 +145,25 @@ async fn a_request_waits_for_other_calls_instead_of_displacing_history() {
         let (taken_at, ended_at) = tokio::join!(take, end_other);
         assert!(taken_at.is_ok_and(|at| at >= ended_at));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_gives_way_to_a_write_beside_a_call_that_never_ends() {
+    let budget = budget_of(128 * MIB);
+    budget.exchange_usage(with_history(64 * MIB));
+    let is_trimmed = || budget.exchange_usage(with_history(64 * MIB)).history_bytes_max.is_some();
+    let (_stalled, account) =
+        (call(&budget, "jobs").force(Class::Responses, 30 * MIB), call(&budget, "jobs"));
+    let mut grant = account.grant(Class::Requests);
+    account.with_room(|| grant.resize_ahead(30 * MIB, MIB)).await.expect("its buffer fits");
+    assert_eq!((grant.bytes(), is_trimmed()), (MIB, false));
+    let trim = async {
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        assert!(is_trimmed());
+        budget.exchange_usage(with_history(0));
+    };
+    let (taken, ()) = tokio::join!(account.with_room(|| grant.resize(30 * MIB)), trim);
+    taken.expect("history has given way");
 }
 
 /// A watch that holds memory until it has to end. Its client takes something after each `pause`. Returns whether it has ended.

@@ -184,6 +184,7 @@ impl ChangeWatcher {
 
     /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
     pub async fn next(&mut self) -> Result<ChangeBatch, ApiError> {
+        self.open.end_wait();
         self.memory.force(self.positions_bytes());
         if self.api.followed_prefixes(self.scope, &self.prefix)? != self.watch.prefixes {
             return Err(watch_errors::permissions_changed(self.scope, &self.prefix));

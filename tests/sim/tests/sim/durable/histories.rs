@@ -252,8 +252,25 @@ fn a_small_rule_takes_nothing_from_a_collection_s_own_history_and_reports_a_clie
         |h: &mut Hosts| (readable(h, "h/a", &written), usage(h, 2).events, usage(h, 2).cut_by_bytes);
     assert_eq!(summary(&mut h), (30, 30, 0));
     edit(&mut h, "h/a", CollectionEdit::Compact { revision: written[20] });
-    h.advance_ms(1000);
+    h.advance_ms(2000);
     assert_eq!(summary(&mut h), (10, 10, 1));
+}
+
+#[test]
+fn old_events_of_another_rule_take_nothing_from_a_collection_s_own_history() {
+    let config = Config { history_retention: Duration::from_secs(20), ..Config::default() };
+    let mut h = ring_with_held_collections(config, HOUR_MS, 2000);
+    let mut both = rules(6, HOUR_MS, 1 << 30);
+    both.all[0].created = 6;
+    both.all.push(Rule { scope: Scope::Collections, ..rules(5, HOUR_MS, 2000).all.remove(0) });
+    both.all.sort_by_key(|rule| rule.scope);
+    keep(&mut h, &ALL, &both);
+    write(&mut h, "h/plain", 10);
+    h.advance_ms(30_000);
+    let written: Vec<u64> = (0..100).map(|_| write_in(&mut h, "h/a", 1000)).collect();
+    h.advance_ms(2000);
+    assert!(queues(&h, 1).any(|queue| queue.floor().loss == Loss::Bytes));
+    assert_eq!(readable(&h, "h/a", &written), 100);
 }
 
 fn small_ring() -> Hosts {

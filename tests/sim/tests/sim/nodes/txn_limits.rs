@@ -9,6 +9,7 @@ use messages::tx::Step;
 use messages::{Failure, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::release::Release;
+use store::history::{Rule, Rules, Scope};
 use store::{Change, Key, Value};
 
 const MIB: usize = 1 << 20;
@@ -97,12 +98,32 @@ fn one_transaction_may_use_all_free_memory_but_no_more() {
     assert!(matches!(refusal, Reply::Failed(Failure::TooMuchRead { .. })), "{refusal:?}");
 }
 
-#[test]
-fn history_gives_way_to_the_retry_of_a_large_transaction_that_writes() {
+fn with_values_and_history() -> Hosts {
     let mut h = with_values(Release::Current, 64 * MIB, 28);
     for _ in 0..16 {
         let id = h.submit(1, put_in("c", "hot", MIB - 64));
         assert!(matches!(h.reply(id), Some(Reply::Edited(_))));
+    }
+    h.advance_ms(2000);
+    h
+}
+
+#[test]
+fn history_gives_way_to_the_retry_of_a_large_transaction() {
+    let mut h = with_values_and_history();
+    assert_eq!(call(&mut h, 3, one_call(steps(28, get))), BUSY);
+    h.advance_ms(1000);
+    assert!(is_committed(&call(&mut h, 3, one_call(steps(28, get)))));
+}
+
+#[test]
+fn with_a_rule_history_gives_way_only_to_a_transaction_that_writes() {
+    let mut h = with_values_and_history();
+    let (scope, prefix) = (Scope::Collections, Key::new(b"c"));
+    let rule = Rule { scope, prefix, created: 1, changed: 1, retention_ms: 3_600_000, bytes_max: 1 << 30 };
+    for host in 1..=3 {
+        let rules = Rules { revision: 1, all: vec![rule.clone()] };
+        assert_eq!(h.call(host, Request::SetHistoryRules(rules)), Reply::Ok);
     }
     h.advance_ms(2000);
     let history_bytes = h.node(3).memory_usage().history_bytes;
