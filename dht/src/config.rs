@@ -8,7 +8,7 @@
 
 use core::time::Duration;
 use messages::api::Closure;
-use messages::compat::{Level, Protocol};
+use messages::compat::{Capability, Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
 use ring::{NodeId, NodeRef, Profile, Zone};
@@ -66,6 +66,9 @@ pub struct Config {
     pub zone: Option<Zone>,
     /// The failure domain of this node's machine, which applies if the operator has named none.
     pub machine_zone: Option<Zone>,
+    /// Whether `machine_zone` names only this node's container. All such nodes share one zone instead, because any of them
+    /// may share a machine.
+    pub is_machine_hidden: bool,
     /// The wall clock at the core's time 0, in milliseconds since the Unix epoch. The versions of keys are derived from it, and
     /// start at 1 without it.
     pub clock_origin_ms: Option<u64>,
@@ -275,8 +278,14 @@ impl Config {
     }
 
     /// What the node `id` publishes for the placement of replicas: its zone, process and memory limit.
-    pub(crate) fn profile(&self, id: NodeId) -> Profile {
-        let zone = self.zone.as_ref().or(self.machine_zone.as_ref()).cloned();
+    pub(crate) fn profile(&self, id: NodeId, level: Level) -> Profile {
+        // All nodes change to the shared zone together. One by one, they would pile the replicas onto the last of the others.
+        let machine = if self.is_machine_hidden && level.has(Capability::HiddenMachines) {
+            Zone::try_from(format!("{}unknown", Zone::MACHINE_PREFIX)).ok()
+        } else {
+            self.machine_zone.clone()
+        };
+        let zone = self.zone.clone().or(machine);
         let memory_bytes_max = u64::try_from(self.memory_bytes_max).unwrap_or(u64::MAX);
         Profile { zone, process: self.process.unwrap_or(id), memory_bytes_max }
     }
@@ -295,6 +304,7 @@ impl Default for Config {
             memory_bytes_max: usize::MAX,
             zone: None,
             machine_zone: None,
+            is_machine_hidden: false,
             clock_origin_ms: None,
             leader_zone: None,
             process: None,

@@ -224,7 +224,7 @@ impl DhtNode {
             dead_probe_interval: config.rejoin_probe_interval,
             ..DetectorConfig::default()
         };
-        let profile = Some(Arc::new(config.profile(me.id)));
+        let profile = Some(Arc::new(config.profile(me.id, config.feature_level_max())));
         let leadership = Some(Arc::default());
         let info = MemberInfo { client_addr, profile, leadership, ..MemberInfo::new(me) };
         let members = Members::new(detector, info, rng.next_u64());

@@ -116,7 +116,7 @@ async fn simulate(settings: Settings, ring: &Ring, target: SocketAddr) -> Res<Ve
         let alive = async move {
             tokio::select! {
                 never = host.run([127, 1, high, low].into(), BTreeMap::new()) => never,
-                () = Ports { http, dns: None }.serve(&host) => {}
+                () = Ports { http, dns: None, sources: Default::default() }.serve(&host) => {}
             }
         };
         hosts.push(tokio::spawn(alive).abort_handle());

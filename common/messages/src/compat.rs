@@ -29,10 +29,11 @@ pub enum Capability {
     ExpiringLeases,
     /// A ring can be demoted, which fences its partitions.
     Demotion,
+    /// The nodes whose containers hide their machines share one zone.
+    HiddenMachines,
 }
 
 /// What a capability depends on.
-#[allow(dead_code, reason = "a release may add only one kind of capability")]
 enum Need {
     /// It works between the nodes that speak this protocol.
     Protocol(Protocol),
@@ -43,11 +44,12 @@ enum Need {
 impl Capability {
     const fn need(self) -> Need {
         match self {
-            Self::CollectionPrefixGrants | Self::NoBuiltInToken => Need::Level(Level::L8),
-            Capability::Yielding => Need::Protocol(Protocol::V10),
-            Self::CheckedReads => Need::Protocol(Protocol::V10),
-            Self::ExpiringLeases => Need::Level(Level::L8),
-            Self::Demotion => Need::Level(Level::L8),
+            Self::CheckedReads | Self::Yielding => Need::Protocol(Protocol::V10),
+            Self::CollectionPrefixGrants
+            | Self::Demotion
+            | Self::ExpiringLeases
+            | Self::HiddenMachines
+            | Self::NoBuiltInToken => Need::Level(Level::L8),
         }
     }
 

@@ -8,7 +8,6 @@ use super::Context;
 use messages::compat::Capability;
 use ring::NodeId;
 
-#[allow(dead_code, reason = "a release may add only one kind of capability")]
 impl Context {
     /// Whether this node can use a capability with another. A node that it has not yet talked to is assumed to have it.
     pub(crate) fn peer_has(&self, id: NodeId, capability: Capability) -> bool {

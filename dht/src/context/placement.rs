@@ -10,6 +10,7 @@
 use super::Context;
 use super::overrides::Overrides;
 use core::ops::RangeInclusive;
+use messages::compat::Level;
 use ring::layout::Layout;
 use ring::lookup_cache::LookupCache;
 use ring::members::{Life, MemberInfo};
@@ -91,6 +92,13 @@ impl Context {
     /// The entry of this node or of another member.
     pub(crate) fn member_info(&self, id: NodeId) -> Option<&MemberInfo> {
         if id == self.me.id { Some(self.members.me()) } else { self.members.get(id).map(|m| &m.info) }
+    }
+
+    /// Sets the ring's feature level. This node's profile depends on it, so it is published again.
+    pub(crate) fn set_feature_level(&mut self, level: Level) {
+        self.peers.feature_level = level;
+        let profile = Arc::new(self.config.profile(self.me.id, level));
+        self.members.update_me(self.now, |m| m.profile = Some(profile));
     }
 
     /// Whether the holders may compute different placements, so that one could undo another's moves. That is so if one follows

@@ -307,7 +307,8 @@ fn has_run_since_before_this_boot(peer: &PeerState, mark: BootMark) -> bool {
 /// synced (invariant 3).
 pub(crate) fn raise_feature_level(ctx: &mut Context, level: Level) {
     if !ctx.peers.feature_level.includes(level) {
-        ctx.peers.feature_level = level;
+        ctx.set_feature_level(level);
+        ctx.refresh_placement();
         ctx.peers.revision += 1;
         ctx.barrier();
         ctx.emit(Event::FeatureLevelRaised { level });

@@ -178,7 +178,7 @@ impl Joining {
         self.replication_factor = replication_factor;
         self.former_members = FormerMembers::of(ctx);
         // This level and layout are for a ring that this node creates. Joining another ring replaces them.
-        ctx.peers.feature_level = ctx.config.feature_level_max();
+        ctx.set_feature_level(ctx.config.feature_level_max());
         let (founding_layout, latest_layout) = (ctx.default_layout(), ctx.default_layout());
         ctx.enter_layout(founding_layout, latest_layout);
         if skip_probation {
@@ -389,7 +389,7 @@ impl Joining {
         // This node's position on the hash ring comes from a peer, and may be out of range. Splitting and rejoining it clamps it.
         let (slot, offset) = partitions.space().split(position);
         let position = partitions.space().position(slot, offset);
-        ctx.peers.feature_level = feature_level;
+        ctx.set_feature_level(feature_level);
         ctx.partitions = partitions;
         // The layout may have changed since the founding, and the members gossip the latest that they know.
         let latest = members.iter().filter_map(|m| m.layout).fold(founding_layout, Layout::max);

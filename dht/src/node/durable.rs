@@ -64,6 +64,8 @@ impl DhtNode {
         ctx.begin_boot(Boots::after(stored.boots, last_batch, token));
         ctx.peers.feature_level = stored.feature_level;
         if stored.ring.is_some() {
+            // A member's profile depends on the level too.
+            ctx.set_feature_level(stored.feature_level);
             // A machine's zone (failure domain) gets a new name when the machine reboots, so the former name reveals a reboot.
             ctx.reboots.restore(stored.id, stored.machine_zone);
         }

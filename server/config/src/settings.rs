@@ -291,7 +291,8 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
     Ok(dht::Config {
         replication_factor: checked(layers, "replication-factor", factor)?,
         zone: checked(layers, "zone", parse::zone)?,
-        machine_zone: crate::machine::zone(),
+        machine_zone: platform::boot_id().and_then(|id| ring::Zone::of_machine(&id)),
+        is_machine_hidden: platform::is_boot_id_masked(),
         leader_zone: checked(layers, "leader-zone", parse::zone)?,
         key_bytes_max: checked(layers, "key-bytes-max", bytes)?,
         value_bytes_max: checked(layers, "value-bytes-max", bytes)?,

@@ -79,7 +79,7 @@ class Feed(abc.ABC):
     async def _read(self, stream: Stream, deliver: Deliver) -> None:
         """Reads a stream until it fails, or the feed is closed."""
 
-    def merge(self, waiting: Batch, following: Batch) -> Batch | None:  # noqa: ARG002 - most feeds merge nothing
+    def merge(self, waiting: Batch, following: Batch) -> Batch | None:
         """Returns one batch in place of two that the consumer has yet to take, if it can."""
         return None
 

@@ -161,10 +161,15 @@ fn the_point_of_a_copy_is_promoted_only_by_name_even_without_the_destination() {
     [&first, &second].into_iter().for_each(|standby| _ = sites.wait_current(standby));
     original.signal("STOP").unwrap();
     sites.copy("original", "copy");
-    original.signal("CONT").unwrap();
     let copy = start("copy");
-    sites.save_delta(&copy, "put owner copy");
+    let of_copy = sites.save_delta(&copy, "put owner copy");
+    for standby in [&first, &second] {
+        sites.wait_status(standby, "the copy's delta is loaded", |status| {
+            status["standby"]["point"] == of_copy
+        });
+    }
     copy.kill().unwrap();
+    original.signal("CONT").unwrap();
     [&first, &second].into_iter().for_each(|standby| _ = sites.wait_problem(standby, &["two copies"]));
 
     sites.0.root(&first, "promote --yes").fails(4, "--at");

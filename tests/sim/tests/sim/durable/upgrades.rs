@@ -6,7 +6,7 @@ use dht::Config;
 use messages::compat::Level;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Event, Reply, Request};
-use sim::hosts::Hosts;
+use sim::hosts::{Hosts, durable_config};
 use sim::network::NetworkConditions;
 use sim::release::Release;
 use sim::volume::{DATA_DIR, DiskSettings, Exit};
@@ -183,4 +183,25 @@ fn an_old_node_catches_up_from_a_new_one_and_its_late_messages_do_no_harm() {
     assert_has_all(&mut h, 3, &keys);
     assert!(h.is_fully_replicated(3) && h.cluster.network().tally().replayed > 10);
     assert_eq!(h.cluster.check_all_records(), Ok(()));
+}
+
+#[test]
+fn nodes_with_hidden_machines_share_a_zone_only_once_the_upgrade_is_finished() {
+    let machine_zone = ring::Zone::of_machine("a1");
+    let mut h = Hosts::with(9, Config { machine_zone, is_machine_hidden: true, ..durable_config() });
+    h.install(&[1, 2, 3], Release::Previous);
+    let mut h = h.formed_durable(3);
+    for host in [1, 2, 3] {
+        h.stop(host);
+        h.install(&[host], Release::Current);
+        h.restart(&[host]);
+        h.until("the ring is whole", |h| h.is_fully_replicated(3));
+    }
+    let stored_zones = |h: &mut Hosts| {
+        h.advance_ms(3000);
+        [1, 2, 3].map(|host| node_record(h, host).machine_zone.unwrap().to_string())
+    };
+    assert_eq!(stored_zones(&mut h), ["machine:a1"; 3]);
+    assert_eq!(h.finish_upgrade(1, false).level, Level::NEWEST);
+    assert_eq!(stored_zones(&mut h), ["machine:unknown"; 3]);
 }
