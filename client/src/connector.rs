@@ -4,8 +4,8 @@ pub(crate) mod socket_state;
 
 use crate::authorization::Authorization;
 use crate::link::Link;
+use crate::pinned_ring::PinnedRing;
 use crate::provider::Provider;
-use crate::transport::PinnedRing;
 use core::pin::Pin;
 use core::task::{Context, Poll, ready};
 use hyper_util::rt::TokioIo;

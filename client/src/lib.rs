@@ -43,6 +43,7 @@ mod key_watch;
 mod keys;
 mod lease_ref;
 mod link;
+mod pinned_ring;
 mod plain_keys;
 mod pool;
 mod provider;
@@ -134,7 +135,7 @@ pub struct Builder {
     is_routing: bool,
     combines_calls: bool,
     expects_proxies: bool,
-    ring: transport::PinnedRing,
+    ring: pinned_ring::PinnedRing,
     pub(crate) security: ClientTlsOptions,
     token: Option<Token>,
     token_file: Option<PathBuf>,
@@ -360,7 +361,7 @@ impl Client {
             is_routing: true,
             combines_calls: true,
             expects_proxies: true,
-            ring: transport::PinnedRing::default(),
+            ring: pinned_ring::PinnedRing::default(),
             token: None,
             token_file: None,
             token_provider: None,

@@ -2,40 +2,17 @@
 
 use crate::authorization::Authorization;
 use crate::connector::socket_state::SocketState;
+use crate::pinned_ring::PinnedRing;
 use core::task::{Context, Poll};
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request, Response};
 use proto::client_api::{ENCODED_VALUES, VALUES_HEADER};
 use ring::RingId;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::Error;
 use tonic::transport::channel::ResponseFuture;
 use tower_service::Service;
-
-/// The only ring that may serve a client's calls, if there is one. No ring has the ID 0.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct PinnedRing(Arc<AtomicU64>);
-
-/// Stands for a ring whose ID is not known. Every node refuses its calls.
-pub(crate) const UNKNOWN_RING: RingId = RingId(u64::MAX);
-
-/// The ring of a node that has refused a call for naming another one.
-pub(crate) fn refusing_ring(status: &Status) -> Option<RingId> {
-    status.metadata().get(proto::RING_HEADER)?.to_str().ok()?.parse().ok()
-}
-
-impl PinnedRing {
-    pub(crate) fn get(&self) -> Option<RingId> {
-        Some(RingId(self.0.load(Ordering::Relaxed))).filter(|ring| ring.0 != 0)
-    }
-
-    pub(crate) fn set(&self, ring: RingId) {
-        self.0.store(ring.0, Ordering::Relaxed);
-    }
-}
 
 /// Clones share the connection.
 #[derive(Clone, Debug)]

@@ -24,17 +24,16 @@
 //! Source: `docs/design/memory.md`.
 
 pub(crate) mod events;
-pub(crate) mod held;
 
 use crate::config::CHANGE_LOG_BYTES_MIN;
 use crate::context::Context;
 use crate::gateway::{Gateway, GatewayOp, Waiter};
 use crate::partition::Partition;
+use crate::partition::held::HeldCollection;
 use crate::replication::Replicas;
 use core::cmp::Reverse;
 use core::time::Duration;
 use events::RuleQueues;
-use held::HeldCollection;
 use messages::api::Phase;
 use messages::history::HistoryOp;
 use paxos::Index;

@@ -27,17 +27,16 @@
 //! 2. If the remaining time of a lease was proposed, its next renewal is acknowledged only once that is logged too.
 //! 3. Every command is bounded in bytes, and so is one round of expiries.
 
-mod key_ages;
 pub mod starts;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 
 use crate::command::expired_key_bytes;
+use crate::key_ages::KeyStarts;
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::{Command, Index, Key, LeaseId, Records};
 use core::time::Duration;
-use key_ages::KeyStarts;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use upkeep::{StartProgress, known_times};

@@ -24,6 +24,7 @@ pub mod garbage;
 mod golden;
 pub mod history;
 pub mod key;
+mod key_ages;
 mod packed_map;
 pub mod patch;
 mod payload;
@@ -40,6 +41,7 @@ pub mod standby;
 mod testing;
 pub mod transaction;
 pub mod ttl;
+mod ttl_starts;
 pub mod value;
 mod varint;
 

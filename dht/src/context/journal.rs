@@ -16,18 +16,23 @@
 //!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
 //! 3. Each replica *pins* the WAL from the first chunk of its latest checkpoint.
 
-use crate::partition::ttl_times::ttl_event;
 use core::time::Duration;
 use messages::Effect;
 use messages::storage::{RecordTimes, WalRecord};
-use paxos::{LogUpdate, Replica, SyncPoint};
+use paxos::{Entry, EntryPayload, LogUpdate, Replica, SyncPoint};
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use store::expiry::starts::TtlAges;
+use store::expiry::starts::{TtlAges, TtlEvent};
 use store::{Command, Records, SnapshotChunk};
 
 /// The size of the chunks of a snapshot that is written at once.
 const CHUNK_BYTES: usize = 1 << 20;
+
+/// What an entry means for the times of TTLs.
+#[inline]
+pub(crate) fn ttl_event(entry: &Entry<Command>) -> Option<TtlEvent> {
+    if let EntryPayload::Apply(command) = &entry.command { TtlEvent::of(command) } else { None }
+}
 
 /// A position in the WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

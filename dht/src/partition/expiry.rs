@@ -26,11 +26,11 @@
 //!
 //! Source: `docs/design/collections.md`, "Leases and TTLs".
 
+use super::held::own_limits;
 use super::{AttemptCaller, Partition, ReadTarget};
 use crate::config::Config;
 use crate::context::Context;
 use crate::context::timing::Timing;
-use crate::reclaim::held::own_limits;
 use core::time::Duration;
 use messages::compat::Capability;
 use messages::message::Rejection;

@@ -10,10 +10,10 @@
 //!
 //! Invariant: a leader has at most one undecided step of the history, so repeated requests cannot fill its log.
 
+use super::held::Survey;
 use super::reads::ReadTarget;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
-use crate::reclaim::held::Survey;
 use core::time::Duration;
 use messages::history::{
     HistoryAnswer, HistoryOp, HistoryRead, KeyEvents, KeyEventsQuery, RuleUsage, SearchEnd,

@@ -11,11 +11,12 @@
 
 use super::Partition;
 use crate::context::Context;
+use crate::context::journal::ttl_event;
 use core::time::Duration;
 use messages::collections::Query;
 use messages::compat::Capability;
 use messages::message::PartitionOp;
-use paxos::{Ballot, Entry, EntryPayload, Index, LogUpdate};
+use paxos::{Ballot, Entry, Index, LogUpdate};
 use ring::Time;
 use std::collections::BTreeMap;
 use store::Command;
@@ -40,12 +41,6 @@ pub(super) struct TtlTimes {
     /// When the unapplied entries were written. The ballot tells an entry from a later one at its index.
     written: BTreeMap<Index, (Ballot, i64)>,
     catch_up: CatchUp,
-}
-
-/// What an entry means for the times of TTLs.
-#[inline]
-pub(crate) fn ttl_event(entry: &Entry<Command>) -> Option<TtlEvent> {
-    if let EntryPayload::Apply(command) = &entry.command { TtlEvent::of(command) } else { None }
 }
 
 impl Partition {

@@ -8,7 +8,7 @@
 use super::fair_share;
 use crate::context::Context;
 use crate::partition::Partition;
-use crate::reclaim::held::HeldCollection;
+use crate::partition::held::HeldCollection;
 use core::cmp::Reverse;
 use ring::PartitionId;
 use std::collections::BTreeMap;

@@ -2,7 +2,6 @@
 //!
 //! Invariant: a key never gets more than the TTL that it was written with, whatever the clocks say.
 
-use crate::{FileError, Reader};
 use std::collections::BTreeMap;
 use store::backup::BackupPosition;
 use store::{Key, LeaseId};
@@ -33,20 +32,9 @@ impl TtlRule {
 pub struct ExpiredLeases(BTreeMap<Key, Vec<LeaseId>>);
 
 impl ExpiredLeases {
-    /// Collects them from all blocks of a file.
-    pub fn read(reader: &mut Reader<'_>, rule: TtlRule) -> Result<ExpiredLeases, FileError> {
-        let mut expired = BTreeMap::<Key, Vec<LeaseId>>::new();
-        while let Some(block) = reader.next_block()? {
-            for (entry, expires_at_ms) in block.timed_entries()? {
-                if let Some((collection, id, _)) = entry.ttl_lease()
-                    && rule.ttl_ms(u64::MAX, expires_at_ms).is_none()
-                {
-                    expired.entry(collection.clone()).or_default().push(id);
-                }
-            }
-        }
+    pub(crate) fn new(mut expired: BTreeMap<Key, Vec<LeaseId>>) -> ExpiredLeases {
         expired.values_mut().for_each(|ids| ids.sort_unstable());
-        Ok(ExpiredLeases(expired))
+        ExpiredLeases(expired)
     }
 
     pub(crate) fn contains(&self, collection: &Key, id: LeaseId) -> bool {

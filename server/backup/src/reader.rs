@@ -2,11 +2,13 @@
 
 use crate::block::{Block, CHANGES, ENTRIES, HEADER, TRAILER};
 use crate::etcd_snapshot::{self, EtcdSnapshot};
+use crate::expiry::{ExpiredLeases, TtlRule};
 use crate::input::Input;
 use crate::{ChangeCounts, Counts, DELTA_FORMAT, FORMAT, FileError, Header, MAGIC, PARTIAL_FORMAT, preamble};
 use bytes::Buf;
+use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
-use store::Key;
+use store::{Key, LeaseId};
 
 /// This many bytes tell the kinds of file apart.
 const START_BYTES: u64 = 20;
@@ -143,4 +145,21 @@ fn read_preamble(input: &mut Input<'_>) -> Result<u32, FileError> {
         return Err(FileError::Damaged { offset: 0, what: "the format number is not valid" });
     }
     if format > FORMAT { Err(FileError::Newer(format)) } else { Ok(format) }
+}
+
+impl ExpiredLeases {
+    /// Collects them from all blocks of a file.
+    pub fn read(reader: &mut Reader<'_>, rule: TtlRule) -> Result<ExpiredLeases, FileError> {
+        let mut expired = BTreeMap::<Key, Vec<LeaseId>>::new();
+        while let Some(block) = reader.next_block()? {
+            for (entry, expires_at_ms) in block.timed_entries()? {
+                if let Some((collection, id, _)) = entry.ttl_lease()
+                    && rule.ttl_ms(u64::MAX, expires_at_ms).is_none()
+                {
+                    expired.entry(collection.clone()).or_default().push(id);
+                }
+            }
+        }
+        Ok(ExpiredLeases::new(expired))
+    }
 }

@@ -11,6 +11,7 @@
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".
 
 use super::{Origin, SETTINGS, SHARED_SETTINGS};
+use crate::paths::check_path;
 use errors::text::{shell_word, trimmed};
 use errors::{Diagnostic, SETTING_INVALID, VARIABLE_UNKNOWN};
 use std::collections::BTreeMap;
@@ -174,7 +175,7 @@ pub fn check_variables(env: &BTreeMap<String, String>) -> Result<Vec<String>, Di
 
 /// Like [`check_variables`], for client commands: a misspelt server variable does not stop them.
 pub fn check_client_variables(env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
-    crate::paths::check_client_variables(env)?;
+    check_client_paths(env)?;
     let is_of_server =
         |near| SETTINGS.iter().any(|s| s.env.contains(&near) && !SHARED_SETTINGS.contains(&s.name));
     let is_ours = |name: &str| {
@@ -182,6 +183,14 @@ pub fn check_client_variables(env: &BTreeMap<String, String>) -> Result<(), Diag
     };
     let ours = env.iter().filter(|(name, _)| is_ours(name)).map(|(k, v)| (k.clone(), v.clone())).collect();
     check_variables(&ours).map(drop)
+}
+
+/// Checks the paths that a client command takes from its environment.
+fn check_client_paths(env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
+    let shared =
+        SETTINGS.iter().filter(|setting| setting.is_path() && SHARED_SETTINGS.contains(&setting.name));
+    let mut names = shared.flat_map(|setting| setting.env).chain(&["KVNODE_TOKEN_FILE"]);
+    names.try_for_each(|name| check_path(Path::new(env_value(env, name).unwrap_or_default()), name))
 }
 
 /// `LISTEN_ADDRESS` and `JOIN_IP` have no prefix, so a similar name may belong to another program and only

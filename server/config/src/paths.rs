@@ -4,9 +4,8 @@
 //! the home directory changes with `sudo` or a service manager, and the node would then start without its data.
 
 use crate::validation::invalid;
-use crate::{Layers, SETTINGS, SHARED_SETTINGS, Setting, env_value};
+use crate::{Layers, SETTINGS, Setting};
 use errors::{Diagnostic, SETTING_INVALID, abbreviate};
-use std::collections::BTreeMap;
 use std::path::Path;
 
 impl Setting {
@@ -38,14 +37,6 @@ pub(crate) fn check_settings(layers: &Layers) -> Result<(), Diagnostic> {
         check_path(Path::new(layers.get(name).0), name)
             .map_err(|refusal| Diagnostic { fix: refusal.fix, ..invalid(layers, name, refusal.cause) })
     })
-}
-
-/// Checks the paths that a client command takes from its environment.
-pub(crate) fn check_client_variables(env: &BTreeMap<String, String>) -> Result<(), Diagnostic> {
-    let shared =
-        SETTINGS.iter().filter(|setting| setting.is_path() && SHARED_SETTINGS.contains(&setting.name));
-    let mut names = shared.flat_map(|setting| setting.env).chain(&["KVNODE_TOKEN_FILE"]);
-    names.try_for_each(|name| check_path(Path::new(env_value(env, name).unwrap_or_default()), name))
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ mod s3;
 pub mod save;
 pub mod sign_of_life;
 pub mod storage;
+mod stored_backup;
 #[cfg(test)]
 mod test_bucket;
 mod tidy;

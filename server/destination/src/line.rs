@@ -18,10 +18,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::listing::StoredBackup;
 use crate::name::{BackupName, DeltaName, tag};
 use crate::sign_of_life::SignOfLife;
 use crate::storage::Storage;
+use crate::stored_backup::StoredBackup;
 use core::fmt;
 use errors::Diagnostic;
 use ring::RingId;

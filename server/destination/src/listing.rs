@@ -8,35 +8,13 @@ use errors::Diagnostic;
 use ring::RingId;
 use std::collections::BTreeMap;
 
+pub use crate::stored_backup::StoredBackup;
+
 /// The sizes of a destination's files, by name.
 #[derive(Debug)]
 pub struct Listing {
     files: BTreeMap<String, u64>,
     fork_marks: Vec<(RingId, ForkMark)>,
-}
-
-/// A backup of a whole ring that can be restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredBackup {
-    /// The name of its file.
-    pub name: String,
-    /// The ring that it holds.
-    pub ring: RingId,
-    /// The Unix time of its instant.
-    pub time_s: u64,
-    /// The earliest Unix time that is known not to be before its instant. The name of a full backup has only whole seconds.
-    pub latest_time_ms: u64,
-    /// The size of its file.
-    pub bytes: u64,
-    /// Whether two copies of the ring were saving here when it was written.
-    pub is_forked: bool,
-}
-
-impl StoredBackup {
-    /// Whether it holds no write from after a Unix time.
-    pub fn is_up_to(&self, at_ms: u64) -> bool {
-        self.latest_time_ms <= at_ms
-    }
 }
 
 fn end_of_second_ms(time_s: u64) -> u64 {

@@ -1,6 +1,5 @@
 //! The probe endpoints `/livez` and `/readyz`, and the responses for paths that no protocol serves.
 
-use crate::protocol::{FromPublic, Route};
 use bytes::Bytes;
 use core::fmt::Write;
 use errors::Diagnostic;
@@ -11,14 +10,8 @@ use service::readiness::{Check, Readiness};
 use tonic::Status;
 use tonic::body::Body;
 
-fn is_probe(path: &str) -> bool {
+pub(super) fn is_probe(path: &str) -> bool {
     matches!(path, "/livez" | "/readyz")
-}
-
-/// The route of a path that no protocol serves.
-pub(super) fn route(path: &str) -> Route {
-    let from_public = if is_probe(path) { FromPublic::Probe } else { FromPublic::Authenticated };
-    Route { from_public, ..Route::default() }
 }
 
 /// Answers any request that is not gRPC. The reasons of `/readyz` name the ring and its members.

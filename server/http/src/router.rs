@@ -22,6 +22,12 @@ const HEADER_BYTES: usize = 128;
 /// This much of a request's head is part of what every call or connection takes.
 const TYPICAL_HEAD_BYTES: usize = 3 << 10;
 
+/// The route of a path that no protocol serves.
+fn page_route(path: &str) -> Route {
+    let from_public = if pages::is_probe(path) { FromPublic::Probe } else { FromPublic::Authenticated };
+    Route { from_public, ..Route::default() }
+}
+
 /// Routes the requests of one connection.
 pub(super) struct Router {
     pub(super) server: Arc<ClientServer>,
@@ -33,7 +39,7 @@ impl Router {
     pub(super) fn find(&self, path: &str) -> (Option<&dyn Protocol>, Route) {
         let mut protocols = self.server.protocols.iter();
         let claimed = protocols.find_map(|protocol| Some((Some(&**protocol), protocol.route(path)?)));
-        claimed.unwrap_or_else(|| (None, pages::route(path)))
+        claimed.unwrap_or_else(|| (None, page_route(path)))
     }
 
     /// Refuses a request that has neither a credential nor a private or trusted address.
@@ -194,7 +200,9 @@ impl Router {
             "wait, or stop the remaining nodes of the former ring",
         );
         let mut answer = self.error_response(request.uri().path(), is_grpc(&request), report.into());
-        if let Some(ring) = self.own_ring().filter(|_| self.check_address(&request).is_ok()) {
+        if let Some(ring) = self.own_ring()
+            && self.check_address(&request).is_ok()
+        {
             answer.headers_mut().insert(RING_HEADER, ring);
         }
         Box::pin(ready(Ok(drain_request(answer, request.into_body()))))

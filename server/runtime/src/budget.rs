@@ -14,6 +14,7 @@
 mod account;
 mod classes;
 mod room;
+mod room_wait;
 mod slots;
 mod stall;
 mod tenant;
@@ -22,7 +23,7 @@ mod tests;
 
 pub use account::{Account, Connection, Grant, SharedGrant};
 pub use classes::{Class, Work};
-pub use room::RoomWait;
+pub use room_wait::RoomWait;
 pub use slots::Slot;
 pub use stall::Stall;
 pub use tenant::Tenant;

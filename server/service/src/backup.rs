@@ -8,10 +8,10 @@ mod encrypted;
 mod full;
 mod pinned;
 mod ring_records;
+mod role;
 pub mod schedule;
 pub mod standby;
 mod stream;
-mod tenure;
 
 pub use collection::summary_to_wire;
 pub use pinned::PinnedCollection;

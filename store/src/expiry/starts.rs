@@ -8,10 +8,11 @@
 //!
 //! Source: `docs/design/collections.md`, "Times of expiry".
 
-use super::key_ages::{KeyStarts, signed};
 use crate::admin::AdminStep;
 use crate::collection::Lease;
+use crate::key_ages::{KeyStarts, signed};
 use crate::ttl::KeyAge;
+use crate::ttl_starts::TtlStarts;
 use crate::{Action, Command, Index, Records};
 use ring::Time;
 use std::collections::BTreeSet;
@@ -20,19 +21,6 @@ use std::collections::BTreeSet;
 const STEPS_MAX: usize = 256;
 /// Older TTLs need no steps of their own, because the log's periodic checkpoints cover them.
 const STEP_AGE_MAX_MS: i64 = 20 * 60_000;
-
-/// The times, in milliseconds of this node's clock. They are negative for events before its start.
-#[derive(Debug)]
-pub(crate) struct TtlStarts {
-    /// By the version that has started a key's TTL, or has granted a lease.
-    versions: KeyStarts,
-    /// The last checkpoint of the keys' ages.
-    keys_logged_ms: i64,
-    /// The last checkpoint of a TTL lease.
-    leases_logged_ms: i64,
-    /// The last renewal or restore of any TTL lease. Those are rare, so they share one time.
-    renewed_ms: i64,
-}
 
 /// The form in which a durable node stores those times: as the milliseconds since each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -118,15 +106,6 @@ pub fn event_time_ms(time: Time) -> i64 {
 
 fn since_ms(now: Time, time_ms: i64) -> u64 {
     u64::try_from(signed(now.0 / 1000).saturating_sub(time_ms)).unwrap_or(0)
-}
-
-impl TtlStarts {
-    /// All that is known is that the entries up to `version` precede this time.
-    fn at(time_ms: i64, version: Index) -> TtlStarts {
-        let mut versions = KeyStarts::default();
-        versions.record_at(time_ms, version);
-        TtlStarts { versions, keys_logged_ms: time_ms, leases_logged_ms: time_ms, renewed_ms: time_ms }
-    }
 }
 
 impl Records {

@@ -92,7 +92,7 @@ impl Loss {
         if let Some(Closure::Yielded { to }) = status.availability.closure {
             return Some(Loss::YieldedTo(to));
         }
-        status.foreign_ring.filter(|_| status.availability.closure.is_none()).map(Loss::SplitFrom)
+        if status.availability.closure.is_none() { status.foreign_ring.map(Loss::SplitFrom) } else { None }
     }
 
     fn log(self) {

@@ -21,11 +21,11 @@ mod request;
 mod sign_of_life;
 pub mod stop;
 mod task;
+pub(super) mod tenure;
 pub(super) mod worker;
 
 use super::ring_records::last_backup_write;
-use super::standby::is_saving;
-use super::tenure;
+use super::role::is_saving;
 use crate::Api;
 use crate::ring_collection::{RecordWrite, RingRecords};
 use chain_record::{ChainRecord, FullBackup};
@@ -97,7 +97,7 @@ async fn follow(api: &Api) {
 }
 
 /// The sequence number of the ring's next full backup.
-pub(super) fn next_sequence(records: &RingRecords) -> u64 {
+fn next_sequence(records: &RingRecords) -> u64 {
     ScheduleRecord::read(records).sequence.saturating_add(1)
 }
 

@@ -25,9 +25,11 @@ mod stage;
 mod succession;
 
 use super::ring_records::last_backup_deletion;
+use super::role::{DemotionStep, Promotion, StandbyRecord};
 use super::schedule::claim::{self, Claim, RENEW_INTERVAL};
+use super::schedule::tenure;
 use super::schedule::worker::Worker;
-use super::{diagnostic, mismatch, tenure};
+use super::{diagnostic, mismatch};
 use crate::Api;
 use crate::ring_collection::RingRecords;
 use config::backup::StandbySettings;
@@ -40,7 +42,7 @@ use messages::api::backup::{BackupReply, BackupRequest};
 use messages::api::standby::{StandbyReply, StandbyRequest};
 use messages::api::{Closure, NodeStatus, Phase};
 use proto::error::ApiError;
-use record::{DemotionStep, Progress, Promotion, StandbyRecord, Turn};
+use record::{Progress, Turn};
 use report::sentence;
 use ring::RingId;
 use source::{Choice, Source};
@@ -86,27 +88,6 @@ impl RingRecords {
             Some(Promotion::Opening | Promotion::Done) | None => Ok(()),
         }
     }
-}
-
-/// Whether the ring takes backups. A ring that is being demoted takes its last one, although it is closed.
-pub(in crate::backup) fn is_saving(status: &NodeStatus, records: &RingRecords) -> bool {
-    let record = StandbyRecord::stored(records);
-    if let Some(demotion) = record.as_ref().and_then(|record| record.demotion.as_ref()) {
-        return demotion.step == DemotionStep::Saving
-            || demotion.step == DemotionStep::Closing && demotion.successor.is_none();
-    }
-    let closure = status.availability.closure;
-    record.is_none_or(|record| record.promotion == Promotion::Done)
-        && !status.availability.awaits_restore
-        && !matches!(closure, Some(Closure::Replaced { .. } | Closure::Unconfirmed | Closure::Yielded { .. }))
-}
-
-/// The tenure of a ring that release 0.9 has promoted, which records none.
-pub(in crate::backup) fn promoted_tenure(ring: RingId, records: &RingRecords) -> Option<Tenure> {
-    let record = StandbyRecord::stored(records)?;
-    let is_promoted = matches!(record.promotion, Promotion::Opening | Promotion::Done);
-    let (true, Some(source), Some(point)) = (is_promoted, record.source, record.point) else { return None };
-    Some(Tenure::first(RingId(source)).next(ring, point.time_ms.saturating_add(1), 0))
 }
 
 /// Since when this node has seen the same revision of a record.

@@ -13,7 +13,7 @@ use super::record::{ScheduleRecord, sentence};
 use super::worker::{ChunkReader, Worker};
 use super::{Schedule, stop};
 use crate::backup::delta::Delta;
-use crate::backup::standby::is_saving;
+use crate::backup::role::is_saving;
 use crate::backup::{CHAIN_ENDED, backup_error, diagnostic};
 use core::time::Duration;
 use destination::chain::LinkId;

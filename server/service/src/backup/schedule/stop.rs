@@ -117,7 +117,7 @@ impl Api {
             last_writes = LastWrites::Unsaved;
         } else if let Ok(Ok(status)) = status
             && status.phase == Phase::Member
-            && crate::backup::standby::is_saving(&status, &self.ring_collection.copy().unwrap_or_default())
+            && crate::backup::role::is_saving(&status, &self.ring_collection.copy().unwrap_or_default())
             && !matches!(status.availability.closure, Some(Closure::Yielded { .. }))
         {
             last_writes = self.save_and_log(settings, &status).await;

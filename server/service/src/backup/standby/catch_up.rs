@@ -6,12 +6,12 @@
 //! Invariant: a point is given up only if it was neither named nor the end of a demoted source.
 
 use super::now_ms;
-use super::promotion::refusal;
-use super::record::{Point, StandbyRecord, Turn, Wanted};
+use super::record::{Turn, Wanted};
 use super::report::sentence;
 use super::source::{Choice, Newest, Source};
 use crate::Api;
 use crate::backup::diagnostic;
+use crate::backup::role::{Point, StandbyRecord};
 use crate::backup::schedule::claim::{Claim, RENEW_INTERVAL};
 use crate::backup::schedule::worker::Worker;
 use config::backup::StandbySettings;
@@ -62,6 +62,10 @@ impl Target {
             last.map(|link| (link.name.clone(), link.time_s.unwrap_or(0))).unwrap_or_default();
         Target { file, time_s, tenure: newest.tenure, is_end: newest.is_end, fork: newest.fork }
     }
+}
+
+pub(super) fn refusal(cause: impl Into<String>, fix: &str) -> Diagnostic {
+    Diagnostic::new(errors::NOT_PROMOTABLE, "the ring was not promoted", cause, fix)
 }
 
 /// Refuses to choose a point, and says how the operator can.

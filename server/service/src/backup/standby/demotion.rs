@@ -9,12 +9,13 @@
 //!
 //! Source: `docs/design/standby.md`, "Demotion".
 
-use super::record::{Demotion, DemotionStep, Promotion, StandbyRecord};
 use super::{POLL_INTERVAL, Unchanged, unexpected_reply};
 use crate::Api;
+use crate::backup::role::{Demotion, DemotionStep, Promotion, StandbyRecord};
 use crate::backup::schedule::last_save::pausing_writes;
+use crate::backup::schedule::tenure;
 use crate::backup::schedule::worker::Worker;
-use crate::backup::{backup_error, diagnostic, tenure};
+use crate::backup::{backup_error, diagnostic};
 use crate::ring_collection::{RecordWrite, RingRecords};
 use auth::{Caller, Permission};
 use core::time::Duration;

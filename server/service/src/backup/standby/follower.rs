@@ -1,12 +1,13 @@
 //! The thread of the node that has the turn. It takes the standby from point to point. All calls block.
 
 use super::plan::{self, Plan};
-use super::record::{Point, Progress, Promotion, StandbyRecord, Wanted};
+use super::record::{Progress, Wanted};
 use super::source::{Choice, Newest, PointFiles, Source, silence_max, whole_header};
 use super::stage::{RingAccess, Stage, superseded};
 use super::{Unchanged, unexpected_reply};
 use crate::Api;
 use crate::backup::diagnostic;
+use crate::backup::role::{Point, Promotion, StandbyRecord};
 use crate::ring_collection::{HISTORY_PREFIX, INDEX_PREFIX, RecordWrite, RingRecords};
 use auth::name_prefixes::BACKUP_MARK;
 use auth::ring_users;

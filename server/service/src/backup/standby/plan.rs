@@ -4,7 +4,7 @@
 //! in that time. A chain goes on while the next base is written, so a standby is usually past that base's cut when it appears.
 //! It then goes on with the new chain's deltas, and skips the base.
 
-use super::record::Point;
+use crate::backup::role::Point;
 use backup::{FileError, Header};
 use destination::points::StoredLink;
 use errors::Diagnostic;

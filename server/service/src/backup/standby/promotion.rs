@@ -6,12 +6,13 @@
 //! 1. No partition is opened before all hold the same point.
 //! 2. A point that may be of another copy of the source is opened only if the operator has named it.
 
-use super::catch_up::{CaughtUp, undecided};
-use super::record::{Point, Promotion, StandbyRecord, Wanted};
+use super::catch_up::{CaughtUp, refusal, undecided};
+use super::record::Wanted;
 use super::{now_ms, unexpected_reply};
 use crate::Api;
+use crate::backup::role::{Point, Promotion, StandbyRecord};
+use crate::backup::schedule::tenure;
 use crate::backup::schedule::worker::Worker;
-use crate::backup::tenure;
 use auth::Permission;
 use core::time::Duration;
 use destination::line::Tenure;
@@ -30,10 +31,6 @@ use tracing::{debug, info, warn};
 const STEPS_MAX: u32 = 20;
 /// How long the mark of the new tenure may delay the result. The schedule repeats it.
 const MARK_TIMEOUT: Duration = Duration::from_secs(1);
-
-pub(super) fn refusal(cause: impl Into<String>, fix: &str) -> Diagnostic {
-    Diagnostic::new(errors::NOT_PROMOTABLE, "the ring was not promoted", cause, fix)
-}
 
 /// Fails unless the standby may be opened at the point that it holds now.
 fn check_point(point: &Point, caught_up: &CaughtUp, at: &str) -> Result<(), Diagnostic> {

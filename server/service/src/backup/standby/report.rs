@@ -2,8 +2,9 @@
 
 use super::errand::Errand;
 use super::now_ms;
-use super::record::{DemotionStep, Progress, Promotion, StandbyRecord, Turn};
+use super::record::{Progress, Turn};
 use crate::Api;
+use crate::backup::role::{DemotionStep, Promotion, StandbyRecord};
 use crate::backup::schedule::claim::Claim;
 pub(super) use crate::backup::schedule::record::sentence;
 use crate::backup::schedule::saved_location;

@@ -10,11 +10,11 @@
 //!
 //! Source: `docs/design/standby.md`, "An old site".
 
-use super::record::{Demotion, DemotionStep, Promotion, StandbyRecord};
 use super::report::sentence;
 use crate::Api;
+use crate::backup::role::{Demotion, DemotionStep, Promotion, StandbyRecord};
+use crate::backup::schedule::tenure;
 use crate::backup::schedule::worker::Worker;
-use crate::backup::tenure;
 use config::backup::{BackupSettings, Location, StandbySettings};
 use core::pin::pin;
 use core::time::Duration;

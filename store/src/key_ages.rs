@@ -43,18 +43,18 @@ impl Step {
 
 /// The steps of one partition, oldest first. Its methods take a `Time` in microseconds, and compute in milliseconds.
 #[derive(Debug, Default)]
-pub(super) struct KeyStarts {
+pub(crate) struct KeyStarts {
     steps: Vec<Step>,
 }
 
-pub(super) fn signed(ms: u64) -> i64 {
+pub(crate) fn signed(ms: u64) -> i64 {
     i64::try_from(ms).unwrap_or(i64::MAX)
 }
 
 impl KeyStarts {
     /// The steps of a new leader, from the logged ages. The later keys, up to the current version `applied`, count as written
     /// now.
-    pub(super) fn resume(now: Time, logged: &[KeyAge], applied: Index) -> KeyStarts {
+    pub(crate) fn resume(now: Time, logged: &[KeyAge], applied: Index) -> KeyStarts {
         let now_ms = signed(now.0.div_ceil(1000));
         let step = |age: &KeyAge| Step { up_to: age.up_to, began_ms: now_ms - signed(age.age_ms) };
         let mut steps: Vec<Step> = logged.iter().filter(|age| age.up_to <= applied).map(step).collect();
@@ -65,12 +65,12 @@ impl KeyStarts {
     }
 
     /// Records that the TTL of the write with this version begins now.
-    pub(super) fn record(&mut self, now: Time, version: Index) {
+    pub(crate) fn record(&mut self, now: Time, version: Index) {
         self.record_at(signed(now.0.div_ceil(1000)), version);
     }
 
     /// The same for a time that may precede the start of this node's clock.
-    pub(super) fn record_at(&mut self, time_ms: i64, version: Index) {
+    pub(crate) fn record_at(&mut self, time_ms: i64, version: Index) {
         // Rounding up makes a key seem younger, so it never expires early (invariant 1).
         let began_ms = time_ms.saturating_add(time_ms.wrapping_neg().rem_euclid(STEP_MS));
         match self.steps.last_mut() {
@@ -86,7 +86,7 @@ impl KeyStarts {
     }
 
     /// A lower bound of the age of the TTL that a version has started, also if its key is gone.
-    pub(super) fn age_ms(&self, now: Time, version: Index) -> u64 {
+    pub(crate) fn age_ms(&self, now: Time, version: Index) -> u64 {
         let covering = self.steps.partition_point(|step| step.up_to < version);
         let Some(step) = self.steps.get(covering) else { return 0 };
         step.age_ms(signed(now.0 / 1000))
@@ -121,7 +121,7 @@ impl KeyStarts {
     }
 
     /// Once there are `count_max` steps, joins those that are older than `age_max_ms`, and merges the others.
-    pub(super) fn limit(&mut self, count_max: usize, age_max_ms: i64) {
+    pub(crate) fn limit(&mut self, count_max: usize, age_max_ms: i64) {
         let Some(last) = self.steps.last().copied() else { return };
         if self.steps.len() >= count_max {
             let old =
@@ -132,18 +132,18 @@ impl KeyStarts {
     }
 
     /// Converts the times to another clock. `convert` must keep their order.
-    pub(super) fn convert_times(&mut self, convert: impl Fn(i64) -> i64) {
+    pub(crate) fn convert_times(&mut self, convert: impl Fn(i64) -> i64) {
         self.steps.iter_mut().for_each(|step| step.began_ms = convert(step.began_ms));
     }
 
     /// The highest version of each step.
-    pub(super) fn versions(&self) -> impl Iterator<Item = Index> {
+    pub(crate) fn versions(&self) -> impl Iterator<Item = Index> {
         self.steps.iter().map(|step| step.up_to)
     }
 
     /// The ages to log at `at`, with less precision if there would be more than `count_max`. Ages of zero are left out, since
     /// `resume` assumes them.
-    pub(super) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
+    pub(crate) fn ages(&self, at: Time, count_max: usize) -> Vec<KeyAge> {
         let now_ms = signed(at.0 / 1000);
         let steps = self.fitted(now_ms, count_max);
         let ages = steps.iter().map(|step| KeyAge { up_to: step.up_to, age_ms: step.age_ms(now_ms) });

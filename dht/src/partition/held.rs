@@ -6,9 +6,9 @@
 //!
 //! Source: `docs/design/history.md`, "The revisions of collections".
 
+use super::Partition;
 use crate::config::Config;
 use crate::context::Context;
-use crate::partition::Partition;
 use core::time::Duration;
 use paxos::Index;
 use ring::{PartitionId, to_u64};

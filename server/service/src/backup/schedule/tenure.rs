@@ -1,9 +1,9 @@
 //! The ring's present [tenure](destination::line), which it keeps in its own collection and marks in its destination.
 
-use super::schedule::next_sequence;
-use super::schedule::worker::Worker;
-use super::standby::promoted_tenure;
+use super::next_sequence;
+use super::worker::Worker;
 use crate::Api;
+use crate::backup::role::promoted_tenure;
 use crate::ring_collection::{RecordWrite, RingRecords};
 use destination::line::Tenure;
 use destination::pace::Supervision;
@@ -14,16 +14,21 @@ use store::Key;
 use telemetry::moment::Moment;
 
 /// Its value is the name of the tenure's mark.
-pub(super) const KEY: &[u8] = b"backup/tenure";
+pub(in crate::backup) const KEY: &[u8] = b"backup/tenure";
 
-pub(super) fn of(ring: RingId, records: &RingRecords) -> Tenure {
+pub(in crate::backup) fn of(ring: RingId, records: &RingRecords) -> Tenure {
     let stored =
         records.get(KEY).and_then(|record| Tenure::parse(core::str::from_utf8(record.bytes()).ok()?));
     stored.or_else(|| promoted_tenure(ring, records)).unwrap_or(Tenure::first(ring))
 }
 
 /// The write by which `ring` continues `before`, whose data it has as of the Unix time `data_ms`.
-pub(super) fn begin(ring: RingId, records: &RingRecords, before: Tenure, data_ms: u64) -> RecordWrite {
+pub(in crate::backup) fn begin(
+    ring: RingId,
+    records: &RingRecords,
+    before: Tenure,
+    data_ms: u64,
+) -> RecordWrite {
     let earlier_ms = data_ms.max(of(ring, records).since_ms);
     let since_ms = Moment::now().unix_ms().max(earlier_ms.saturating_add(1));
     let tenure = before.next(ring, since_ms, next_sequence(records));
@@ -32,7 +37,7 @@ pub(super) fn begin(ring: RingId, records: &RingRecords, before: Tenure, data_ms
 
 impl Api {
     /// Notes whose data a restore loads. `source` has that ring and the Unix time of its backup.
-    pub(super) async fn begin_restored_tenure(
+    pub(in crate::backup) async fn begin_restored_tenure(
         &self,
         ring: RingId,
         source: Option<(RingId, u64)>,
@@ -49,7 +54,7 @@ impl Api {
 
     /// Marks the beginning of a tenure in this node's destination, if it has one. It also marks its `end`, given its last file and
     /// the successor that has caused it.
-    pub(super) async fn mark_tenure(
+    pub(in crate::backup) async fn mark_tenure(
         &self,
         worker: &mut Worker,
         tenure: Tenure,
