@@ -405,7 +405,7 @@ func TestEachCallKeepsItsDeadlineAndItsCancellation(t *testing.T) {
 	m, kv := newMock(t, Config{})
 	unsent, cancelUnsent := context.WithCancel(ctx)
 	sent, cancelSent := context.WithCancel(within(t, time.Hour))
-	kv.stream()
+	s := kv.stream()
 	outcomes := kv.gather(kv.put(within(t, 3*time.Second), "short", 1), kv.put(unsent, "unsent", 1), kv.put(sent, "sent", 1))
 	cancelUnsent()
 	kv.gate.Unlock()
@@ -420,6 +420,7 @@ func TestEachCallKeepsItsDeadlineAndItsCancellation(t *testing.T) {
 
 	// The results of abandoned calls do not harm the stream.
 	r.writeAll()
+	until(t, "the overdue results have arrived", s.isUsable)
 	later := inBackground(kv.put(ctx, "later", 1))
 	r = <-m.requests
 	equal(t, []any{r.writeAll(), r.first}, []any{[]string{"later"}, uint64(2)})

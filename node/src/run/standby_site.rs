@@ -26,8 +26,8 @@ fn remember(dir: &DataDir, name: &str) -> Result<(), storage::Error> {
 
 /// Why the node is closed from its start.
 pub(super) fn first_closure(dir: Option<&DataDir>, settings: &Settings) -> Option<Closure> {
-    let has_log = dir.is_some_and(|dir| !matches!(dir.node_id(), Ok(None)));
-    (has_log && settings.standby.is_some()).then_some(Closure::Unconfirmed)
+    let has_log = |dir: &DataDir| !matches!(dir.node_id(), Ok(None));
+    (settings.standby.is_some() && dir.is_some_and(has_log)).then_some(Closure::Unconfirmed)
 }
 
 /// Records the setting of a node that is in no ring yet, and so has no data to withhold.

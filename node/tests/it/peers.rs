@@ -490,7 +490,7 @@ async fn a_new_message_is_not_sent_over_an_old_protocol() {
     let listener = TcpListener::bind(loopback()).await.unwrap();
     let old = NodeRef { id: NodeId(5), addr: listener.local_addr().unwrap() };
     let new = || {
-        let op = PartitionOp::Query(Key::new(b"c"), messages::collections::Query::JointRevisions(Vec::new()));
+        let op = PartitionOp::ReadOrChecksum(Key::new(b"k"));
         let partition = PartitionId(0);
         Message::Attempt { partition, operation: 1, attempt: 1, waits_for_locks: true, promise_count: 0, op }
     };

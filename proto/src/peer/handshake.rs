@@ -179,9 +179,9 @@ mod tests {
 
     #[test]
     fn another_version_or_another_node_is_refused() {
-        assert_eq!(hello(2, (1, 9)).respond(node(2), None).result, Ok(PROTOCOL_MAX));
-        assert_eq!(hello(0, (2, 8)).respond(node(2), None).result, Ok(8));
-        assert_eq!(hello(2, (2, 7)).respond(node(2), None).result, Err(HandshakeRejection::Version));
-        assert_eq!(hello(3, (2, 8)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));
+        assert_eq!(hello(2, (1, 11)).respond(node(2), None).result, Ok(PROTOCOL_MAX));
+        assert_eq!(hello(0, (8, 9)).respond(node(2), None).result, Ok(9));
+        assert_eq!(hello(2, (2, 8)).respond(node(2), None).result, Err(HandshakeRejection::Version));
+        assert_eq!(hello(3, (8, 9)).respond(node(2), None).result, Err(HandshakeRejection::WrongNode));
     }
 }

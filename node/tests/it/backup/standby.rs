@@ -367,7 +367,7 @@ fn a_key_of_a_collection_that_expires_after_the_loss_of_the_source_is_gone_after
     drop(source);
     std::thread::sleep(Duration::from_secs(7).saturating_sub(written.elapsed()));
     sites.promote(&standby);
-    assert_eq!(sites.0.root(&standby, "ls --collection c").ok(), "long\n");
+    assert_eq!(sites.0.root(&standby, "ls --collection c").ok(), "long");
     let exported: Json = sites.0.root(&standby, "export --collection c").out.parse().unwrap();
     assert!(exported["ttl_ms"].as_u64().is_some_and(|ms| (3_000_000..3_595_000).contains(&ms)), "{exported}");
 }

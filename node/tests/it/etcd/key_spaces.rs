@@ -155,7 +155,7 @@ async fn a_quota_raises_the_alarm_of_its_own_key_space_only() {
         assert_eq!(node.run_cli(&["collection", "quota", name, "64KiB"]).0, Some(0));
         put(&mut kv, "k", vec![b'v'; 100_000]).await;
         assert_eq!(
-            kv.put(write("more")).await.unwrap_err().message(),
+            kv.put(PutRequest { key: "other".into(), ..write("more") }).await.unwrap_err().message(),
             "etcdserver: mvcc: database space exceeded"
         );
         put(&mut KvClient::new(port(&node, 2380)), "k", "v").await;

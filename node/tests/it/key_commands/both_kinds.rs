@@ -85,7 +85,7 @@ const STEPS: &[(&str, [Option<Expected>; 2])] = &[
     ("ttl s 1h", both(OK)),
     ("put s --json 2 --keep-ttl", both(OK)),
     ("incr s --keep-ttl", both((0, "3\n"))),
-    ("patch s {} --keep-ttl", both(OK)),
+    ("patch s {} --keep-ttl --type merge", both(OK)),
     ("txn keep-ttl_put_s_v put-for_leased_1h_v", both(OK)),
     ("cas s v w --keep-ttl", both(OK)),
     ("ttl s -o json", both(HAS_TTL)),

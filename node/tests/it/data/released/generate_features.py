@@ -47,7 +47,7 @@ def fill(ring: Ring) -> None:
     ring.grow(1)
     for line in BEFORE_THE_FULL_BACKUP.strip().splitlines():
         run(ring, line)
-    (ring.folder / "app.credential").write_bytes(run(ring, "user add app --write order/ --role clerk"))
+    (ring.folder / "app.credential").write_bytes(run(ring, "user add app --write order/ --role clerk --credential"))
     run(ring, "backup --now")
     for line in IN_DELTAS:
         save_in_delta(ring, line)

@@ -136,7 +136,7 @@ fn a_standby_refuses_clients_backups_and_restores_through_a_restart() {
     h.start_durable(4, &[1]);
     h.until("the new node has its replicas", |h| h.is_fully_replicated(4));
     assert!(matches!(h.call(4, get("key 010")), Reply::Failed(_)));
-    assert_eq!(back_up(&mut h, 1), Err(BackupError::Restoring));
+    assert_eq!(back_up(&mut h, 1), Err(BackupError::Failed(Failure::AwaitingRestore)));
     assert_eq!(begin_restore(&mut h, 2, 1), Err(BackupError::Standby));
     steps()[5..].iter().for_each(|step| take(&mut h, 4, step));
     assert_eq!(back_up(&mut h, 4), Ok(point(2)));
@@ -151,9 +151,10 @@ fn a_demoted_ring_refuses_clients_through_a_restart_and_is_promoted_again_as_a_s
     h.cut_all_power();
     h.restart(&ALL);
     h.start_durable(4, &[1]);
-    h.until("the new node has its replicas", |h| h.is_fully_replicated(4));
+    let has_replicas = |h: &Hosts| h.node(4).partitions().next().is_some();
+    h.until("the new node has its replicas", |h| has_replicas(h) && h.is_fully_replicated(4));
     for host in 1..=4 {
-        assert_eq!(h.call(host, get("key 020")), Reply::Failed(Failure::Closed(Closure::Demoted)));
+        assert_eq!(h.call(host, get("key 020")), Reply::Failed(Failure::Closed(Closure::Demoted)), "{host}");
     }
     assert_eq!(back_up(&mut h, 4), Ok(point(2)));
 

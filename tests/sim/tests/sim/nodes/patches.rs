@@ -2,13 +2,16 @@
 
 use core::time::Duration;
 use dht::Config;
+use messages::api::backup::BackupRequest;
+use messages::api::standby::StandbyRequest;
 use messages::compat::Level;
 use messages::{Failure, Reply, Request};
+use paxos::EntryPayload;
 use sim::hosts::{Hosts, durable_config, get};
 use sim::levels::LevelChecker;
 use sim::network::NetworkConditions;
 use store::patch::{COPIED_BYTES_MAX, Patch};
-use store::{Change, Condition, Data, Key, Value};
+use store::{Action, Change, Command, Condition, Data, Key, Value};
 
 fn object<const N: usize>(members: [(&str, Data); N]) -> Data {
     Data::Object(members.map(|(name, data)| (name.to_owned(), data)).into())
@@ -108,9 +111,15 @@ fn the_simulator_rejects_a_command_that_is_proposed_below_its_level() {
     let ([leader, ..], ring) = (h.roles(), h.cluster.ring().expect("a ring"));
     let passes =
         |h: &Hosts, level| LevelChecker::default().check(ring, level, h.node(leader).partitions()).is_ok();
-    h.submit(1, change(Change::AddOnNumber { by: Value::int(1) }));
-    h.step_until("the addition is proposed", |h| {
-        h.node(leader).partitions().any(|p| p.log.undecided().next().is_some())
+    h.submit(1, Request::Backup(Box::new(BackupRequest::Standby(StandbyRequest::Demote(1)))));
+    h.step_until("the fence of a demotion is proposed", |h| {
+        let mut entries = h.node(leader).partitions().flat_map(|p| p.log.undecided());
+        entries.any(|(_, entry)| {
+            matches!(
+                &entry.command,
+                EntryPayload::Apply(Command::Execute { action: Action::Restore { .. }, .. })
+            )
+        })
     });
     assert!(!passes(&h, Level::OLDEST) && passes(&h, Level::NEWEST));
 }
