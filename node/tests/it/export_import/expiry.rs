@@ -54,7 +54,7 @@ async fn the_expired_keys_of_collections_and_exports_stay_gone() {
         source.json(line, 0);
     }
     wait("the keys have expired", || source.json("import @all.csv --dry-run", 0)["expired"] == 2);
-    // Each file has measured the times anew.
+    // Each file has measured the times again.
     tokio::time::sleep(Duration::from_secs(1)).await;
 
     for (command, file, flags, expired) in [

@@ -130,7 +130,7 @@ impl Api {
     async fn save_and_log(&self, settings: &BackupSettings, status: &NodeStatus) -> LastWrites {
         let (is_continuous, stop_timeout) = (settings.is_continuous, self.info.settings.core.stop_timeout);
         let deadline = Instant::now() + stop_timeout;
-        // Whoever has closed the ring before has also decided what it saves.
+        // The step that has closed the ring before has also decided what it saves.
         let may_be_last = is_volatile(status) && status.availability.closure.is_none();
         let limit = if status.members_alive <= 1 { LONE_SAVE_TIMEOUT } else { SAVE_TIMEOUT };
         let first =

@@ -4,7 +4,7 @@
 //! which lasts when the destination cannot be read.
 //!
 //! Invariants:
-//! 1. A member that restarts serves nobody before it has looked. A destination that cannot be read keeps it closed only if the
+//! 1. A member that restarts serves no client until it has listed that destination. One that cannot be read keeps it closed only if the
 //!    setting is new, because a ring must survive the loss of the other site.
 //! 2. A ring is closed as replaced only after a linearizable read of its own tenure.
 //!
