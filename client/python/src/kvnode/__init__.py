@@ -6,12 +6,20 @@ Start with `Client`, or for asyncio with `import kvnode.aio`.
 import pkgutil
 
 from ._blocking.client import Client
-from ._blocking.collection import Collection
-from ._blocking.keys import KeySpace, Matches
-from ._blocking.locks import Lease, Lock
-from ._blocking.snapshot import Snapshot
-from ._blocking.transactions import CollectionTransaction, PlainTransaction, Transaction
-from ._blocking.watches import ChangeWatch, Mirror, Watch
+from ._blocking.generated import (
+    ChangeWatch,
+    Collection,
+    CollectionTransaction,
+    KeySpace,
+    Lease,
+    Lock,
+    Matches,
+    Mirror,
+    PlainTransaction,
+    Snapshot,
+    Transaction,
+    Watch,
+)
 from ._changes import Change, Changes
 from ._collection import Undo, UndoChange
 from ._feed import Event

@@ -25,6 +25,7 @@ from ._writes import write
 from .errors import NotFoundError
 
 T = TypeVar("T")
+C = TypeVar("C", bound="Client")
 
 
 class Client(KeySpace):
@@ -78,7 +79,10 @@ class Client(KeySpace):
         return await _prefix.delete_all(self._transport, Pages(self._transport, "kv/list_keys", request, listed_keys))
 
     def snapshot(self, *, ttl: float = 60) -> Opening[Snapshot]:
-        """Like `kvnode.Client.snapshot`."""
+        """Returns a view of the plain keys that has every write acknowledged so far, and does not change.
+
+        It lasts for `ttl`, which is at most 600.
+        """
         return Opening("snapshot", Snapshot._open(self._transport, ttl))
 
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
@@ -87,7 +91,15 @@ class Client(KeySpace):
     async def keep_history(
         self, prefix: str, retention: float | None = None, *, max_bytes: int | None = None, collections: bool = False
     ) -> None:
-        """Like `kvnode.Client.keep_history`."""
+        """Makes the ring keep every later change of the plain keys with a prefix, for `watch_changes` and `history`.
+
+        It needs the administer permission. Calling it again changes only the limits that you pass.
+
+        Args:
+            retention: For how many seconds a change is kept; at first an hour.
+            max_bytes: The limit on these changes at one node; at first 256 MiB. Beyond it, the oldest are discarded.
+            collections: Whether the prefix selects collections by their names instead.
+        """
         # A node would take 0 for a limit that is not given.
         if (retention is not None and not 0 < retention < math.inf) or (max_bytes is not None and max_bytes < 1):
             raise ValueError("retention and max_bytes must be positive")
@@ -96,16 +108,16 @@ class Client(KeySpace):
         await self._transport.call("documents/set_history_rule", {"rule": rule}, Effect.IDEMPOTENT)
 
     async def remove_history_rule(self, prefix: str, *, collections: bool = False) -> bool:
-        """Like `kvnode.Client.remove_history_rule`."""
+        """Undoes `keep_history`, which discards its changes and ends their watches. Returns whether the rule existed."""
         rule = {"prefix": prefix, "collections": collections}
         return bool((await self._transport.call("documents/remove_history_rule", rule, Effect.IDEMPOTENT))["existed"])
 
     async def history_rules(self) -> list[HistoryRule]:
-        """Like `kvnode.Client.history_rules`."""
+        """Returns the rules of `keep_history`, with their sizes and ages. It needs the administer permission."""
         return rules_of(await self._transport.call("documents/list_history_rules", {}, Effect.READ))
 
     def history(self, key: str) -> AsyncIterator[Change]:
-        """Like `kvnode.Client.history`."""
+        """Returns the changes of a plain key that `keep_history` has kept, newest first."""
         return Pages(self._transport, "documents/plain_history", {"key": key}, past_changes)
 
     def watch_changes(
@@ -120,7 +132,20 @@ class Client(KeySpace):
         share: tuple[int, int] | None = None,
         limit: int = 1000,
     ) -> Opening[ChangeWatch]:
-        """Like `kvnode.Client.watch_changes`."""
+        """Returns every change of the plain keys with a prefix exactly once, in batches. It needs `keep_history`.
+
+        The changes of one key are in order, and so are those of one collection. Others have no common order.
+        The watch raises `HistoryGoneError` if the history no longer has its next change. It never skips one.
+
+        Args:
+            where: A write of a value that does not match is reported as a deletion.
+            collections: Whether to follow all collections whose names have the prefix instead, also future ones.
+            with_values: Whether to put the current values first. Without it or a position, the watch starts now.
+            position: The `position` of a batch, after which it continues. To change the number of shares, stop all
+                consumers, and give each new one the list of all their positions.
+            share: (2, 8) follows only the second of eight parts of the keys or collections.
+            limit: The most changes in a batch, up to 10,000. Only the revision or transaction that reaches it stays whole.
+        """
         request = {"prefix": prefix, "collections": collections, "limit": limit, **selection(where, params)}
         feed = ChangeFeed(self._transport, {**request, **share_of(share)}, start_of(with_values, position))
         return Opening("watch_changes", ChangeWatch._open(feed))
@@ -128,9 +153,15 @@ class Client(KeySpace):
     async def transaction(
         self, body: Callable[[PlainTransaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None
     ) -> T:
-        """Like `kvnode.Client.transaction`."""
+        """Like `KeySpace.transaction`. With `tx.collection(name)`, it also reads and writes one collection."""
         return await _retry.run_function(self._transport, "", body, timeout, holding)
 
     async def close(self) -> None:
         """Ends its watches, mirrors and snapshots, revokes its leases and locks, and closes its connections."""
         await self._transport.runtime.finish(self._transport.close())
+
+    async def __aenter__(self: C) -> C:  # noqa: PYI019 - typing.Self needs Python 3.11
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

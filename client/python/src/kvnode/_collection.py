@@ -65,7 +65,7 @@ def _selected_revisions(revisions: int | Iterable[int], prefix: str) -> Message:
 
 
 class Collection(KeySpace):
-    """The asynchronous form of `kvnode.Collection`."""
+    """Keys with one order of changes, a history, leases and locks; see `Client.collection`."""
 
     def __init__(self, transport: Transport, name: str) -> None:
         check_collection(name)
@@ -116,7 +116,10 @@ class Collection(KeySpace):
         keep_ttl: bool = False,
         lease: LeaseOrId | None = None,
     ) -> int:
-        """Like `KeySpace.put`. The key is deleted when `lease` ends. A `ttl` is rounded up to whole seconds."""
+        """Like `KeySpace.put`. The key is deleted when `lease` ends, which is a lease or its ID.
+
+        A `ttl` is rounded up to whole seconds.
+        """
         put = Operation.put(
             key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl, lease=lease
         )
@@ -134,28 +137,41 @@ class Collection(KeySpace):
         return await super().delete(key, if_version=if_version)
 
     async def delete_prefix(self, prefix: str) -> int:
-        """Like `kvnode.Collection.delete_prefix`."""
+        """Deletes all keys with a prefix, and returns their number. Fewer than 200,000 take one revision."""
         return await _prefix.delete_items(prefix, self._delete_span, self.ls)
 
     async def _delete_span(self, span: Message) -> int:
         return int((await self._edit({"delete": {"span": span}}))["results"][0]["delete"]["count"])
 
     async def move_prefix(self, old: str, new: str) -> int:
-        """Like `kvnode.Collection.move_prefix`."""
+        """Gives all keys with the prefix `old` the prefix `new`, in one revision, and returns their number.
+
+        They keep their values and leases. If no key has the old prefix it returns 0, so you can repeat it.
+
+        Raises:
+            ConflictError: A key has the new prefix already.
+            RejectedError: One prefix begins with the other, a key is a lock's, or the keys exceed 20,000 or 59 MiB.
+        """
         request = {"collection": self.name, "from": old, "to": new}
         return int((await write(self._transport, "collections/move_prefix", request))["moved"])
 
     async def move_prefix_part(self, old: str, new: str) -> int:
-        """Like `kvnode.Collection.move_prefix_part`."""
+        """Like `move_prefix`, for any number of keys. It moves only the first ones, so repeat it until it returns 0.
+
+        Other keys may have the new prefix, but none is overwritten.
+        """
         request = {"collection": self.name, "from": old, "to": new, "in_parts": True}
         return int((await write(self._transport, "collections/move_prefix", request))["moved"])
 
     async def set_key_quota(self, keys: int | None) -> None:
-        """Like `kvnode.Collection.set_key_quota`."""
+        """Limits the number of keys, or with None removes that limit. It needs the administer permission.
+
+        A write that would exceed it changes nothing, and raises `UnavailableError` with KV-COL-008.
+        """
         await self._set_quota({"no_key_quota": True} if keys is None else {"quota_keys": keys})
 
     async def set_byte_quota(self, size_bytes: int | None) -> None:
-        """Like `kvnode.Collection.set_byte_quota`."""
+        """Like `set_key_quota`, for the size of the keys and leases. The write that crosses it is still applied."""
         await self._set_quota({"none": True} if size_bytes is None else {"quota_bytes": size_bytes})
 
     async def _set_quota(self, quota: Message) -> None:
@@ -176,7 +192,7 @@ class Collection(KeySpace):
     async def transaction(
         self, body: Callable[[CollectionTransaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None
     ) -> T:
-        """Like `kvnode.Collection.transaction`."""
+        """Like `KeySpace.transaction`, for up to 10,000 reads and 1000 writes. All reads see one revision."""
         return await _retry.run_function(self._transport, self.name, body, timeout, holding)
 
     def lease(self, ttl: float = 10) -> Opening[Lease]:
@@ -184,13 +200,20 @@ class Collection(KeySpace):
         return Opening("lease", Lease._open(self._transport, self.name, ttl))
 
     def lease_by_id(self, id: int) -> LeaseRef:
-        """Like `kvnode.Collection.lease_by_id`."""
+        """Names a lease of this collection for `holding` or `put`. It makes no call, and does not renew the lease."""
         if not isinstance(id, int):
             raise TypeError(f"the ID of a lease is an int, not {type(id).__name__}")
         return LeaseRef(self.name, lease_id(self.name, id))
 
     def lock(self, name: str, *, ttl: float = 10, timeout: float | None = None, holder: str = "") -> Opening[Lock]:
-        """Like `kvnode.Collection.lock`."""
+        """Waits for a lock, in the order of arrival, and acquires it. It is not reentrant.
+
+        The lock is lost if it cannot be renewed for `ttl`. `kvnode locks` shows `holder`.
+        Its queue is all keys under NAME/, so store no data there.
+
+        Raises:
+            LockTimeoutError: Others held it until `timeout`. With 0, it does not wait for them.
+        """
         return Opening("lock", Lock._open(self._transport, self.name, name, ttl, timeout, holder))
 
     def history(self, key: str) -> AsyncIterator[Event]:
@@ -206,7 +229,16 @@ class Collection(KeySpace):
         skip_changed: bool = False,
         partial: bool = False,
     ) -> Undo:
-        """Like `kvnode.Collection.undo`."""
+        """Puts back what a revision replaced, in one new revision unless that would exceed the size of an edit.
+
+        A list or a `range` of revisions is undone as one change. With `prefix`, only those keys are undone.
+        With `skip_changed`, the keys that have changed since are left as they are, and the others are undone.
+        A revision whose transaction also wrote plain keys is undone only with `partial`, and those keys stay as they are.
+
+        Raises:
+            ConflictError: Some of its keys have changed since.
+            HistoryGoneError: The earlier values are compacted.
+        """
         request = {"collection": self.name, "dry_run": dry_run, "skip_changed": skip_changed, "partial": partial}
         request.update(_selected_revisions(revision, prefix))
         if dry_run:

@@ -22,7 +22,7 @@ from ._wire import Message
 
 
 class CollectionTransaction(Transaction):
-    """The asynchronous form of `kvnode.CollectionTransaction`."""
+    """One attempt of `Collection.transaction`, or the collection's part of an attempt of `Client.transaction`."""
 
     def __init__(self, transport: Transport, turn: Turn, holding: Holding, forecast: Forecast) -> None:
         super().__init__(transport, turn)
@@ -48,12 +48,20 @@ class CollectionTransaction(Transaction):
         lease: LeaseOrId | None = None,
         keep_ttl: bool = False,
     ) -> Buffered:
-        """Like `kvnode.CollectionTransaction.put`."""
+        """Writes a key at the commit. It is deleted after `ttl` or when `lease` ends, which is a lease or its ID.
+
+        Without either, the key becomes permanent, unless you pass `keep_ttl`.
+        The transaction raises `NotFoundError` if the lease has ended before the commit.
+        """
         attached = lease_id(self._name, lease) or None
         return self._overwrite(Operation.put(key, value, ttl=ttl, lease=attached, keep_ttl=keep_ttl))
 
     async def ls(self, prefix: str = "", *, after: str = "", limit: int | None = None) -> list[str]:
-        """Like `kvnode.CollectionTransaction.ls`."""
+        """Returns the keys with a prefix, in order. It starts behind the key `after`.
+
+        The function runs again if another client adds, changes or deletes one of them before the commit. If the listing
+        has ended at `limit`, later keys do not matter.
+        """
         if limit is not None and limit < 0:
             raise ValueError("limit must not be negative")
         keys: list[str] = []
@@ -66,7 +74,7 @@ class CollectionTransaction(Transaction):
         return keys
 
     async def count(self, prefix: str = "") -> int:
-        """Like `kvnode.CollectionTransaction.count`."""
+        """Returns the number of keys with a prefix. The function runs again if that changes before the commit."""
         return int((await self._read_range(prefix, count_only=True))["count"])
 
     def _choose(self, name: str) -> None:

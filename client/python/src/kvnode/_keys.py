@@ -53,7 +53,11 @@ class Index:
 
 
 class KeySpace(abc.ABC):
-    """The asynchronous form of `kvnode.KeySpace`."""
+    """The operations on the plain keys of a `Client`, or on the keys of a `Collection`.
+
+    Keys are strings. A value is None, a bool, int, float, str or bytes, or a list or dict of values.
+    Times are in seconds. Every operation is linearizable, unless it says otherwise.
+    """
 
     def __init__(self, transport: Transport, collection: str) -> None:
         self._transport = transport
@@ -70,7 +74,11 @@ class KeySpace(abc.ABC):
         return default if entry is None else entry.value
 
     async def get_stale(self, key: str, default: Any = None, *, max_age: float | None = None) -> Stale:
-        """Like `kvnode.KeySpace.get_stale`."""
+        """Reads a key from any reachable replica, without a quorum. The value may be older than that of an earlier read.
+
+        Raises:
+            UnavailableError: No replica is reachable, or none is known to be at most `max_age` old.
+        """
         if max_age is not None and not 0 <= max_age < math.inf:
             raise ValueError("max_age must be a number of seconds, or None for any age")
         limit = {} if max_age is None else {"max_age_milliseconds": math.floor(max_age * 1000)}
@@ -97,16 +105,33 @@ class KeySpace(abc.ABC):
         if_absent: bool = False,
         keep_ttl: bool = False,
     ) -> int:
-        """Like `kvnode.KeySpace.put`."""
+        """Writes a key, which expires after `ttl`, and returns its version.
+
+        Without `ttl`, the key becomes permanent. With `keep_ttl`, it expires when it would have anyway.
+
+        Raises:
+            ConflictError: The key does not have the version `if_version`, or exists in spite of `if_absent`.
+        """
         put = Operation.put(key, value, ttl=ttl, if_version=if_version, if_absent=if_absent, keep_ttl=keep_ttl)
         return await self._version_after(put)
 
     @abc.abstractmethod
     async def ttl(self, key: str) -> float | None:
-        """Like `kvnode.KeySpace.ttl`."""
+        """Returns the seconds until a key or its lease expires, or None if it is permanent.
+
+        Raises:
+            NotFoundError: The key does not exist.
+        """
 
     async def set_ttl(self, key: str, ttl: float | None, *, if_version: int | None = None) -> int:
-        """Like `kvnode.KeySpace.set_ttl`."""
+        """Makes a key expire `ttl` from now, or never for None. The value stays. Returns the key's new version.
+
+        A collection's key leaves its lease, and `ttl` is rounded up to whole seconds.
+
+        Raises:
+            NotFoundError: The key does not exist.
+            ConflictError: It does not have the version `if_version`.
+        """
         return await self._version_after(Operation.set_ttl(key, ttl, if_version=if_version))
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
@@ -115,18 +140,42 @@ class KeySpace(abc.ABC):
 
     @abc.abstractmethod
     async def delete_prefix(self, prefix: str) -> int:
-        """Like `kvnode.KeySpace.delete_prefix`."""
+        """Deletes all keys with a prefix, and returns their number.
+
+        A collection deletes fewer than 200,000 in one revision. More, and plain keys, are deleted in batches, so a key
+        that is written meanwhile may stay. If that stops halfway, it raises `OutcomeUnknownError`, and you can call it
+        again.
+        """
 
     async def cas(self, key: str, old: object, new: object, *, keep_ttl: bool = False) -> int:
-        """Like `kvnode.KeySpace.cas`."""
+        """Compares and swaps: writes `new` if the key has the value `old`, and returns its version.
+
+        The key keeps its time of expiry.
+        The types must be the same too, so 1 differs from 1.0. Only a collection takes a str for its UTF-8 bytes.
+
+        Raises:
+            ConflictError: The key has another value.
+            NotFoundError: The key does not exist.
+        """
         return await self._version_after(Operation.cas(key, old, new, keep_ttl=keep_ttl))
 
     async def patch(self, key: str, patch: Patch, *, if_version: int | None = None, keep_ttl: bool = False) -> int:
-        """Like `kvnode.KeySpace.patch`."""
+        """Changes a part of a document, and returns its version.
+
+        A dict is a JSON Merge Patch, which removes the members that are None and creates a missing key.
+        A list is a JSON Patch, which raises `ConflictError` if a "test" fails.
+        The key keeps its time of expiry.
+        """
         return await self._version_after(Operation.patch(key, patch, if_version=if_version, keep_ttl=keep_ttl))
 
     async def incr(self, key: str, by: float = 1, *, ttl: float | None = None, keep_ttl: bool = False) -> Any:
-        """Like `kvnode.KeySpace.incr`."""
+        """Adds to a number, and returns the sum. A missing key counts as zero.
+
+        With `ttl`, the counter expires: it keeps a TTL that is running, and otherwise gets this one.
+        The key keeps its time of expiry.
+
+        For a plain key it returns None in the rare case that the ring has applied the addition, but lost the sum.
+        """
         if ttl is None:
             return (await self._write(Operation.incr(key, by, keep_ttl=keep_ttl))).get("value")
         return (await self._write_expiring(Operation.incr(key, by), milliseconds(ttl))).get("value")
@@ -138,11 +187,17 @@ class KeySpace(abc.ABC):
     async def update_list(
         self, key: str, *, add: Iterable[object] = (), remove: Iterable[object] = (), keep_ttl: bool = False
     ) -> int:
-        """Like `kvnode.KeySpace.update_list`."""
+        """Prepends `add` to a list, removes the first occurrence of each of `remove`, and returns the version.
+
+        A missing key counts as the empty list. A TTL is treated as by `incr`.
+        """
         return await self._version_after(Operation.update_list(key, add=add, remove=remove, keep_ttl=keep_ttl))
 
     def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> AsyncIterator[str]:
-        """Like `kvnode.KeySpace.ls`."""
+        """Returns the keys with a prefix, in the order of their UTF-8 bytes or in reverse. It pages as `find` does.
+
+        It starts behind the key `after`, which need not exist.
+        """
         return list_keys(self._transport, {**self._select(prefix), "reverse": reverse, "after": after})
 
     def _select(self, prefix: str, where: str | None = None, params: Mapping[str, object] | None = None) -> Message:
@@ -157,7 +212,13 @@ class KeySpace(abc.ABC):
         limit: int | None = None,
         after: str = "",
     ) -> Matches:
-        """Like `kvnode.KeySpace.find`."""
+        """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
+
+        Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
+        Text needs double quotes. Any other word than `true`, `false` and `null`, such as `True`, is an error.
+        A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
+        result is no snapshot. It starts behind the key `after`, which need not exist.
+        """
         return Matches(self._transport, {**self._select(prefix, where, params), "after": after}, limit)
 
     async def page(
@@ -173,14 +234,28 @@ class KeySpace(abc.ABC):
         keys_only: bool = False,
         reverse: bool = False,
     ) -> Page:
-        """Like `kvnode.KeySpace.page`."""
+        """Returns one page of what `find` would return, in one call. A late page costs no more than the first.
+
+        A page can have fewer entries than `limit` although more follow, so go on until its `next_token` is None.
+
+        Args:
+            limit: The most entries and folders that it has together, up to 10,000.
+            token: The `next_token` of the previous page, from any client. Pass the other arguments again too.
+            after: The first page starts behind this key or folder, which need not exist.
+            delimiter: A key that has it after the prefix is left out. Its folder is returned instead, once.
+            keys_only: Whether to leave out the values.
+            reverse: Whether to list in descending order. It excludes `where`.
+
+        Raises:
+            HistoryGoneError: The collection no longer has the revision of the first page. Go on with `after`.
+        """
         request = {**self._select(prefix, where, params), "after": after, "delimiter": delimiter, "reverse": reverse}
         return await read_page(self._transport, request, limit, token, keys_only)
 
     async def count(
         self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
     ) -> int:
-        """Like `kvnode.KeySpace.count`."""
+        """Returns how many entries `find` would return, without transferring them."""
         return await count_keys(self._transport, self._select(prefix, where, params))
 
     def watch(
@@ -192,7 +267,12 @@ class KeySpace(abc.ABC):
         with_values: bool = False,
         position: str | None = None,
     ) -> Opening[Watch]:
-        """Like `kvnode.KeySpace.watch`."""
+        """Returns the changes of the keys with a prefix from now on, or from the `position` of an earlier watch.
+
+        `with_values` puts the current values first. A key that stops matching `where` is reported as deleted.
+        A collection delivers every change once and in order. For plain keys, a watch may skip intermediate values
+        or repeat a state, and different keys have no common order.
+        """
         if with_values and position is not None:
             raise ValueError("pass either with_values or position")
         if position == "":
@@ -212,11 +292,30 @@ class KeySpace(abc.ABC):
     async def transaction(
         self, body: Callable[[Transaction], Awaitable[T]], *, timeout: float = 30, holding: Guards = None
     ) -> T:
-        """Like `kvnode.KeySpace.transaction`."""
+        """Calls `body`, commits its reads and writes atomically, and returns its result.
+
+        After a conflict it calls `body` again, for up to `timeout`, so that should have no other side effects.
+        If `body` raises an exception, nothing is written. The caller gets it only if the reads were consistent,
+        except for `KeyboardInterrupt` and `SystemExit`, which end the transaction at once.
+        If the response to the commit is lost, it asks any node for the outcome, for up to `timeout`.
+
+        Args:
+            holding: A lock, a lease, or a list of them, which must still be held at the commit. They belong to one
+                collection, which is the only one that the transaction may use. An int is the ID of a lease there.
+
+        Raises:
+            ConflictError: A lock is lost (KV-CON-002), or the transaction had conflicts until `timeout` (KV-TX-001).
+            NotFoundError: A lease has ended (KV-COL-003).
+            OutcomeUnknownError: The response was lost, and no node could tell the outcome in time.
+        """
         return await _retry.run_function(self._transport, self._collection, body, timeout, holding)
 
     async def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
-        """Like `kvnode.KeySpace.get_many`."""
+        """Returns the values that the keys had at one instant, in their order, with `default` for a missing key.
+
+        Up to 1000 keys with 64 MiB of values take one call. More plain keys can raise `ConflictError` if they keep
+        changing.
+        """
         listed, transport = key_list(keys), self._transport
         values: list[Any] = await _retry.run_function(
             transport, self._collection, lambda tx: tx.get_many(listed, default), transport.timeout_s, only_reads=True
@@ -226,7 +325,18 @@ class KeySpace(abc.ABC):
     async def commit(
         self, operations: Iterable[Operation], *, timeout: float = 30, holding: Guards = None
     ) -> list[Any] | None:
-        """Like `kvnode.KeySpace.commit`."""
+        """Runs operations in order as one transaction, at most once. If one fails, it raises that error.
+
+        Up to 1000 operations take one commit and no reads, so it suits contended keys. They can write at most 1000
+        keys of a collection. `holding` is as for `transaction`.
+
+        Returns:
+            For each operation, the value of a `get`, the sum of an `incr`, whether a deleted key existed, or None.
+            None instead of the list means that it has committed, but that the results were lost or exceeded 64 MiB.
+
+        Raises:
+            OutcomeUnknownError: The response was lost, and no node could tell the outcome in time.
+        """
         return await _retry.run_operations(self._transport, self._collection, operations, timeout, holding)
 
     async def add_index(self, field: str, prefix: str = "") -> None:

@@ -77,7 +77,17 @@ async def grant(transport: Transport, collection: str, ttl: float) -> tuple[int,
 
 
 class Lease:
-    """The asynchronous form of `kvnode.Lease`."""
+    """A lease that is renewed until it is revoked, as at the end of a `with` block; see `Collection.lease`.
+
+    Attributes:
+        collection: The name of its collection.
+        id: Its ID.
+        ttl: Its time to live, rounded up to whole seconds.
+    """
+
+    collection: str
+    id: int
+    ttl: int
 
     def __init__(self, transport: Transport, collection: str, granted: tuple[int, int, float]) -> None:
         self.collection = collection
@@ -162,6 +172,9 @@ class Lease:
     async def close(self) -> None:
         """Like `revoke`, but logs a failure instead of raising it, and does nothing in a forked child."""
         await self._close_after(None)
+
+    async def _abandon(self) -> None:
+        await self.close()
 
     async def _close_after(self, error: BaseException | None) -> None:
         if self._use.is_this_process:

@@ -57,13 +57,23 @@ class Page:
 
 
 class Matches(Pages[Entry]):
-    """The asynchronous form of `kvnode.Matches`."""
+    """The result of a find, which fetches a page when it needs one. After an error, iterating again continues it.
+
+    Attributes:
+        revision: In a collection, the revision at which all pages are read.
+        indexes: The fields of the indexes that were used so far.
+        keys_read: How many keys the replicas have read so far.
+    """
+
+    revision: int
+    indexes: set[str]
+    keys_read: int
 
     def __init__(self, transport: Transport, request: Message, limit: int | None) -> None:
         if limit is not None and limit < 0:
             raise ValueError("limit must not be negative")
         self.revision = 0
-        self.indexes: set[str] = set()
+        self.indexes = set()
         self.keys_read = 0
         self._left = math.inf if limit is None else limit
         first = {**request, "limit": min(self._left, PAGE_KEYS)} if self._left else None

@@ -22,7 +22,23 @@ PAUSE_S = 0.2
 
 
 class Lock:
-    """The asynchronous form of `kvnode.Lock`."""
+    """A lock that is held until it is released, as at the end of a `with` block; see `Collection.lock`.
+
+    That block raises `LockLostError` if the lock was lost before its end. Unlike a `threading.Lock`, the object stands
+    for one acquisition, so a second `with` block raises `RuntimeError`.
+
+    Attributes:
+        name: Its name.
+        key: The holder's key in the queue.
+        token: The fencing token, which is higher than that of every earlier holder. Have the protected resource refuse
+            lower ones, because a holder that is paused cannot notice that it has lost the lock.
+        lease: The lease that holds it. Stop working before its `remaining` reaches 0.
+    """
+
+    name: str
+    key: str
+    token: int
+    lease: Lease
 
     def __init__(self, transport: Transport, name: str, lease: Lease) -> None:
         self.name = name
@@ -165,6 +181,9 @@ class Lock:
         if was_lost and kind is None:
             fix = "check what the work has done; pass the token to the protected resource, or use a longer ttl"
             raise self._lost("while it was in use", fix)
+
+    async def _abandon(self) -> None:
+        await self.lease.close()
 
     def _lost(self, when: str, fix: str) -> LockLostError:
         cause = "its lease was revoked or could not be renewed in time, or its key was deleted"

@@ -83,11 +83,30 @@ class _Copy:
         self.stop()
 
 
-class MirrorView(Mapping[str, Any]):
-    """The reads of a mirror, which are local and therefore the same in both clients."""
+class Mirror(Mapping[str, Any]):
+    """A read-only dict that follows the ring, and lists again if it has missed changes; see `KeySpace.mirror`.
+
+    During an outage it keeps the last values. After an error that will not pass, such as a lost permission, every read
+    raises that error. Threads may share it, but must not modify its values. In a forked child, every read raises
+    `RuntimeError`, so open a mirror after the fork.
+    """
 
     def __init__(self, copy: _Copy) -> None:
         self._copy = copy
+        self._use = SingleUse("mirror")
+        weakref.finalize(self, copy.stop)
+
+    @staticmethod
+    async def _open(new_feed: Callable[[], Feed]) -> "Mirror":
+        copy = _Copy(new_feed)
+        mirror = Mirror(copy)
+        try:
+            copy.start()
+            await mirror.wait_for(lambda _: copy.is_listed)
+        except BaseException:
+            copy.stop()
+            raise
+        return mirror
 
     def _locked(self) -> Condition:
         self._copy.owner.check()
@@ -127,27 +146,6 @@ class MirrorView(Mapping[str, Any]):
 
     def values(self) -> ValuesView[Any]:
         return self.snapshot().values()
-
-
-class Mirror(MirrorView):
-    """The asynchronous form of `kvnode.Mirror`."""
-
-    def __init__(self, copy: _Copy) -> None:
-        super().__init__(copy)
-        self._use = SingleUse("mirror")
-        weakref.finalize(self, copy.stop)
-
-    @staticmethod
-    async def _open(new_feed: Callable[[], Feed]) -> "Mirror":
-        copy = _Copy(new_feed)
-        mirror = Mirror(copy)
-        try:
-            copy.start()
-            await mirror.wait_for(lambda _: copy.is_listed)
-        except BaseException:
-            copy.stop()
-            raise
-        return mirror
 
     async def wait_for(self, condition: Callable[["Mirror"], object], timeout: float | None = None) -> bool:
         """Waits until `condition(self)` is true. Returns false if `timeout` seconds pass first."""

@@ -21,7 +21,10 @@ CARRIED_LOG_BYTES_MAX = 2048
 
 
 class PlainTransaction(Transaction):
-    """The asynchronous form of `kvnode.PlainTransaction`."""
+    """One attempt of `Client.transaction`.
+
+    Its reads may be inconsistent with each other. Its result or exception is then dropped, and the function runs again.
+    """
 
     def __init__(
         self,
@@ -45,7 +48,11 @@ class PlainTransaction(Transaction):
         self._must_release = False
 
     def collection(self, name: str) -> CollectionTransaction:
-        """Like `kvnode.PlainTransaction.collection`."""
+        """Returns the part of this transaction that is in a collection. Both parts are committed, or neither.
+
+        Raises:
+            RejectedError: The transaction already uses another collection, or holds a lock or lease of another one.
+        """
         self._check_open()
         self._collection._choose(name)
         return self._collection

@@ -1,7 +1,7 @@
 """All that differs between the blocking client and the one for asyncio: how to wait, and how to work in the background.
 
 The logic of both is written once, as coroutines that wait only through a `Runtime`. `kvnode.aio` exports those classes.
-`_blocking` wraps them, with a runtime that blocks its thread, so its coroutines never suspend and need no event loop.
+`_blocking` has generated wrappers, and a runtime that blocks its thread, so its coroutines need no event loop.
 
 Invariant: the shared code has no async generator. An event loop would close those of a blocking client in its thread.
 """

@@ -13,7 +13,10 @@ from .errors import Error
 
 
 class Snapshot:
-    """The asynchronous form of `kvnode.Snapshot`."""
+    """The plain keys as they were at one instant, until the end of a `with` block; see `Client.snapshot`.
+
+    Its reads raise `HistoryGoneError` once it has expired or was lost. Start again with a new one then.
+    """
 
     def __init__(self, transport: Transport, snapshot_id: str) -> None:
         self._transport = transport

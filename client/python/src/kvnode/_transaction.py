@@ -40,7 +40,7 @@ class Buffered:
 
 
 class Transaction(abc.ABC):
-    """The asynchronous form of `kvnode.Transaction`."""
+    """One attempt of a transaction; see `KeySpace.transaction`. Its reads see its own writes."""
 
     def __init__(self, transport: Transport, turn: Turn) -> None:
         self._transport = transport
@@ -86,7 +86,7 @@ class Transaction(abc.ABC):
         return default if found is None else copy.deepcopy(found["value"])
 
     def put(self, key: str, value: object, *, ttl: float | None = None, keep_ttl: bool = False) -> Buffered:
-        """Like `kvnode.Transaction.put`."""
+        """Writes a key at the commit. It expires `ttl` after that, or with `keep_ttl` when it would have anyway."""
         return self._overwrite(Operation.put(key, value, ttl=ttl, keep_ttl=keep_ttl))
 
     def delete(self, key: str) -> Buffered:

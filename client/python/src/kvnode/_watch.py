@@ -121,7 +121,7 @@ class _Iterator(AsyncIterator[T]):
         return self._reader.is_current and self._reader.owner.is_this_process
 
     async def poll(self, timeout: float | None = None) -> T | None:
-        """Returns the next event, or None after `timeout` seconds or if the watch is closed."""
+        """Returns the next event or batch, or None after `timeout` seconds or if the watch is closed."""
         self._reader.owner.check()
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self._events:
@@ -142,7 +142,7 @@ class _Iterator(AsyncIterator[T]):
         return event
 
     async def close(self) -> None:
-        """Ends the watch. Any task may call it."""
+        """Ends the watch. Any thread or task may call it."""
         self._reader.close()
 
     async def __aenter__(self: W) -> W:  # noqa: PYI019 - typing.Self needs Python 3.11
@@ -154,13 +154,22 @@ class _Iterator(AsyncIterator[T]):
 
 
 class Watch(_Iterator[Event]):
-    """The asynchronous form of `kvnode.Watch`."""
+    """An iterator over changes, which resumes at another node and outlasts outages; see `KeySpace.watch`.
+
+    It raises `HistoryGoneError` if changes were missed, and ends when it is closed. It takes one reader at a time.
+    """
 
     @property
     def position(self) -> str | None:
-        """Like `kvnode.Watch.position`."""
+        """A token from which a new watch misses nothing after the events returned so far. It may repeat some.
+
+        It is None until the current values have been returned.
+        """
         return self._position
 
 
 class ChangeWatch(_Iterator[Changes]):
-    """The asynchronous form of `kvnode.ChangeWatch`."""
+    """An iterator over batches of changes, which resumes at another node and outlasts outages.
+
+    It ends when it is closed. It takes one reader at a time. See `Client.watch_changes`.
+    """

@@ -74,9 +74,3 @@ class Client(_client.Client):
     ) -> None:
         nodes = Nodes(endpoints, Tasks(), Credentials(token, token_file, ca_file, cert_file, key_file))
         super().__init__(Transport(nodes, timeout, route_to_leader, Combiner(nodes) if combine_calls else None))
-
-    async def __aenter__(self) -> "Client":  # noqa: PYI034 - typing.Self needs Python 3.11
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.close()

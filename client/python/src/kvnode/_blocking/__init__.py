@@ -1,1 +1,1 @@
-"""The blocking client. Each class wraps the one of the same name that `kvnode.aio` exports, and has no logic."""
+"""The blocking client. It wraps the classes that `kvnode.aio` exports, and has no logic."""
