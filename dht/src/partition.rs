@@ -778,10 +778,10 @@ impl Partition {
         if let Some(ProposalKey::OpenSession(gateway, nonce)) = ProposalKey::of(command) {
             return (gateway == me).then(|| OwnEntry::OpenSession { nonce, leader: self.log.leader() });
         }
-        let Command::Execute { seq, .. } = command else { return None };
+        let Command::Execute { seq, action } = command else { return None };
         let is_own = self.records.sessions().get(seq.session).is_some_and(|session| session.gateway == me);
         // This replica may be damaged, so what a write has read comes from the leader. One of release 0.9 would not reply.
-        let awaits_leader = || answer.has_reads() && ctx.ring_has(Capability::CheckedReads);
+        let awaits_leader = || answer.has_reads(action) && ctx.ring_has(Capability::CheckedReads);
         (is_own && is_final(answer) && !awaits_leader()).then_some(OwnEntry::Execute(*seq))
     }
 
@@ -885,7 +885,7 @@ fn learns_result_locally(
     let is_single_entry_write =
         matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
     let is_commit_step = action.accesses().is_some();
-    let is_taken_locally = (is_single_entry_write || is_commit_step) && !answer.has_reads();
+    let is_taken_locally = (is_single_entry_write || is_commit_step) && !answer.has_reads(action);
     may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(caller.node.id, index)
 }
 

@@ -343,13 +343,14 @@ impl CommandResult {
         }
     }
 
-    /// Whether it returns stored values or ranges, as a transaction that also reads does. The counters that a
-    /// transaction adds to do not count, as the sum of a single addition does not.
+    /// Whether this result of `action` returns stored values or ranges, as that of a transaction that also reads
+    /// does. The counters that a transaction adds to do not count, as the sum of a single addition does not.
     #[inline]
-    pub fn has_reads(&self) -> bool {
+    pub fn has_reads(&self, action: &Action) -> bool {
         let is_long = |value: &Value| value.as_bytes().len() > COUNTER_BYTES_MAX;
         let has_values = |evaluated: &Evaluated| {
-            evaluated.reads.iter().any(|read| read.value.as_ref().is_some_and(is_long))
+            action.reads_values()
+                || evaluated.reads.iter().any(|read| read.value.as_ref().is_some_and(is_long))
         };
         let has_items = |edited: &EditResult| edited.txn.as_ref().is_some_and(TxnResult::has_reads);
         match self {

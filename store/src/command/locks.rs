@@ -7,7 +7,7 @@
 
 use super::Action;
 use crate::key::Key;
-use crate::transaction::access::{Accesses, KeyAccess, LockMode};
+use crate::transaction::access::{Access, Accesses, KeyAccess, LockMode};
 use crate::transaction::{Intent, ObservedState, TxId};
 
 impl Action {
@@ -22,6 +22,12 @@ impl Action {
         } else {
             None
         }
+    }
+
+    /// Whether it asks for the value of a plain key that it does not update.
+    pub(super) fn reads_values(&self) -> bool {
+        let is_read = |key: &KeyAccess| key.wants_value && !matches!(key.access, Access::Update(_));
+        self.accesses().is_some_and(|accesses| accesses.keys.iter().any(is_read))
     }
 
     /// Raises its [`Accesses::clock_us`], if it has one. That is a time of the logical clock which orders transactions by age.

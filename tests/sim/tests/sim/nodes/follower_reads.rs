@@ -2,7 +2,9 @@
 
 use core::time::Duration;
 use dht::Config;
+use messages::api::TxRequest;
 use messages::collections::{Query, QueryData};
+use messages::tx::Step;
 use messages::{Reply, Request};
 use sim::hosts::{Hosts, get};
 use store::collection::{KeyRange, Op, PageBudget, Put, RangeQuery, Txn, TxnOpResult};
@@ -135,6 +137,14 @@ fn a_damaged_follower_answers_no_read() {
         assert!(
             matches!(&results[0], TxnOpResult::Range(read) if read.items[0].value == Some(marked(bytes)))
         );
+
+        let read = Step { key: Key::new(b"key"), change: None };
+        let write = Step { key: Key::new(b"sum"), change: Some(Change::AddOnNumber { by: Value::int(1) }) };
+        let request = TxRequest { steps: vec![read, write], commit: true, ..TxRequest::default() };
+        let Reply::Transacted(done) = h.call(follower, Request::Transact(Box::new(request))) else {
+            panic!("it has failed")
+        };
+        assert_eq!(done.results[0], Reply::Value { value: Some(marked(bytes)), version });
 
         let kept = h.replica(follower).unwrap().records.lookup(&Key::new(b"key")).record.unwrap().to_value();
         assert_ne!(kept, Some(marked(bytes)), "the follower was repaired too soon");
