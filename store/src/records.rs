@@ -128,6 +128,8 @@ pub struct Records {
     pub change_log: ChangeLog,
     /// When the TTLs began, as far as this replica knows.
     pub(crate) ttl_starts: Option<Box<TtlStarts>>,
+    /// Where the last entry of a promotion has stopped. It only saves the next one a search.
+    leases_started_until: Option<(Key, crate::LeaseId)>,
     /// The written keys with their previous values, while `report_replaced` has switched that on.
     replaced: Option<Vec<Replaced>>,
     pub(crate) violation: Option<&'static str>,

@@ -99,7 +99,7 @@ pub enum StandbyStep {
     /// which here means that more are left.
     Apply,
     /// Opens the partition to clients, if it holds the point with this step's stage number. Changes that a later stage has
-    /// collected, but not begun to apply, are discarded.
+    /// collected, but not begun to apply, are discarded. It is repeated like `Apply`.
     Promote {
         /// All later versions and revisions are at least this.
         first_version: Index,

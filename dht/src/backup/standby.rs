@@ -36,8 +36,9 @@ pub(super) enum StandbyPhase {
     Read,
     /// Reads where the partition of the ring's own collection stands.
     RecoveryId,
-    /// One step of a stage. `refused` are the partitions that have refused it in earlier rounds.
-    Step { stage: u64, refused: Vec<PartitionId> },
+    /// One step of a stage. `refused` are the partitions that have refused it in earlier rounds. `sliced` is
+    /// the step, if it may need several entries.
+    Step { stage: u64, refused: Vec<PartitionId>, sliced: Option<StandbyStep> },
 }
 
 pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, BackupError> {
@@ -57,12 +58,14 @@ pub(super) fn begin(ctx: &Context, request: StandbyRequest) -> Result<Next, Back
         StandbyRequest::Demote(stage) => demotion_step(ctx, stage, &RestoreStep::Demote)?,
         StandbyRequest::Reopen(stage) => demotion_step(ctx, stage, &RestoreStep::Reopen)?,
         StandbyRequest::Step { stage, step } => {
+            let sliced =
+                matches!(step, StandbyStep::Apply | StandbyStep::Promote { .. }).then(|| step.clone());
             let operations = if let StandbyStep::Stage(changes) = step {
                 stage_changes(ctx, stage, changes)?
             } else {
                 ctx.partitions.all().map(|id| (id, operation(stage, step.clone()))).collect()
             };
-            (StandbyPhase::Step { stage, refused: Vec::new() }, operations)
+            (StandbyPhase::Step { stage, refused: Vec::new(), sliced }, operations)
         }
     };
     Ok(Next::Run(Phase::Standby(phase), operations))
@@ -77,7 +80,7 @@ fn demotion_step(
         return Err(BackupError::UpgradeNotFinished);
     }
     let operations = ctx.partitions.all().map(|id| (id, execute(stage_id(stage), step.clone())));
-    Ok((StandbyPhase::Step { stage, refused: Vec::new() }, operations.collect()))
+    Ok((StandbyPhase::Step { stage, refused: Vec::new(), sliced: None }, operations.collect()))
 }
 
 /// The operation that logs a step in a partition. It is logged as a step of a restore, whose id carries the stage's number.
@@ -151,22 +154,27 @@ impl StandbyPhase {
                 }
                 StandbyReply::Pages(pages)
             }
-            StandbyPhase::Step { stage, mut refused } => {
+            StandbyPhase::Step { stage, mut refused, sliced } => {
                 let mut unfinished = Vec::new();
                 for (id, result) in results {
                     let answer = answer(result)?;
                     if matches!(answer, AttemptResult::Applied(CommandResult::Done { .. })) {
                         // The step is complete. Mark the ring as having data, so that its members never abandon it for another.
                         ctx.members.set_has_data(true);
-                    } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed)) {
-                        // Only `Apply` has this result: it has installed some changes, and more are left.
-                        unfinished.push((id, operation(stage, StandbyStep::Apply)));
+                    } else if matches!(answer, AttemptResult::Applied(CommandResult::Committed))
+                        && let Some(step) = &sliced
+                    {
+                        // It has made some changes, and more are left.
+                        unfinished.push((id, operation(stage, step.clone())));
                     } else {
                         refused.push(id);
                     }
                 }
                 if !unfinished.is_empty() {
-                    return Ok(Next::Run(Phase::Standby(StandbyPhase::Step { stage, refused }), unfinished));
+                    return Ok(Next::Run(
+                        Phase::Standby(StandbyPhase::Step { stage, refused, sliced }),
+                        unfinished,
+                    ));
                 }
                 if refused.is_empty() { StandbyReply::Done } else { StandbyReply::Refused(refused) }
             }

@@ -37,7 +37,7 @@ mod tests;
 use super::{Records, Replaced};
 use crate::backup::{BackupEntry, BackupPage, BackupPosition, PinId};
 use crate::collection::CollectionQuota;
-use crate::collection::{Collection, CollectionItem, LeaseId};
+use crate::collection::{Collection, CollectionItem, Lease, LeaseId};
 use crate::collections::staged_name;
 use crate::command::CommandResult;
 use crate::key::{Key, RING_COLLECTION};
@@ -47,7 +47,7 @@ use crate::restore::{RESTORED_VERSION_MAX, RestoreState, stage_id};
 use crate::standby::{EXPIRY_MARK, StagePhase, StagedChange, StandbyState, StandbyStep};
 use crate::value::Value;
 
-/// One `Apply` ends after so many changes or bytes. All replicas must use the same limits, because they decide the entry's
+/// One `Apply` or `Promote` ends after so many changes or bytes. All replicas must use the same limits, because they decide the entry's
 /// effect. The count is lower in unit tests, which then need several slices for few keys.
 const SLICE_CHANGES_MAX: usize = if cfg!(test) { 4 } else { 1024 };
 const SLICE_BYTES_MAX: usize = 1 << 20;
@@ -116,6 +116,8 @@ impl Records {
     /// Applies one step of `stage`. The result is `Aborted` if the partition's state does not allow the step.
     pub(super) fn step_standby(&mut self, version: Index, stage: u64, step: &StandbyStep) -> CommandResult {
         let done = |version| CommandResult::Done { version, value: None };
+        // Any other step may add leases before it.
+        let started_until = self.leases_started_until.take();
         let state = match (self.versioning.restore, step) {
             (RestoreState::Standby(state), _) => state,
             // Only a partition without clients' data can become a standby's, because the first stage clears it.
@@ -175,6 +177,9 @@ impl Records {
             StandbyStep::Promote { first_version, now_ms }
                 if stage == state.point && stage != NO_POINT && !is_partly_applied =>
             {
+                if !self.start_ttl_leases(version, started_until, *now_ms) {
+                    return CommandResult::Committed;
+                }
                 let version = self.promote(version, *first_version, *now_ms);
                 self.versioning.restore = RestoreState::Finished(stage_id(stage));
                 done(version)
@@ -316,7 +321,6 @@ impl Records {
         let first_token = self.raise_version(version, RESTORED_VERSION_MAX.min(first_version));
         let version = self.renew_lock_tokens(first_token);
         self.start_ttls(version, now_ms);
-        self.start_ttl_leases(version, now_ms);
         // Collections that are created later start at this version, and earlier reads and commit IDs count as outdated.
         self.collections.record_drop(version);
         self.forget_past(version);
@@ -357,22 +361,36 @@ impl Records {
         }
     }
 
-    /// The same for the leases that have their time of expiry in place of their TTL. One without time left ends with its keys.
-    fn start_ttl_leases(&mut self, version: Index, now_ms: u64) {
-        let timed = self.collections.leases_after(None).filter(|(.., lease)| lease.ttl_s & EXPIRY_MARK != 0);
-        let timed: Vec<_> =
-            timed.map(|(name, id, lease)| (name.clone(), id, lease.ttl_s & !EXPIRY_MARK)).collect();
-        for (name, id, expires_at_ms) in timed {
-            let ttl_s = expires_at_ms.saturating_sub(now_ms).div_ceil(1000);
+    /// The same for a slice of the leases that have their time of expiry in place of their TTL. One without time left
+    /// ends with its keys. No such lease is left up to `after`. Returns whether none is left at all.
+    fn start_ttl_leases(&mut self, version: Index, mut after: Option<(Key, LeaseId)>, now_ms: u64) -> bool {
+        let mut changes = 0;
+        loop {
+            let is_timed = |(.., lease): &(&Key, LeaseId, &Lease)| lease.ttl_s & EXPIRY_MARK != 0;
+            let Some((name, id, lease)) = self.collections.leases_after(after.clone()).find(is_timed) else {
+                return true;
+            };
+            if changes >= SLICE_CHANGES_MAX {
+                self.leases_started_until = after;
+                return false;
+            }
+            let name = name.clone();
+            let ttl_s = (lease.ttl_s & !EXPIRY_MARK).saturating_sub(now_ms).div_ceil(1000);
+            changes += 1;
             if ttl_s > 0 {
                 self.rewrite(version, &name, |c| c.load_lease(id, ttl_s));
+            } else if let Some(key) = self.first_key_of(&name, id) {
+                self.replace_item(version, &name, &key, None);
+                continue;
             } else {
-                let keys: Vec<Key> =
-                    self.collections.get(&name).lease_keys(id, Key::new(b"")).cloned().collect();
-                keys.iter().for_each(|key| self.replace_item(version, &name, key, None));
                 self.rewrite(version, &name, |c| c.unload_lease(id));
             }
             self.resend_lease(&name, id);
+            after = Some((name, id));
         }
+    }
+
+    fn first_key_of(&self, name: &Key, lease: LeaseId) -> Option<Key> {
+        self.collections.get(name).lease_keys(lease, Key::new(b"")).next().cloned()
     }
 }

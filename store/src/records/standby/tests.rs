@@ -245,3 +245,28 @@ fn a_promotion_ends_the_ttl_leases_whose_time_has_passed() {
     assert_eq!(ttls, [(2, 3), (3, 9)]);
     assert_eq!((collection.len(), collection.value(&key("expired"))), (2, None));
 }
+
+#[test]
+fn a_promotion_converts_many_ttl_leases_in_slices_and_opens_with_the_last() {
+    let timed = |id: i64| BackupEntry::Lease {
+        collection: key("c"),
+        lease: LeaseId(id),
+        ttl_s: EXPIRY_MARK | if id % 2 == 0 { 75_000 } else { 1 },
+    };
+    let of_first = (0..9).map(|i| item("c", &format!("many/{i}"), 20, 1));
+    let of_others = (2..10).map(|id| item("c", &format!("one/{id}"), 20, id));
+    let mut log = standby(of_first.chain(of_others).chain((1..10).map(timed)));
+    let mut steps = 0;
+    while step(&mut log, 1, PROMOTE) == CommandResult::Committed {
+        assert!(log.records.standby_state().is_some());
+        steps += 1;
+        // A replica that has begun with a snapshot does not know where the last step has stopped.
+        if steps == 3 {
+            log.records.leases_started_until = None;
+        }
+    }
+    assert_eq!((steps, log.records.standby_state()), (5, None));
+    let collection = log.records.collections().get(&key("c")).into_owned();
+    let ttls: Vec<_> = collection.leases().map(|(id, lease)| (id.0, lease.ttl_s)).collect();
+    assert_eq!((collection.len(), ttls), (4, vec![(2, 5), (4, 5), (6, 5), (8, 5)]));
+}
