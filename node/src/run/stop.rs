@@ -163,7 +163,7 @@ impl NodeProcess {
         };
         info!(?signal, "{what}; a second signal exits immediately");
         let last_writes = OnceLock::new();
-        let is_handing_over = || last_writes.get() == Some(&LastWrites::Settled);
+        let is_handing_over = || last_writes.get().is_some_and(|last| *last != LastWrites::Unsaved);
         let hand_over = async {
             // Draining ends every backup.
             _ = last_writes.set(api.save_before_stop().await);

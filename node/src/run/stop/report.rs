@@ -76,6 +76,8 @@ pub(super) fn log_overstay() {
 pub(super) enum Loss {
     /// Its backups lack writes.
     Unsaved,
+    /// It was replaced, and has not saved its last writes.
+    Replaced,
     /// Another ring answers at its addresses, so restarted members may have gone there.
     SplitFrom(RingId),
     /// It has yielded to this ring, which lacks its keys.
@@ -85,8 +87,10 @@ pub(super) enum Loss {
 impl Loss {
     /// `status` is the node's at its signal.
     pub(super) fn of(status: Option<&NodeStatus>, last_writes: Option<LastWrites>) -> Option<Loss> {
-        if last_writes == Some(LastWrites::Unsaved) {
-            return Some(Loss::Unsaved);
+        match last_writes {
+            Some(LastWrites::Unsaved) => return Some(Loss::Unsaved),
+            Some(LastWrites::Replaced) => return Some(Loss::Replaced),
+            Some(LastWrites::Settled) | None => {}
         }
         let status = status.filter(|s| s.keys > 0)?;
         if let Some(Closure::Yielded { to }) = status.availability.closure {
@@ -100,6 +104,10 @@ impl Loss {
             Loss::Unsaved => {
                 let fix = "repair the destination; a restore brings back the writes up to saved_until, which an earlier line has";
                 error!(fix, "the ring has ended, and its last writes may be lost");
+            }
+            Loss::Replaced => {
+                let fix = "before you stop a replaced ring, run 'kvnode demote', which saves them";
+                error!(fix, "a replaced ring has ended, and the writes since its last backup are lost");
             }
             Loss::SplitFrom(ring) => {
                 let fix = "if that ring was created by accident, restore this ring's backups";

@@ -178,6 +178,17 @@ pub(super) fn is_saving(status: &NodeStatus, records: &RingRecords) -> bool {
         && !matches!(closure, Some(Closure::Replaced { .. } | Closure::Unconfirmed | Closure::Yielded { .. }))
 }
 
+/// Whether the ring has closed because it has found its successor, and has not been demoted since.
+pub(super) fn is_replaced(status: &NodeStatus, records: &RingRecords) -> bool {
+    match StandbyRecord::stored(records).and_then(|record| record.demotion) {
+        Some(demotion) => {
+            demotion.successor.is_some()
+                && matches!(demotion.step, DemotionStep::Closing | DemotionStep::Replaced)
+        }
+        None => matches!(status.availability.closure, Some(Closure::Replaced { .. })),
+    }
+}
+
 /// The tenure of a ring that release 0.9 has promoted, which records none.
 pub(super) fn promoted_tenure(ring: RingId, records: &RingRecords) -> Option<Tenure> {
     let record = StandbyRecord::stored(records)?;

@@ -112,3 +112,23 @@ fn a_replaced_ring_closes_while_it_runs_and_stays_closed_without_the_destination
     old.boot();
     assert_eq!(old.insist(&sites, "get k"), "saved");
 }
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_replaced_memory_only_ring_that_stops_before_its_demotion_reports_the_loss() {
+    let sites = Sites::new();
+    sites.create(&["next"]);
+    let plan =
+        sites.standby_nodes(&[address()], "next").flags(&["--backup-to", "saved", "--backup-every", "1s"]);
+    let mut old = plan.spawn_node(0).unwrap();
+    wait("the ring is open", || sites.0.root(&old, "open").code == Some(0));
+    sites.run(&old, &["put k saved"]);
+    let new =
+        sites.standby_nodes(&[address()], "saved").flags(&["--backup-to", "next"]).spawn_node(0).unwrap();
+    sites.wait_point(&new);
+    sites.promote(&new);
+    old.wait_log("the replaced ring is fenced", TIMEOUT).unwrap();
+    old.signal("TERM").unwrap();
+    assert_eq!(old.wait_exit(TIMEOUT).unwrap().0.code(), Some(8), "{}", old.log());
+    assert!(old.log().contains("kvnode demote"));
+}

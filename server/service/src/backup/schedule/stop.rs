@@ -15,6 +15,7 @@ use super::chain_record::ChainRecord;
 use super::claim::Claim;
 use super::record::ScheduleRecord;
 use crate::Api;
+use crate::backup::role;
 use crate::ring_collection::{RecordWrite, RingRecord, RingRecords};
 use config::backup::BackupSettings;
 use core::future::pending;
@@ -56,6 +57,8 @@ pub enum LastWrites {
     Settled,
     /// The backups may lack them, so they are lost unless a member stays.
     Unsaved,
+    /// The same, because the ring was replaced, and saves them only when it is demoted.
+    Replaced,
 }
 
 /// How an attempt to save them has ended.
@@ -117,10 +120,14 @@ impl Api {
             last_writes = LastWrites::Unsaved;
         } else if let Ok(Ok(status)) = status
             && status.phase == Phase::Member
-            && crate::backup::role::is_saving(&status, &self.ring_collection.copy().unwrap_or_default())
             && !matches!(status.availability.closure, Some(Closure::Yielded { .. }))
         {
-            last_writes = self.save_and_log(settings, &status).await;
+            let records = self.ring_collection.copy().unwrap_or_default();
+            if role::is_saving(&status, &records) {
+                last_writes = self.save_and_log(settings, &status).await;
+            } else if is_volatile(&status) && role::is_replaced(&status, &records) {
+                last_writes = LastWrites::Replaced;
+            }
         }
         view.stopping.cancel();
         _ = timeout(RELEASE_TIMEOUT, view.is_holding.subscribe().wait_for(|is_holding| !is_holding)).await;
@@ -159,7 +166,7 @@ impl Api {
                 warn!(saved_until = self.saved_until(), fix, "the backups may lack the last writes: {cause}");
                 let has_data =
                     status.keys > 0 || self.ring_collection.copy().is_some_and(|records| records.has_data());
-                if may_be_last && has_data {
+                if is_volatile(status) && has_data {
                     return LastWrites::Unsaved;
                 }
             }
