@@ -11,7 +11,7 @@ use messages::api::Closure;
 use messages::compat::{Capability, Level, Protocol};
 use paxos::MessageLimits;
 use ring::members::ZonePreference;
-use ring::{NodeId, NodeRef, Profile, Zone};
+use ring::{NodeId, NodeRef, Profile, RingId, Zone};
 
 /// The number of replicas of each partition, unless the operator chooses another.
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
@@ -175,6 +175,8 @@ pub struct Config {
     pub is_standby: bool,
     /// Why the node is closed to clients from its start, until `Request::SetClosure` changes that.
     pub closure: Option<Closure>,
+    /// The ring to which this durable node had yielded before it restarted, and a member of that ring.
+    pub yielded_to: Option<(RingId, NodeRef)>,
 
     // The disk, and the limits on messages and on work.
     /// Checkpoints (snapshots of replicas inside the WAL) start when the WAL exceeds 1.5 times the live data plus this.
@@ -349,6 +351,7 @@ impl Default for Config {
             awaits_restore: false,
             is_standby: false,
             closure: None,
+            yielded_to: None,
             wal_slack_bytes: 32 << 20,
             disk_stall_after: Duration::from_secs(1),
             message_bytes_max: 63 << 20,

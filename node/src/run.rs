@@ -17,6 +17,7 @@ mod repair;
 mod safeguards;
 mod standby_site;
 mod stop;
+mod yield_file;
 
 use crate::listen::{Sockets, better_address};
 use crate::run_error::RunError;
@@ -158,6 +159,7 @@ async fn open(setup: &mut Setup) -> Result<(Option<DataDir>, Sockets, Loaded), R
     }
     setup.peers.secure = certificates::load(setup, &sockets)?;
     setup.settings.core.closure = standby_site::first_closure(dir.as_ref(), &setup.settings);
+    setup.settings.core.yielded_to = dir.as_ref().and_then(yield_file::read);
     let loaded = load::load(dir.clone(), setup, &sockets).await?;
     // Earlier releases ignore the record only beside a log.
     if let Some(dir) = dir.as_ref().filter(|_| loaded.wal.is_some()) {

@@ -546,6 +546,11 @@ pub enum Event {
         /// A member of it.
         member: NodeRef,
     },
+    /// The ring to which this node had yielded was dissolved, so this node serves again.
+    ClaimWithdrawn {
+        /// That ring.
+        by: RingId,
+    },
     /// An operator discarded this node's ring in favour of another. The node has stopped, and the process
     /// must restart it with a new id, no data, and `at` as its join address.
     RingDissolved {

@@ -12,6 +12,7 @@
 use super::DhtNode;
 use crate::config::Config;
 use crate::context::boots::Boots;
+use crate::context::closure::OlderRing;
 use crate::context::journal::{Journal, WalPosition};
 use crate::durability::WalWriter;
 use crate::durability::replay::{Replay, RestoreError};
@@ -90,6 +91,8 @@ impl DhtNode {
             .ok_or(RestoreError::Inconsistent)?;
         ctx.enter_ring(info.ring, info.has_data);
         ctx.first_version = ring.first_version;
+        ctx.yielded_to =
+            ctx.config.yielded_to.map(|(ring, member)| OlderRing { ring, member, first_version: 0 });
         // A layout is the settings from which replicas are placed. The record has the ring's first and its current one. Before
         // feature level 5 it has neither, and both are the default below.
         let fixed_layout = Layout::founding(ctx.partitions.space(), PlacementRule::Scattered);

@@ -1,7 +1,7 @@
 //! Logs the core's events, and reacts to those that concern the process.
 
 use super::stop::{Disposal, Restart};
-use super::{NodeProcess, host_names, load};
+use super::{NodeProcess, host_names, load, yield_file};
 use crate::run_error::RunError;
 use crate::seeds::StartMode;
 use crate::{notify, welcome};
@@ -48,6 +48,16 @@ impl NodeProcess {
                 let fix = service::closure::fix(Closure::Yielded { to });
                 tracing::error!(ring = %to, at = %member.addr, fix, "this node's ring was created by accident: yielding to an older one, and closed to clients");
                 self.tasks.extend(self.setup.members_file.clone().map(|file| file.yield_to(member)));
+                if let Some(path) = self.dir.as_ref().map(yield_file::path) {
+                    let own = self.node.id;
+                    self.tasks.spawn_blocking(move || yield_file::write(&path, own, to, member));
+                }
+            }
+            Event::ClaimWithdrawn { by } => {
+                info!(ring = %by, "the older ring was dissolved: serving clients again");
+                if let Some(path) = self.dir.as_ref().map(yield_file::path) {
+                    self.tasks.spawn_blocking(move || yield_file::remove(&path));
+                }
             }
             Event::MemberUp(node) => info!(member = %node, "member is up"),
             Event::MemberSuspected(node) => warn!(member = %node, "member is not responding"),

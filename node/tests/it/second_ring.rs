@@ -98,3 +98,27 @@ fn a_second_ring_yields_and_its_keys_can_be_exported() {
     first.signal("TERM").unwrap();
     assert_eq!(first.wait_exit(launch::TIMEOUT).unwrap().0.code(), Some(8), "{}", first.log());
 }
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_durable_node_that_has_yielded_stays_closed_through_a_restart_without_the_older_ring() {
+    let [first, second, third] = launch::ring();
+    assert_eq!(second.run_cli(&["put", "owner", "ann"]).0, Some(0));
+    signal(&[&second, &third], "STOP");
+    let (ip, folder) = (first.ip(), Folder::new("yielded"));
+    drop(first);
+    let start = || launch::spawn(ip, &[ip], &["--data-dir", &folder.path("data").display().to_string()]);
+    let first = launch::ready(start());
+    assert_eq!(first.run_cli(&["put", "owner", "bob"]).0, Some(0));
+    signal(&[&second, &third], "CONT");
+    let file = folder.path("data/secured-yielded");
+    wait("it has yielded", || file.exists());
+
+    drop((first, second, third));
+    let first = start();
+    wait("it names the older ring", || first.run_cli(&["status"]).1.contains("older ring"));
+    assert_eq!(first.run_cli(&["get", "owner", "--timeout", "1s"]).0, Some(5));
+    drop(first);
+    fs::remove_file(file).unwrap();
+    assert_eq!(launch::ready(start()).run_cli(&["get", "owner"]), (Some(0), "bob\n".to_owned()));
+}

@@ -62,6 +62,9 @@ impl EventFeed {
             Event::Yielded { to, member } => {
                 ("bad", format!("yielded to the older ring {to} at {}, and serves no client", member.addr))
             }
+            Event::ClaimWithdrawn { by } => {
+                ("good", format!("serves again, since the ring {by} was dissolved"))
+            }
             Event::RingDissolved { ring, other, at } => {
                 ("bad", format!("dissolved ring {ring} and discarded its data to join ring {other} at {at}"))
             }

@@ -154,6 +154,7 @@ impl Joining {
     fn on_claim_withdrawn(&mut self, ctx: &mut Context, own: RingId) {
         let Some(older) = ctx.yielded_to.take() else { return };
         self.dissolved = Some(older.ring);
+        ctx.emit(Event::ClaimWithdrawn { by: older.ring });
         let others: Vec<NodeRef> =
             ctx.members.iter().filter(|m| m.is_in_ring()).map(|m| m.info.node).collect();
         others.into_iter().for_each(|member| withdraw_claim(ctx, member, own));
