@@ -117,14 +117,17 @@ func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
 	})
 }
 
-func TestACommitWithoutOperationsGoesToTheLeaderOfItsFirstWrite(t *testing.T) {
+func TestACommitGoesToTheLeaderOfItsLeastWrittenKey(t *testing.T) {
 	log, p := &txLog{transport: sharedClient(t).transport}, t.Name()
 	must(log.prepare(ctx, []Op{OpGet(p + "read")}, false))
 	equal(t, log.keyFor(nil), p+"read")
 	must(log.prepare(ctx, []Op{OpGet(p + "other"), OpPut(p+"first", 1)}, false))
 	must(log.prepare(ctx, []Op{OpPut(p+"second", 1)}, false))
 	equal(t, log.keyFor(nil), p+"first")
+	must(log.prepare(ctx, []Op{OpPut(p+"early", 1)}, false))
+	equal(t, log.keyFor(nil), p+"early")
 	equal(t, log.keyFor(must(plainOps([]Op{OpGet("next")}))), "next")
+	equal(t, log.keyFor(must(plainOps([]Op{OpGet("a"), OpPut("c", 1), OpPut("b", 1)}))), "b")
 }
 
 func awaitRoutes(t testing.TB, kv *Client, members int) (r *routes) {

@@ -224,7 +224,7 @@ func routingKey(request proto.Message) string {
 		if in, ok := request.(interface{ GetCollection() string }); ok && in.GetCollection() != "" {
 			return in.GetCollection()
 		}
-		return firstWrittenKey(r.GetOperations())
+		return leastWrittenKey(r.GetOperations())
 	case *pb.PutForRequest, *pb.PutForOperation, *pb.KeepTtlRequest:
 		return keyInside(request)
 	case interface{ GetCollection() string }:
@@ -235,17 +235,21 @@ func routingKey(request proto.Message) string {
 	return ""
 }
 
-// firstWrittenKey returns the key whose partition decides a transaction. Without a write, it is the first key.
-func firstWrittenKey(operations []*pb.Operation) string {
+// leastWrittenKey returns the key whose partition decides a transaction. Without a write, it is the first key.
+// That key is checked last, so opposite transfers would deadlock if the order of the operations chose it.
+func leastWrittenKey(operations []*pb.Operation) (least string) {
 	for _, op := range operations {
-		if op.GetGet() == nil {
-			return keyInside(op)
+		if op.GetGet() != nil {
+			continue
+		}
+		if key := keyInside(op); least == "" || key < least {
+			least = key
 		}
 	}
-	if len(operations) > 0 {
+	if least == "" && len(operations) > 0 {
 		return keyInside(operations[0])
 	}
-	return ""
+	return least
 }
 
 // keyInside returns the key of the request that a message wraps.

@@ -37,8 +37,8 @@ type txLog struct {
 	transport *transport
 	turn      turn
 	encoded   []byte
-	// The key of its first write, or else of its first read.
-	firstKey  string
+	// Its least written key, or else that of its first read.
+	key       string
 	hasWrites bool
 	// When its first call was sent, and the shortest time after that for which a response lets it stand for a point.
 	startedAt     time.Time
@@ -51,9 +51,9 @@ func (l *txLog) point() point { return point{freshUntil: l.startedAt.Add(l.point
 // keyFor returns the key whose leader should get a request with these operations, of which a commit may have none.
 func (l *txLog) keyFor(operations []*pb.Operation) string {
 	if len(operations) == 0 {
-		return l.firstKey
+		return l.key
 	}
-	return firstWrittenKey(operations)
+	return leastWrittenKey(operations)
 }
 
 // prepare runs operations without committing them. With together, the first call of a log reads one state.
@@ -62,8 +62,8 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 	if err != nil {
 		return nil, err
 	}
-	if !l.hasWrites && (l.firstKey == "" || !onlyReads(ops)) {
-		l.firstKey, l.hasWrites = firstWrittenKey(wire), !onlyReads(ops)
+	if key, writes := leastWrittenKey(wire), !onlyReads(ops); l.key == "" || (writes && (!l.hasWrites || key < l.key)) {
+		l.key, l.hasWrites = key, writes
 	}
 	for _, part := range chunks(wire) {
 		sentAt := time.Now()
@@ -86,7 +86,7 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 func (l *txLog) validate(ctx context.Context) error {
 	request := &pb.ExecuteRequest{Log: l.encoded, Commit: true, Conflicts: l.turn.conflicts}
 	return l.transport.complete(ctx, call{
-		method: "/kvnode.v1.Transactions/Execute", request: request, response: &pb.ExecuteResponse{}, effect: read, key: l.firstKey,
+		method: "/kvnode.v1.Transactions/Execute", request: request, response: &pb.ExecuteResponse{}, effect: read, key: l.key,
 	})
 }
 

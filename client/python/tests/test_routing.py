@@ -163,6 +163,8 @@ class Order(Case):
 
     def test_a_stale_read_stays_near(self):
         self.assertIsNone(_routes.routing_key({"key": "k", "stale": {}}))
+        operations = [{"get": {"key": "a"}}, {"put": {"key": "c"}}, {"delete": {"key": "b"}}]
+        self.assertEqual(_routes.routing_key({"operations": operations}), "b")
 
     def test_an_address_that_several_members_advertise_is_not_used(self):
         table = [

@@ -35,7 +35,7 @@ class Draft:
         holding: The locks and leases that must be held.
         log: The log of the plain keys, or None if the attempt has used none.
         operations: Further operations on plain keys, then the collection's log, and further operations there.
-        first_written_key: The first plain key that it writes.
+        least_written_key: The plain key that decides. Were it the first written one, opposite transfers would deadlock.
         collection: The collection of `holding` and of the operations. It is empty if the attempt has used none.
         reservation: The keys that the attempt has reserved. The commit releases them.
         size_bytes: The size of the request, once it has been built.
@@ -46,7 +46,7 @@ class Draft:
     log: PlainLog | None = None
     operations: list[Message] = field(default_factory=list)
     has_writes: bool = False
-    first_written_key: str = ""
+    least_written_key: str = ""
     collection: str = ""
     reservation: Reservation | None = None
     size_bytes: int = 0
@@ -60,7 +60,7 @@ async def commit(transport: Transport, draft: Draft) -> list[Message]:
     if draft.collection:
         request.update(collection=draft.collection, holding=draft.holding.guards())
     draft.size_bytes = len(_wire.dumps(request))
-    decider = Decider(transport, draft.collection, draft.first_written_key)
+    decider = Decider(transport, draft.collection, draft.least_written_key)
     point, age = await _choose_point(transport, draft, decider), Stopwatch()
     try:
         response = await _send(transport, draft, {**request, "commit_id": _new_commit_id(), "point": point}, decider)

@@ -134,4 +134,4 @@ class PlainTransaction(Transaction):
         else:
             draft.operations += (operation._encode() for operation in operations)
         if written := [operation._key for operation in operations if operation._is_write]:
-            draft.has_writes, draft.first_written_key = True, written[0]
+            draft.has_writes, draft.least_written_key = True, min(written)

@@ -45,10 +45,10 @@ def routing_key(request: Message) -> str | None:
     if request.get("collection"):
         return str(request["collection"])
     if "operations" in request:
-        # A transaction without a collection is decided in the partition of its first write.
+        # A transaction without a collection is decided in the partition of its least written key.
         operations: list[Message] = request["operations"]
-        writes = (operation for operation in operations if "get" not in operation)
-        return _key_in(next(writes, operations[0])) if operations else None
+        written = (key for operation in operations if "get" not in operation and (key := _key_in(operation)))
+        return min(written, default=None) or (_key_in(operations[0]) if operations else None)
     return _key_in(request)
 
 
