@@ -24,10 +24,11 @@ pub(crate) struct Index {
 
 #[derive(Debug, Subcommand)]
 enum IndexCommand {
-    /// Index a field of the documents with a prefix
+    /// Index fields of the documents with a prefix
     #[command(
         after_help = "The replicas build it in the background, and 'kvnode find --explain' shows its use.\n\n\
-        Examples:\n  kvnode index add city --prefix user/\n  kvnode index add spec.replicas --collection etcd"
+        Examples:\n  kvnode index add city --prefix user/\n  kvnode index add customer created --prefix order/\n  \
+        kvnode index add spec.replicas --collection etcd"
     )]
     Add(Definition),
     /// List the indexes
@@ -47,8 +48,9 @@ enum IndexCommand {
 
 #[derive(Debug, Args)]
 struct Definition {
-    /// The field, as an expression names it
-    field: String,
+    /// The fields, as an expression names them. A find can be ordered by the last, if it fixes the others with ==
+    #[arg(required = true, value_name = "FIELD")]
+    fields: Vec<String>,
     /// Only keys with this prefix; a find must use the same, or a longer one
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
@@ -60,12 +62,12 @@ struct Definition {
 impl Definition {
     fn to_wire(&self) -> v1::Index {
         let (collection, prefix) = (self.collection.clone().unwrap_or_default(), self.prefix.clone());
-        v1::Index { collection, prefix, field: self.field.clone() }
+        v1::Index { collection, prefix, field: self.fields.join(", ") }
     }
 
     fn text(&self) -> String {
         let documents = scope_text("the documents", self.collection.as_deref(), &self.prefix);
-        format!("index of {} for {documents}", key_text(&self.field))
+        format!("index of {} for {documents}", key_text(&self.fields.join(", ")))
     }
 
     fn output(&self, verb: &str, existed: bool) -> Output {
@@ -107,7 +109,7 @@ impl Index {
                     false => Err(Diagnostic::new(
                         errors::INDEX_NOT_FOUND,
                         format!("there is no {}", index.text()),
-                        "its field, prefix and collection must all be the same as when it was added",
+                        "its fields, prefix and collection must all be the same as when it was added",
                         "'kvnode index list' shows them",
                     )),
                 }

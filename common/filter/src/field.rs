@@ -27,6 +27,14 @@ impl Number {
         }
     }
 
+    /// By how much it exceeds the nearest double.
+    pub(crate) fn rounding_error(self) -> i128 {
+        match self {
+            Number::Integer(integer) => self.rounded().to_i128().map_or(0, |rounded| integer - rounded),
+            Number::Double(_) => 0,
+        }
+    }
+
     fn compare(self, other: Number) -> Option<Ordering> {
         let exact = |number| match number {
             Number::Integer(integer) => Some(integer),

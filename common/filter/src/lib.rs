@@ -136,6 +136,11 @@ impl Filter {
     }
 }
 
+/// Whether a value is a document.
+pub fn is_document<'a>(value: impl Into<ValueRef<'a>>) -> bool {
+    Field::document(value.into()).is_some_and(|document| document.is_valid())
+}
+
 impl Node {
     fn holds(&self, document: &Field<'_>) -> bool {
         match self {

@@ -18,7 +18,7 @@ use crate::field::{Field, Number, Scalar};
 use crate::pattern::{Cost, Pattern, without_quoting};
 use crate::prefilter::Prefilter;
 use crate::schema::{Place, Schema};
-use crate::selector::{Selector, continues_name, starts_name};
+use crate::selector::{Fields, Selector, continues_name, starts_name};
 use crate::{Filter, FilterSource, Node, SOURCE_BYTES_MAX, SyntaxError, Test, json};
 use core::cmp::Ordering;
 use core::str::FromStr;
@@ -60,6 +60,25 @@ impl FromStr for Selector {
         let mut parser = Parser::new(text, &[]);
         let selector = parser.operand("a field")?.into_selector()?;
         if parser.rest().is_empty() { Ok(selector) } else { parser.expected("the end of the field") }
+    }
+}
+
+impl FromStr for Fields {
+    type Err = SyntaxError;
+
+    fn from_str(text: &str) -> Parsed<Fields> {
+        let (mut parser, mut fields) = (Parser::new(text, &[]), Vec::new());
+        while fields.is_empty() || parser.symbol(",") {
+            let operand = parser.operand("a field")?;
+            let (offset, field) = (operand.offset, operand.into_selector()?);
+            if fields.contains(&field) {
+                return fail(offset, "the index has this field already");
+            } else if fields.len() == Fields::COUNT_MAX {
+                return fail(offset, format!("an index may have {} fields", Fields::COUNT_MAX));
+            }
+            fields.push(field);
+        }
+        if parser.rest().is_empty() { Ok(Fields(fields)) } else { parser.expected("the end of the field") }
     }
 }
 

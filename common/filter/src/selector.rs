@@ -7,6 +7,32 @@ use core::fmt;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Selector(pub(crate) Vec<String>);
 
+/// The fields of an index, which are at least one. Their text has commas between them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fields(pub(crate) Vec<Selector>);
+
+impl Fields {
+    /// The most fields of an index. A write reads its document once for each.
+    pub const COUNT_MAX: usize = 8;
+
+    /// The fields, in order.
+    pub fn selectors(&self) -> &[Selector] {
+        &self.0
+    }
+}
+
+impl From<Selector> for Fields {
+    fn from(field: Selector) -> Fields {
+        Fields(vec![field])
+    }
+}
+
+impl fmt::Display for Fields {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(Selector::to_string).collect::<Vec<_>>().join(", "))
+    }
+}
+
 /// Whether a name can start with this character without quotes.
 pub(crate) fn starts_name(letter: char) -> bool {
     letter.is_alphabetic() || letter == '_'

@@ -1,8 +1,9 @@
-use crate::selector::Selector;
+use crate::selector::{Fields, Selector};
+use crate::terms::split_rank;
 use crate::{Filter, FilterSource, SOURCE_BYTES_MAX};
 use proptest::prelude::*;
 use serde_json::{Value as Json, json};
-use store::{Data, Value};
+use store::{Data, Key, Value};
 
 fn data(json: &Json) -> Data {
     match json {
@@ -185,6 +186,44 @@ fn a_string_matches_however_it_is_escaped() {
     assert!(compile(r#"city == "Oslo""#).matches(&Value::string(r#"{"city":"O\u0073lo"}"#)));
 }
 
+#[test]
+fn ranks_sort_by_type_then_value_then_key() {
+    let long = "x".repeat(128);
+    let ascending = format!(
+        r#"null | false | true | -1e300 | -9007199254740995 | -9007199254740993 | -9007199254740992 | -1 = -1.0
+        | 0 = -0.0 | 0.5 | 1152921504606846974 | 1152921504606846975 | 1152921504606846976 = 1152921504606846976.0
+        | 1152921504606846977 | 1e308 | "" | "\u0000" | "a" = "\u0061" | "a\u0000" | "ab" | "{long}b" = "{long}a"
+        | "é" | [1] = {{}} = []"#
+    );
+    let groups =
+        ascending.split('|').map(|equal| equal.split('=').map(|a| format!(r#"{{"a": {a}}}"#)).collect());
+    let groups: Vec<Vec<String>> = groups.chain([vec!["{}".to_owned()]]).collect();
+    let (field, mut ranks) = ("a".parse::<Selector>().expect("valid"), Vec::new());
+    for group in &groups {
+        for key in [&b""[..], b"\0", b"k", b"\xff"].map(Key::new) {
+            let rank = |text: &String| field.rank(&key, &Value::string(text)).expect("a document");
+            assert!(group.iter().all(|text| rank(text) == rank(&group[0])), "{group:?}");
+            assert_eq!(split_rank(rank(&group[0]).as_bytes()).1, key.as_bytes(), "{group:?}");
+            assert!(ranks.last() < Some(&rank(&group[0])), "{group:?}");
+            ranks.push(rank(&group[0]));
+        }
+    }
+    assert_eq!(field.rank(&Key::new(b"k"), &Value::string("[1]")), None);
+}
+
+#[test]
+fn an_index_gives_an_order_if_the_filter_fixes_its_earlier_fields() {
+    let (fields, last) = ("a,b , c".parse::<Fields>().expect("valid"), "c".parse().expect("valid"));
+    let serves = |expression| fields.ordered_terms(&last, Some(&compile(expression))).is_some();
+    assert!(serves("b == 1 and (d > 0 and a == null)"));
+    assert!(!["a == 1", "a == 1 and b > 1", "a == 1 and b == 1 or d == 1"].into_iter().any(serves));
+    let best = compile("a == 1 and c == 1 and d > 1 and b == 2 and a == 2").fields_to_order_by(&last);
+    assert_eq!((best.to_string(), best), ("a, b, c".to_owned(), fields));
+    assert!(
+        ["a, a", "a,", "", "a b", "a,b,c,d,e,f,g,h,i"].iter().all(|text| text.parse::<Fields>().is_err())
+    );
+}
+
 fn scalar() -> impl Strategy<Value = Json> {
     let long = "x".repeat(128);
     prop_oneof![
@@ -228,8 +267,10 @@ proptest! {
     fn all_forms_match_alike_and_are_listed_where_the_filter_looks(
         documents in proptest::collection::vec(document(), 16),
         expression in expression(),
+        fields in "a|a, b|b, a|a, b, a\\.0",
     ) {
-        let (filter, field) = (compile(&expression), "a".parse::<Selector>().expect("valid"));
+        let (filter, field) = (compile(&expression), fields.parse::<Fields>().expect("valid"));
+        let last = field.selectors().last().expect("it has one");
         for [typed, text, bytes] in documents.iter().map(forms) {
             let (is_match, terms) = (filter.matches(&typed), field.terms(&typed));
             prop_assert_eq!([filter.matches(&text), filter.matches(&bytes)], [is_match; 2], "{:?}", typed);
@@ -238,7 +279,21 @@ proptest! {
             if let Some(ranges) = filter.term_ranges(&field).filter(|_| is_match) {
                 prop_assert!(terms.iter().any(|term| ranges.iter().any(|range| range.contains(term))), "{:?}", typed);
             }
+            if let Some(ordered) = field.ordered_terms(last, Some(&filter)).filter(|_| is_match) {
+                let term = last.rank(&Key::new(b""), &typed).expect("a document");
+                prop_assert!(ordered.last.contains(&term), "{:?}", typed);
+                prop_assert_eq!(terms[0].as_bytes(), [&ordered.fixed[..], term.as_bytes()].concat());
+            }
         }
+    }
+
+    #[test]
+    fn any_bytes_sort_like_their_term_and_key(
+        ranks in proptest::collection::vec(proptest::collection::vec(0u8..5, 0..30), 2),
+        common in 0usize..30,
+    ) {
+        let (a, b) = (&ranks[0], [&ranks[0][..common.min(ranks[0].len())], &ranks[1][..]].concat());
+        prop_assert_eq!(split_rank(a).cmp(&split_rank(&b)), a.cmp(&b));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 use filter::FilterSource;
-use filter::selector::Selector;
+use filter::selector::Fields;
 use paxos::Index;
 use ring::PartitionId;
 use serde::{Deserialize, Serialize};
@@ -104,13 +104,13 @@ impl FindPage {
     }
 }
 
-/// An index of one field of the documents with a prefix.
+/// An index of some fields of the documents with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IndexDefinition {
     /// The collection, unless it is an index of plain keys.
     pub collection: Option<Key>,
     /// The prefix.
     pub prefix: Key,
-    /// The field.
-    pub field: Selector,
+    /// The fields.
+    pub fields: Fields,
 }

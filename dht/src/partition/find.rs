@@ -89,7 +89,7 @@ impl FilterTerms {
     fn in_index(&mut self, filter: &Filter, index: &Arc<IndexDefinition>) -> Option<&[TermRange]> {
         let position = self.0.iter().position(|(known, _)| known == index).unwrap_or(self.0.len());
         if position == self.0.len() {
-            self.0.push((Arc::clone(index), filter.term_ranges(&index.field)));
+            self.0.push((Arc::clone(index), filter.term_ranges(&index.fields)));
         }
         self.0[position].1.as_deref()
     }
@@ -299,7 +299,7 @@ impl Partition {
     pub(crate) fn finish_find(&self, ctx: &Context, mut find: RunningFind, next: Option<Key>) -> FindPage {
         // If the candidates were cut short, the next page continues where they end.
         find.page.next = next.or(find.candidates.and_then(|unread| unread.end));
-        find.page.index = find.index.map(|index| index.field.to_string());
+        find.page.index = find.index.map(|index| index.fields.to_string());
         if find.query.collection().is_none() {
             let view = find.cut.and_then(|cut| self.at_cut(cut));
             find.page.found.iter_mut().for_each(|found| found.ttl = self.found_ttl(ctx, view, &found.item));

@@ -1,7 +1,7 @@
 //! A replica's secondary indexes. They are derived from its records, and are in no log, snapshot or quota.
 //!
 //! An index serves *finds*, which are queries by a filter on JSON values. It covers the keys with one prefix, either in one
-//! collection (an etcd-style key space) or outside the collections. It maps each *term*, an encoded value of one field, to the
+//! collection (an etcd-style key space) or outside the collections. It maps each *term*, an encoded value of its fields, to the
 //! keys that have it. For example, an index on `city` lists the key `u1` with the value `{"city": "Oslo"}` under the term for
 //! "Oslo".
 //!
@@ -133,10 +133,11 @@ impl FieldIndex {
         current: Option<ValueRef<'_>>,
         was_listed: bool,
     ) -> usize {
-        let old_terms = previous.map_or_else(Vec::new, |value| self.definition.field.terms(value));
-        let new_terms = current.map_or_else(Vec::new, |value| self.definition.field.terms(value));
+        let old_terms = previous.map_or_else(Vec::new, |value| self.definition.fields.terms(value));
+        let new_terms = current.map_or_else(Vec::new, |value| self.definition.fields.terms(value));
         let value_bytes: usize = previous.iter().chain(&current).map(|value| value.as_bytes().len()).sum();
-        let work_bytes = value_bytes + INSERT_WORK_BYTES * (old_terms.len() + new_terms.len()).max(1);
+        let work_bytes = value_bytes * self.definition.fields.selectors().len()
+            + INSERT_WORK_BYTES * (old_terms.len() + new_terms.len()).max(1);
         for term in old_terms.iter().filter(|term| !new_terms.contains(term)) {
             let entry = (term.clone(), key.clone());
             if self.entries.remove(&entry) {

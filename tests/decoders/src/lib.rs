@@ -326,7 +326,7 @@ fn expression(bytes: &[u8]) {
     let (expression, document) =
         text.split_once('\n').unwrap_or((&text, r#"{"a": [1, "b"], "b": {"a": "c"}, "c": 1.5}"#));
     let (document, parameters) = (Value::string(document), vec![("a".to_owned(), Value::string(document))]);
-    if let Ok(field) = expression.parse::<filter::selector::Selector>() {
+    if let Ok(field) = expression.parse::<filter::selector::Fields>() {
         assert_eq!(field.to_string().parse().ok().as_ref(), Some(&field));
         field.terms(&document);
     }

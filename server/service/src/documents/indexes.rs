@@ -1,7 +1,8 @@
 //! The definitions of indexes. They are records in the ring's own collection, and each node passes them on to its core.
 //!
-//! A record has no value. Its key is `index/`, the collection, the prefix and the field, with the byte 0xff between the last three.
-//! Data directories and backups contain it, so this is a stored format.
+//! A record has no value. Its key is `index/`, the collection, the prefix and the fields, with the byte 0xff
+//! between the last three. Data directories and backups contain it, so this is a stored format. Release 0.9
+//! cannot parse the text of several fields, so it keeps, lists and copies such a record, but builds no index.
 
 use super::document_filter::syntax_error;
 use crate::Api;
@@ -9,7 +10,7 @@ use crate::ring_collection::{INDEX_PREFIX, RecordWrite, RingRecords};
 use auth::Permission;
 use core::time::Duration;
 use errors::Diagnostic;
-use filter::selector::Selector;
+use filter::selector::Fields;
 use messages::Request;
 use messages::find::IndexDefinition;
 use proto::error::ApiError;
@@ -25,7 +26,7 @@ const DEFINITION_BYTES_MAX: usize = 4 << 10;
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 
 fn record_key(index: &v1::Index) -> Result<Key, Diagnostic> {
-    let field: Selector = index.field.parse().map_err(|error| syntax_error("field", &index.field, &error))?;
+    let field: Fields = index.field.parse().map_err(|error| syntax_error("field", &index.field, &error))?;
     let parts =
         [index.collection.as_bytes(), index.prefix.as_bytes(), field.to_string().as_bytes()].join(&0xff);
     if parts.len() > DEFINITION_BYTES_MAX {
@@ -55,7 +56,7 @@ fn definition(index: v1::Index) -> Option<IndexDefinition> {
     Some(IndexDefinition {
         collection,
         prefix: Key::new(index.prefix.as_bytes()),
-        field: index.field.parse().ok()?,
+        fields: index.field.parse().ok()?,
     })
 }
 
@@ -124,5 +125,11 @@ mod tests {
         };
         assert_eq!(record_key(&index(r#"spec["to"][0]["a b"]"#)).expect("valid").as_bytes(), golden);
         assert_eq!(parse_record(&Key::new(golden)), Some(index(r#"spec.to.0["a b"]"#)));
+
+        let golden = include_bytes!("index-record-of-fields.bin");
+        assert_eq!(record_key(&index(r#"to[0],["a,b"] , sent"#)).expect("valid").as_bytes(), golden);
+        let stored = parse_record(&Key::new(golden)).and_then(definition).expect("valid");
+        let fields: Vec<_> = stored.fields.selectors().iter().map(ToString::to_string).collect();
+        assert_eq!(fields, ["to.0", r#"["a,b"]"#, "sent"]);
     }
 }

@@ -56,8 +56,8 @@ fn ring(seed: u64, collection: Option<&Key>) -> Hosts {
     // The messages that release a transaction's locks take longer than those of a find.
     h.delay(&[1, 2], Duration::from_millis(8));
     h.delay(&[1, 3], Duration::from_millis(8));
-    let field = "a".parse().expect("a field");
-    let definition = IndexDefinition { collection: collection.cloned(), prefix: Key::new(b"d/"), field };
+    let fields = "a".parse().expect("a field");
+    let definition = IndexDefinition { collection: collection.cloned(), prefix: Key::new(b"d/"), fields };
     (1..=3).for_each(|host| _ = h.submit(host, Request::SetIndexes(vec![definition.clone()])));
     h
 }

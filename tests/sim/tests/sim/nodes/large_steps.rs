@@ -91,7 +91,7 @@ fn a_find_sees_the_keys_that_wait_to_be_indexed_or_deleted() {
     let index = IndexDefinition {
         collection: Some(collection()),
         prefix: Key::new(b""),
-        field: "a".parse().expect("a field"),
+        fields: "a".parse().expect("a field"),
     };
     (1..=3).for_each(|host| _ = h.call(host, Request::SetIndexes(vec![index.clone()])));
     put(&mut h, 0..1000, r#"{"a": [0]}"#);
