@@ -42,6 +42,7 @@ mod testing;
 pub mod transaction;
 pub mod ttl;
 mod ttl_starts;
+pub mod usage;
 pub mod value;
 mod varint;
 

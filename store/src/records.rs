@@ -64,6 +64,7 @@ use crate::transaction::state::TxState;
 use crate::transaction::{Decision, Intent, Lock, TxId};
 use crate::ttl::KeyAge;
 use crate::ttl_starts::TtlStarts;
+use crate::usage::{Meter, PlainMeter};
 use backup::Pin;
 use core::cmp::Ordering;
 use core::hint::black_box;
@@ -329,6 +330,11 @@ impl Records {
     /// The number of records from `from` on that lie before `end`. It visits none of them.
     pub fn count_records(&self, from: &Key, end: Option<&Key>) -> usize {
         self.records.range(Bound::Included(from), end).len()
+    }
+
+    /// Measures the records from `from` on that lie before `end`.
+    pub fn meter<'a>(&'a self, from: &Key, end: Option<&Key>) -> impl Meter<'a> + use<'a> {
+        PlainMeter(self.records.range(Bound::Included(from), end))
     }
 
     /// Like [`Records::keys_from`], for the keys before `end` in descending order.

@@ -14,6 +14,8 @@ use super::{Collection, KeyRange, KeyVersion, VersionRef};
 use crate::key::Key;
 use crate::packed_map::{Cursor, Direction, Passed, Summary};
 use crate::record::Index;
+use crate::usage::{Meter, Usage};
+use ring::to_u64;
 
 /// What one step of a scan has passed.
 pub(super) enum Scanned<'a> {
@@ -69,7 +71,53 @@ impl<'a> Scan<'a> {
     }
 }
 
+impl Scan<'_> {
+    /// Passes the next key, or a run whose summary is exact.
+    fn measure_step(&mut self) -> Option<Usage> {
+        let (revision, has_exact_counts) = (self.revision, self.has_exact_counts);
+        let can_skip = |run: Summary| run.newest <= revision && (has_exact_counts || run.live == 0);
+        Some(match self.cursor.step(Direction::Ascending, &can_skip)? {
+            Passed::Entry(stored) => {
+                let value = self.histories.history(stored).live_at(revision).and_then(VersionRef::value);
+                value
+                    .map(|value| Usage::of_key(stored.key, to_u64(value.as_bytes().len())))
+                    .unwrap_or_default()
+            }
+            Passed::Subtree(summary) => Usage::of_summary(summary),
+        })
+    }
+}
+
+impl<'a> Meter<'a> for Scan<'a> {
+    fn next_key(&mut self) -> Option<&'a Key> {
+        self.cursor.first_key()
+    }
+
+    fn pass_key(&mut self) -> Usage {
+        self.split_to(self.cursor.len().min(1)).measure_step().unwrap_or_default()
+    }
+
+    fn pass_before(&mut self, end: Option<&Key>, steps: &mut usize) -> Usage {
+        let len = self.cursor.len_before(end);
+        let (mut part, mut usage) = (self.clone().split_to(len), Usage::default());
+        while let Some(passed) = part.measure_step() {
+            usage.add(passed);
+            *steps = steps.saturating_sub(1);
+            if *steps == 0 {
+                break;
+            }
+        }
+        self.split_to(len - part.cursor.len());
+        usage
+    }
+}
+
 impl Collection {
+    /// Measures a range as it was at a revision that is not compacted.
+    pub fn meter<'a>(&'a self, span: &KeyRange, revision: Index) -> impl Meter<'a> + use<'a> {
+        self.scan(span, revision)
+    }
+
     /// Begins a scan of a range as it was at `revision`.
     pub(super) fn scan(&self, span: &KeyRange, revision: Index) -> Scan<'_> {
         let hides_keys =

@@ -2,14 +2,14 @@
 //!
 //! A `PackedMap` is an ordered map in a tree, whose leaves have the *entries*: keys with their versions. `F` is the type of the
 //! fixed fields of a version. A *rank* is an entry's position in the whole map. Each subtree has a *summary*: the number of its
-//! entries, how many of those are not deleted, and their newest revision. From that, the caller decides whether to skip the
+//! entries, the number and size of those that are not deleted, and their newest revision. From that, the caller decides whether to skip the
 //! subtree, for example to count keys without visiting them.
 
 use super::leaf::Leaf;
 use super::tree::{Node, Summary, Tree};
 use super::{Fields, Stored};
 use crate::key::Key;
-use core::ops::Range;
+use core::ops::{Bound, Range};
 
 /// The end from which a scan proceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +51,26 @@ impl<'a, F: Fields> Cursor<'a, F> {
 
     pub(crate) fn len(&self) -> usize {
         self.ranks.len()
+    }
+
+    /// The key of its first entry.
+    #[inline]
+    pub(crate) fn first_key(&mut self) -> Option<&'a Key> {
+        let key = self.next()?.key;
+        self.ranks.start -= 1;
+        Some(key)
+    }
+
+    /// The number of its entries before `end`, or of all. An end in the current leaf needs no search from the root.
+    #[inline]
+    pub(crate) fn len_before(&self, end: Option<&Key>) -> usize {
+        let Some(end) = end else { return self.len() };
+        let in_leaf = self.leaf.and_then(|(leaf, first_rank)| {
+            let start = self.ranks.start.checked_sub(first_rank)?;
+            Some(first_rank + leaf.first_from(start, end)?)
+        });
+        let rank = in_leaf.unwrap_or_else(|| self.root.count_before(Bound::Included(end)));
+        rank.saturating_sub(self.ranks.start).min(self.len())
     }
 
     /// Removes the first `len` entries, and returns a scan of them.

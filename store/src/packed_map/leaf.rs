@@ -144,6 +144,12 @@ impl<F: Copy + Default> Leaf<F> {
         }
     }
 
+    /// The first position from `start` on whose key is not before `key`.
+    #[inline]
+    pub(super) fn first_from(&self, start: usize, key: &Key) -> Option<usize> {
+        Some(start + self.slots.get(start..)?.iter().position(|slot| slot.key >= *key)?)
+    }
+
     #[inline]
     pub(super) fn entry(&self, position: usize) -> Stored<'_, F> {
         let Slot { key, fields, value, newer } = &self.slots[position];

@@ -34,6 +34,9 @@ fn leaves(tree: &Tree<u64>) -> Vec<&Leaf<u64>> {
         (tree.summary.len, tree.summary.live),
         (last.len(), last.iter().filter(|v| v.1.is_some()).count())
     );
+    let entries = all.iter().flat_map(|leaf| (0..leaf.len()).map(|at| leaf.entry(at)));
+    let live_bytes = entries.filter_map(|e| Some(e.key.as_bytes().len() + e.last().1?.as_bytes().len()));
+    assert_eq!(tree.summary.live_bytes, live_bytes.sum::<usize>());
     assert!(last.iter().all(|(revision, _)| **revision <= tree.summary.newest));
     all
 }
@@ -97,6 +100,13 @@ proptest! {
             for start in [Bound::Unbounded, Bound::Included(&probe), Bound::Excluded(&probe)] {
                 let expected = model.range::<Key, _>((start, Bound::Unbounded)).map(|(k, v)| (k.clone(), v.clone()));
                 prop_assert!(map.iter_from(start).map(owned).eq(expected));
+            }
+            let (mut rest, mut start) = (map.iter_from(Bound::Unbounded), key(0));
+            for end in (0..800).step_by(count).map(key) {
+                prop_assert_eq!(rest.first_key(), model.range(start.clone()..).next().map(|(key, _)| key));
+                let part = rest.split_to(rest.len_before(Some(&end)));
+                prop_assert!(part.map(|entry| entry.key).eq(model.range(start..end.clone()).map(|(key, _)| key)));
+                start = end;
             }
             prop_assert_eq!(map.get(&probe).map(|entry| owned(entry).1), model.get(&probe).cloned());
             prop_assert_eq!((map.len(), map.live_bytes()), (model.len(), map.iter().map(|e| e.live_memory().bytes).sum()));

@@ -42,15 +42,18 @@ pub(crate) struct Summary {
     pub(crate) len: usize,
     /// The number of entries whose last version has a value.
     pub(crate) live: usize,
+    /// The bytes of those entries' keys and last values.
+    pub(crate) live_bytes: usize,
     /// An upper bound of the revisions of their versions. A removal need not lower it.
     pub(crate) newest: u64,
 }
 
 impl Summary {
     #[inline]
-    pub(super) fn of<F: Fields>(entry: Stored<'_, F>) -> Summary {
+    pub(crate) fn of<F: Fields>(entry: Stored<'_, F>) -> Summary {
         let (fields, value) = entry.last();
-        Summary { len: 1, live: usize::from(value.is_some()), newest: fields.revision() }
+        let live_bytes = value.map_or(0, |value| entry.key.as_bytes().len() + value.as_bytes().len());
+        Summary { len: 1, live: usize::from(value.is_some()), live_bytes, newest: fields.revision() }
     }
 
     #[inline]
@@ -58,6 +61,7 @@ impl Summary {
         Summary {
             len: self.len + other.len,
             live: self.live + other.live,
+            live_bytes: self.live_bytes + other.live_bytes,
             newest: self.newest.max(other.newest),
         }
     }
@@ -173,6 +177,7 @@ impl<F: Fields> Tree<F> {
         self.summary = self.summary.plus(change.after);
         self.summary.len -= change.before.len;
         self.summary.live -= change.before.live;
+        self.summary.live_bytes -= change.before.live_bytes;
         change
     }
 

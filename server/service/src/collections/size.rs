@@ -6,7 +6,7 @@
 use messages::collections::CollectionSummary;
 
 /// What a quota counts for a key besides its name and value, and for a lease.
-const QUOTA_KEY_BYTES: u64 = 148;
+const QUOTA_KEY_BYTES: u64 = store::usage::KEY_OVERHEAD_BYTES;
 const QUOTA_LEASE_BYTES: u64 = 100;
 /// The memory of a key besides its name and value.
 const KEY_BYTES: u64 = 70;
