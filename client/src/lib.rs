@@ -219,7 +219,7 @@ impl Builder {
     }
 
     /// Whether to discover the members and send each request first to the leader of its key or collection. A batch or
-    /// transaction goes to the leader of its first key, and listings are spread over the nearest members. The endpoints serve
+    /// transaction goes to the leader of one of its keys, and listings are spread over the nearest members. The endpoints serve
     /// if no member is reachable at its advertised address. Default: true.
     pub fn route_to_leader(mut self, is_routing: bool) -> Builder {
         self.is_routing = is_routing;

@@ -47,8 +47,9 @@ impl<'a> Draft<'a> {
         if let Some(part) = &self.collection {
             return Decider { client: self.client, name: part.collection.name(), is_collection: true };
         }
-        let written = self.operations.iter().find(|o| !o.is_get()).map(Operation::key);
-        let name = written.or_else(|| self.log?.decider()).unwrap_or(ANY_KEY);
+        // The deciding key is checked last. If that were the first written one, opposite transfers would deadlock.
+        let keys = self.operations.iter().map(|o| (o.is_get(), o.key()));
+        let name = keys.chain(self.log.and_then(Log::decider)).min().map_or(ANY_KEY, |(_, key)| key);
         Decider { client: self.client, name, is_collection: false }
     }
 }

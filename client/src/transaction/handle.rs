@@ -61,7 +61,8 @@ impl Transaction {
         answers.into_iter().map(entry_of).collect()
     }
 
-    /// Writes `value` to `key` when the transaction commits.
+    /// Writes `value` to `key` when the transaction commits. A small put takes no call of its own, so only the commit
+    /// reports a missing permission.
     pub async fn put(&self, key: &str, value: &Value) -> Result<(), Error> {
         let put = Operation::put(key, value, Condition::Always);
         self.one(put).await.map(drop)

@@ -68,9 +68,9 @@ impl Log {
         self.encoded.clone()
     }
 
-    /// The key whose partition should decide its commit.
-    pub(super) fn decider(&self) -> Option<&str> {
-        self.decider.as_ref().map(|(_, key)| key.as_str())
+    /// The key whose partition should decide its commit, after whether that key is only read.
+    pub(super) fn decider(&self) -> Option<(bool, &str)> {
+        self.decider.as_ref().map(|(is_read, key)| (*is_read, key.as_str()))
     }
 
     /// Whether a commit of it needs no other point.

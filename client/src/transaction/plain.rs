@@ -4,12 +4,17 @@
 
 use super::failure::not_committed;
 use super::log::{Log, OPERATIONS_PER_CALL_MAX, Reads, check_answers};
+use super::points::LARGE_COMMIT_BYTES;
 use crate::batch::{Answer, Answers, Operation};
 use crate::error::Error;
-use std::collections::BTreeSet;
+use prost::Message;
+use proto::operations::OperationKind;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A longer log is not sent with further reads, because their traffic would grow quadratically.
 const CARRIED_LOG_BYTES_MAX: usize = 2048;
+/// A node may be set to refuse a longer key.
+const UNSENT_KEY_BYTES_MAX: usize = 1024;
 
 /// The keys that a run is expected to need. They are fetched in one call.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +39,8 @@ pub(super) struct PlainPart {
     used: BTreeSet<String>,
     /// The keys of its writes, which only the log can read.
     written: BTreeSet<String>,
+    /// The puts that wait for the commit, or for the next call with the log.
+    unsent: BTreeMap<String, Operation>,
     /// The calls that have written or have read a write, for replaying them.
     calls: Vec<(Vec<Operation>, Answers)>,
 }
@@ -49,6 +56,7 @@ impl PlainPart {
             consistent: BTreeSet::new(),
             used: BTreeSet::new(),
             written: BTreeSet::new(),
+            unsent: BTreeMap::new(),
             calls: Vec::new(),
         }
     }
@@ -60,7 +68,33 @@ impl PlainPart {
             self.used.extend(keys);
             return Ok(operations.iter().filter_map(|o| self.reads.get(o.key()).cloned()).collect());
         }
+        if operations.iter().all(can_wait_for_commit) {
+            self.written.extend(operations.iter().map(|put| put.key().to_owned()));
+            self.unsent.extend(operations.iter().map(|put| (put.key().to_owned(), put.clone())));
+            return Ok(vec![Ok(Answer { version: 0, value: None, existed: true }); operations.len()]);
+        }
+        self.send_unsent().await?;
         self.send(operations).await
+    }
+
+    /// Completes the log, and returns the puts that the commit has to carry.
+    pub(super) async fn take_for_commit(&mut self) -> Result<Vec<Operation>, Error> {
+        self.complete_log().await?;
+        if self.unsent.len() > OPERATIONS_PER_CALL_MAX {
+            self.send_unsent().await?;
+        }
+        Ok(core::mem::take(&mut self.unsent).into_values().collect())
+    }
+
+    async fn send_unsent(&mut self) -> Result<(), Error> {
+        let puts: Vec<Operation> = self.unsent.values().cloned().collect();
+        for part in puts.chunks(OPERATIONS_PER_CALL_MAX) {
+            let answers = self.send(part).await?;
+            // A put that has failed stays, so that the closure cannot commit without it.
+            check_answers(part, &answers)?;
+            part.iter().for_each(|put| drop(self.unsent.remove(put.key())));
+        }
+        Ok(())
     }
 
     /// Runs all operations of a transaction, and fails if one of them does. Its errors need no validation, because each follows
@@ -128,7 +162,7 @@ impl PlainPart {
         Ok(answers)
     }
 
-    pub(super) async fn complete_log(&mut self) -> Result<(), Error> {
+    async fn complete_log(&mut self) -> Result<(), Error> {
         let reads = self.log.read(self.unlogged.clone(), false).await?;
         self.check_unchanged(&reads)?;
         self.unlogged.clear();
@@ -197,6 +231,15 @@ impl PlainPart {
         self.used.retain(|key| together || self.reads.contains_key(key));
         Prefetch { keys: self.used, together }
     }
+}
+
+/// Whether the result of an operation is known without a call. A put that a node may find too large is sent, so that
+/// the closure can handle the refusal.
+fn can_wait_for_commit(operation: &Operation) -> bool {
+    let OperationKind::Put(put) = &operation.kind else { return false };
+    operation.is_unconditional_put()
+        && (1..=UNSENT_KEY_BYTES_MAX).contains(&put.key.len())
+        && put.encoded_len() < LARGE_COMMIT_BYTES
 }
 
 /// Compares two results of an operation, which may come from different nodes.

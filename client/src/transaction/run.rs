@@ -199,7 +199,7 @@ impl Run {
                 "hold kv.collection(name).lease_by_id(id)",
             )));
         }
-        self.plain.complete_log().await.map_err(Failure::Run)?;
+        let puts = self.plain.take_for_commit().await.map_err(Failure::Run)?;
         let has_writes = self.has_writes();
         let only_reads_one_kind = !has_writes && self.staged.is_empty() && !self.is_mixed();
         if only_reads_one_kind && self.guards.is_empty() {
@@ -222,7 +222,8 @@ impl Run {
             conflicts: self.retry.conflicts,
             deadline: self.deadline,
             log: self.uses_plain_keys.then_some(self.plain.log()),
-            operations: &self.staged,
+            // A transaction is either a closure or a list of operations.
+            operations: if puts.is_empty() { &self.staged } else { &puts },
             collection,
             has_writes,
         };

@@ -90,7 +90,7 @@ async fn a_handle_that_outlives_its_closure_accepts_no_write() {
 }
 
 #[tokio::test]
-async fn a_read_of_many_keys_takes_one_call() {
+async fn a_transfer_takes_one_call_for_its_reads_and_one_for_its_puts() {
     let (node, kv) = start().await;
     let calls = intercept(&node, |_| None);
     let moved = kv.transaction(|tx| async move {
@@ -101,7 +101,41 @@ async fn a_read_of_many_keys_takes_one_call() {
     moved.await.unwrap();
     assert_eq!(numbers(kv.get_many(["b", "none", "a", "b"]).await.unwrap()), [1, 0, -1, 1]);
     let flags: Vec<_> = calls.lock().iter().map(|call| (call.commit, call.is_read_only)).collect();
-    assert_eq!(flags, [(false, false), (false, false), (false, false), (true, false), (false, true)]);
+    assert_eq!(flags, [(false, false), (true, false), (false, true)]);
+}
+
+#[tokio::test]
+async fn later_operations_see_the_puts_that_wait_for_the_commit() {
+    let (_node, kv) = start().await;
+    let seen = kv.transaction(|tx| async move {
+        tx.put("a", &Value::int(1)).await?;
+        tx.put("a", &Value::int(2)).await?;
+        tx.put("b", &Value::int(3)).await?;
+        let sum = number(tx.add_on_number("a", &Value::int(10)).await?);
+        tx.put("b", &Value::int(4)).await?;
+        let read = numbers(tx.get_many(["b"]).await?)[0];
+        for n in 0..1100 {
+            tx.put(&n.to_string(), &Value::int(n)).await?;
+        }
+        Ok([sum, read])
+    });
+    assert_eq!(seen.await.unwrap(), [12, 4]);
+    assert_eq!(numbers(kv.get_many(["a", "b", "1099"]).await.unwrap()), [12, 4, 1099]);
+}
+
+#[tokio::test]
+async fn opposite_transfers_are_decided_in_the_same_partition() {
+    let (node, kv) = start().await;
+    let calls = intercept(&node, |_| None);
+    let [from, to] = transfer();
+    for operations in [[from.clone(), to.clone()], [to, from.clone()]] {
+        kv.commit(&operations).await.unwrap();
+    }
+    kv.commit(&[from]).await.unwrap();
+    let calls = calls.lock();
+    let deciders: Vec<_> =
+        calls.iter().filter_map(|call| Some(call.once.as_ref()?.point?.partition)).collect();
+    assert_eq!(deciders, [deciders[2]; 3]);
 }
 
 #[tokio::test]

@@ -99,10 +99,10 @@ impl Teller {
         self.points.commit(&self.channel, decider, commit).await
     }
 
-    /// Commits operations in one call. The first of them is on this account.
+    /// Commits operations in one call. `least` is the lowest account that they write.
     async fn commit_at_once(
         &self,
-        first: u32,
+        least: u32,
         operations: Vec<v1::Operation>,
         conflicts: u32,
     ) -> Result<(), Status> {
@@ -110,7 +110,7 @@ impl Teller {
             return self.execute(one_call(operations, conflicts)).await.map(drop);
         }
         let commit = CommitRequest { operations, conflicts, ..Default::default() };
-        self.points.commit(&self.channel, Some(Decider::Key(self.key(first))), commit).await
+        self.points.commit(&self.channel, Some(Decider::Key(self.key(least))), commit).await
     }
 
     /// etcd cannot add, so its client reads first.
@@ -122,7 +122,7 @@ impl Teller {
             let request = v1::AddOnNumberRequest { key: self.key(account), by: Some(integer(amount)) };
             v1::Operation::from(operation::Kind::AddOnNumber(request))
         });
-        self.commit_at_once(postings[0].0, additions.to_vec(), conflicts).await
+        self.commit_at_once(postings[0].0.min(postings[1].0), additions.to_vec(), conflicts).await
     }
 
     pub(crate) async fn read_all(&self, accounts: u32, conflicts: u32) -> Result<Vec<i64>, Status> {
