@@ -131,6 +131,7 @@ type reservation struct {
 // reserve waits for a retry's turn at the keys of its last attempt.
 func (t *transport) reserve(ctx context.Context, last lastAttempt, turn turn) (*reservation, error) {
 	request := &pb.PointRequest{Conflicts: turn.conflicts, Place: &turn.place, ReservedKeys: last.itemKeys, ReservedPrefixes: last.prefixes}
+	request.LastRunMilliseconds, request.WaitMilliseconds = turn.lastRunMs, turn.waitMs
 	if last.commitBytes >= largeCommitBytes {
 		request.CommitBytes = uint64(last.commitBytes)
 	}

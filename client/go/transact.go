@@ -43,6 +43,8 @@ func (k KeySpace) Transact(ctx context.Context, body func(*Tx) error) error {
 
 func (k KeySpace) transact(ctx context.Context, last lastAttempt, body func(*Tx) error) error {
 	return retryConflicts(ctx, func(turn turn) (bool, error) {
+		began := time.Now()
+		turn.lastRunMs = turnMilliseconds(last.took)
 		run := &txRun{ctx: ctx, transport: k.transport, last: last, isConsistent: true, log: txLog{transport: k.transport, turn: turn}}
 		run.plain = newTx(run, KeySpace{transport: k.transport}, last.plainKeys)
 		tx := run.plain
@@ -59,6 +61,7 @@ func (k KeySpace) transact(ctx context.Context, last lastAttempt, body func(*Tx)
 		// An attempt that has failed in a read has not shown which keys the next one needs.
 		if err != nil && (run.err == nil || turn.conflicts == 0) {
 			last = run.summary(c)
+			last.took = time.Since(began)
 		}
 		run.err = malformed("the transaction has ended", "use it only inside its function")
 		if err == nil {
@@ -73,10 +76,21 @@ type turn struct {
 	conflicts uint32
 	// The place that the previous attempt has had in a queue, or 0.
 	place uint64
+	// How long the last attempt took that was not cut short in a queue, and how long a call may wait for its turn.
+	lastRunMs, waitMs uint32
+}
+
+func turnMilliseconds(d time.Duration) uint32 {
+	if d < 0 {
+		return 0
+	}
+	return uint32(shorter(d, time.Hour).Milliseconds())
 }
 
 // retryConflicts repeats an attempt for as long as it reports a conflict, and time is left.
 func retryConflicts(ctx context.Context, attempt func(turn) (isConflict bool, err error)) error {
+	// Without a deadline, a call has too little time for a long wait.
+	deadline, _ := ctx.Deadline()
 	ctx, cancel := withDefaultTimeout(ctx, conflictsTimeout)
 	defer cancel()
 	for next := (turn{}); ; {
@@ -86,6 +100,7 @@ func retryConflicts(ctx context.Context, attempt func(turn) (isConflict bool, er
 		}
 		conflict := *err.(*Error)
 		next.conflicts++
+		next.waitMs = turnMilliseconds(time.Until(deadline) / 2)
 		pause := jittered(shorter(conflictPause*time.Duration(next.conflicts), conflictPauseMax))
 		// Without the fact, the place is 0. With it, the attempt has already waited, and may have its turn at any moment.
 		if next.place, _ = strconv.ParseUint(conflict.Facts["place"], 10, 64); next.place != 0 {
@@ -104,6 +119,7 @@ func allowsRerun(err error) bool {
 
 // lastAttempt is what a retry knows of the attempt that has had a conflict.
 type lastAttempt struct {
+	took      time.Duration
 	plainKeys []string
 	// Whether to read the plain keys as one state. An attempt that does nothing else then cannot conflict.
 	readsTogether bool

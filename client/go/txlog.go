@@ -68,6 +68,7 @@ func (l *txLog) prepare(ctx context.Context, ops []Op, together bool) (results [
 	for _, part := range chunks(wire) {
 		sentAt := time.Now()
 		request := &pb.ExecuteRequest{Log: l.encoded, Operations: part, OnlyReads: together, Conflicts: l.turn.conflicts, Place: l.turn.place}
+		request.LastRunMilliseconds, request.WaitMilliseconds = l.turn.lastRunMs, l.turn.waitMs
 		response, err := l.transport.execute(ctx, request, read)
 		if err != nil {
 			return nil, err

@@ -228,6 +228,11 @@ impl Config {
         bytes >= self.large_bytes_min()
     }
 
+    /// The longest turn of a retried transaction, and its longest wait for one within a call.
+    pub(crate) fn turn_max(&self) -> Duration {
+        self.operation_deadline * 3
+    }
+
     /// The size of the smallest large write.
     pub(crate) fn large_bytes_min(&self) -> usize {
         self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX

@@ -41,6 +41,7 @@ pub(crate) mod limits;
 mod opening;
 mod operation;
 mod pending;
+mod queued;
 mod sessions;
 mod truncated;
 mod windows;
@@ -200,7 +201,8 @@ impl Gateway {
             target: None,
             backoffs: 0,
             is_overloaded: false,
-            is_queued: false,
+            queued_attempt: 0,
+            queue_wait_ms: 0,
             redirects: 0,
             distrusts_hints: false,
             began: ctx.now,
@@ -444,7 +446,7 @@ impl Gateway {
             // It says that the leader has queued the read, and will answer it when the older transactions are done.
             AttemptResult::Rejected(Rejection::Locked) if pending.operation.reserves() => {
                 self.sessions.set_leader(partition, Some(from));
-                self.on_queued(ctx, op_id);
+                self.on_queued(ctx, from.id, op_id, attempt);
             }
             AttemptResult::Rejected(rejection) => {
                 // If a later attempt has been sent, its reply or its timeout decides what follows.
@@ -534,21 +536,6 @@ impl Gateway {
                 }
             }
         }
-    }
-
-    /// Handles the notice that the leader has queued a read behind older transactions that want its key. The read is not
-    /// repeated, and ends well before its client gives up.
-    fn on_queued(&mut self, ctx: &mut Context, op_id: u64) {
-        let Some(pending) = self.get(op_id) else { return };
-        if !pending.is_queued {
-            pending.is_queued = true;
-            // Its timeout shrinks to a random 50 to 90 %, so that the clients of reads that were queued together do not all
-            // retry at the same time.
-            pending.timeout = pending.timeout / 2 + ctx.random_wait(pending.timeout * 2 / 5);
-        }
-        let until = pending.deadline().max(ctx.now);
-        pending.wake_at = until;
-        self.wakeups.insert((until, op_id));
     }
 
     /// Handles an attempt that has changed nothing, because its session was not open.
@@ -777,7 +764,7 @@ impl Gateway {
         if now < pending.wake_at {
             return;
         }
-        if pending.awaits_reply() {
+        if pending.awaits_reply() && pending.queued_attempt != pending.attempt {
             // The attempt gets more time if the link has a long round trip, or has not sent it yet.
             if let Some(at) = pending.extended_timeout(ctx) {
                 pending.wake_at = at;

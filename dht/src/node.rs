@@ -723,8 +723,11 @@ impl DhtNode {
             return self.ctx.reply(id, Reply::Failed(failure));
         }
         let partition = self.ctx.partition(&request.decider);
+        let pace = request.pace;
         let (operation, started_us) = points::operation(&mut self.ctx, request);
-        self.gateway.begin(&mut self.ctx, Waiter::Point(id, partition, started_us), partition, operation);
+        let waiter = Waiter::Point(id, partition, started_us);
+        let op_id = self.gateway.begin(&mut self.ctx, waiter, partition, operation);
+        self.gateway.allow_wait(op_id, pace);
     }
 
     /// Starts a write to a collection. Most edits are transactions (`Txn`) in the style of etcd, within that one collection.

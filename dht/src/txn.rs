@@ -325,7 +325,11 @@ impl Transactions {
         // A *transfer* is an operation that is slow because of its size, and progress has to be reported while it lasts.
         // Without locks that is needless: the job blocks no other, and no leader would abort it.
         let is_transfer = progress::is_transfer(&operation) && job.coordinator.held_locks().is_some();
+        let reserves = operation.reserves();
         let op_id = gateway.begin(ctx, Waiter::Coordinator(job_id, op_index), partition, operation);
+        if reserves {
+            gateway.allow_wait(op_id, job.coordinator.call().request.pace);
+        }
         if is_transfer {
             job.progress.transfers.push(op_id);
             // One timer serves all transfers of a job, and renews itself while there are any.

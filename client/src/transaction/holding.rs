@@ -13,6 +13,7 @@ use super::run::{Expected, Run};
 use crate::batch::{Answers, Operation};
 use crate::error::Error;
 use crate::{Client, Entry};
+use tokio::time::Instant;
 
 /// Runs transactions that commit only while locks and leases are held; see [`Client::holding`].
 ///
@@ -88,6 +89,7 @@ impl Holding {
             let run =
                 Run::new(&self.client, self.collection.as_deref(), &self.guards, &retries, expected.clone())?;
             let tx = Transaction::begin(run, self.collection.clone());
+            let began = Instant::now();
             let result = body(tx.clone()).await;
             // A run that was still waiting for its turn has not shown what the transaction does.
             let was_queued = result.as_ref().is_err_and(|error| place_after(error).is_some());
@@ -98,6 +100,7 @@ impl Holding {
                 Err(Failure::Run(error)) => retries.back_off(error).await?,
             }
             if !was_queued {
+                retries.record_run(began);
                 expected = run.into_expected();
             }
         }

@@ -92,6 +92,8 @@ impl Log {
             operations: operations.iter().map(|o| o.kind.clone().into()).collect(),
             conflicts: self.retry.conflicts,
             place: self.retry.place,
+            last_run_milliseconds: self.retry.last_run_ms,
+            wait_milliseconds: self.retry.wait_ms,
             ..v1::ExecuteRequest::default()
         }
     }

@@ -113,12 +113,14 @@ impl<'a> Decider<'a> {
         retry: Retry,
         size_bytes: usize,
     ) -> Result<Reservation, Error> {
-        let (sent, Retry { conflicts, place }) = (Instant::now(), retry);
+        let (sent, Retry { conflicts, place, last_run_ms, wait_ms }) = (Instant::now(), retry);
         let request = v1::PointRequest {
             reserved_keys,
             reserved_prefixes,
             conflicts,
             place: Some(place),
+            last_run_milliseconds: last_run_ms,
+            wait_milliseconds: wait_ms,
             ..self.request(size_bytes)
         };
         let point = self.read(request, sent).await?;

@@ -15,11 +15,17 @@ pub(super) struct Retry {
     pub(super) conflicts: u32,
     /// The place of the last run in the queues of its keys, or 0.
     pub(super) place: u64,
+    /// How long the last run took that was not cut short in a queue. The turn of the next one depends on it.
+    pub(super) last_run_ms: u32,
+    /// How long a call may wait for its turn.
+    pub(super) wait_ms: u32,
 }
 
 pub(super) struct Retries {
     pub(super) deadline: Instant,
     pub(super) next: Retry,
+    /// This is less than the timeout of one attempt.
+    wait_max: Duration,
 }
 
 /// The place in the queues that a conflict lets the next run keep.
@@ -27,14 +33,25 @@ pub(super) fn place_after(error: &Error) -> Option<u64> {
     error.detail()?.metadata.get("place")?.parse().ok()
 }
 
+fn milliseconds(time: Duration) -> u32 {
+    time.as_millis().try_into().unwrap_or(u32::MAX)
+}
+
 impl Retries {
     pub(super) fn new(client: &Client) -> Retries {
-        Retries { deadline: Instant::now() + client.transaction_deadline(), next: Retry::default() }
+        let timeout = client.transaction_deadline();
+        Retries { deadline: Instant::now() + timeout, next: Retry::default(), wait_max: timeout / 2 }
+    }
+
+    pub(super) fn record_run(&mut self, began: Instant) {
+        self.next.last_run_ms = milliseconds(began.elapsed());
     }
 
     /// Waits for the next run if `error` is a conflict and time is left, and otherwise returns it.
     pub(super) async fn back_off(&mut self, error: Error) -> Result<(), Error> {
-        self.next = Retry { conflicts: self.next.conflicts + 1, place: place_after(&error).unwrap_or(0) };
+        self.next.conflicts += 1;
+        self.next.place = place_after(&error).unwrap_or(0);
+        self.next.wait_ms = milliseconds(self.wait_max.min(self.deadline - Instant::now()));
         // A run with a place waits in the queue instead.
         let pause = if self.next.place == 0 {
             jittered(CONFLICT_PAUSE * self.next.conflicts.min(16))

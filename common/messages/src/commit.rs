@@ -2,7 +2,7 @@
 //!
 //! Source: `docs/design/commits.md`.
 
-use crate::tx::Turn;
+use crate::tx::{Pace, Turn};
 use core::time::Duration;
 use ring::{PartitionId, RingId};
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,8 @@ pub struct PointRequest {
     pub reserved_prefixes: Vec<Key>,
     /// The [`Turn::started_us`] of the last attempt, whose place in the queues this one takes.
     pub place: Option<u64>,
+    /// How long the retry needs its turn, and may wait for it.
+    pub pace: Pace,
 }
 
 impl PointRequest {
@@ -61,6 +63,7 @@ impl PointRequest {
             is_collection,
             commit_bytes: 0,
             conflicts: 0,
+            pace: Pace::default(),
             reserved_keys: Vec::new(),
             reserved_prefixes: Vec::new(),
             place: None,

@@ -27,6 +27,8 @@ pub enum Capability {
     CheckedReads,
     /// A TTL lease has a time of expiry, in backups, in a standby and across an outage. Its renewals are logged.
     ExpiringLeases,
+    /// A leader keeps a waiting reservation for as long as its gateway repeats the read.
+    RenewedReservations,
     /// A ring can be demoted, which fences its partitions.
     Demotion,
     /// The nodes whose containers hide their machines share one zone.
@@ -44,7 +46,7 @@ enum Need {
 impl Capability {
     const fn need(self) -> Need {
         match self {
-            Self::CheckedReads | Self::Yielding => Need::Protocol(Protocol::V10),
+            Self::CheckedReads | Self::RenewedReservations | Self::Yielding => Need::Protocol(Protocol::V10),
             Self::CollectionPrefixGrants
             | Self::Demotion
             | Self::ExpiringLeases

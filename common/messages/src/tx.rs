@@ -92,6 +92,15 @@ pub struct Turn {
     pub duration_ms: u64,
 }
 
+/// What a retried transaction says about its pace, so that a slow client neither loses its turn nor polls for it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pace {
+    /// How long its last complete run took.
+    pub last_run_ms: u32,
+    /// How long this call may wait for its turn.
+    pub wait_ms: u32,
+}
+
 /// A transaction's read that also reserves its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReservingRead {

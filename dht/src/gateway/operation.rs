@@ -132,7 +132,7 @@ impl GatewayOp {
     }
 
     /// Whether it is a read that waits for its transaction's turn.
-    pub(super) fn reserves(&self) -> bool {
+    pub(crate) fn reserves(&self) -> bool {
         matches!(self, GatewayOp::TxRead { turn: Some(_), .. })
             || matches!(self, GatewayOp::Point(read) if read.reservation.is_some())
     }

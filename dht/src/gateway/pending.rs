@@ -62,8 +62,10 @@ pub(super) struct PendingOperation {
     pub(super) backoffs: u32,
     /// Whether it last had to wait because its partition was overloaded.
     pub(super) is_overloaded: bool,
-    /// Whether a leader has reported that this read is queued behind other transactions that want the same keys.
-    pub(super) is_queued: bool,
+    /// The last attempt that a leader has reported as queued behind other transactions that want the same keys, or 0.
+    pub(super) queued_attempt: u32,
+    /// How long the client lets such a read wait.
+    pub(super) queue_wait_ms: u32,
     /// How often a node has named another as the leader.
     pub(super) redirects: usize,
     /// Whether the next attempt ignores the cached leader, because there have been too many redirects.
@@ -103,7 +105,7 @@ impl PendingOperation {
     /// first blames locks or load, and the second a missing leader or quorum. `Unknown` means that a write may have been
     /// applied.
     pub(super) fn timeout_result(&self, ctx: &Context, waited: Duration) -> OperationResult {
-        if self.is_queued {
+        if self.queued_attempt > 0 {
             return OperationResult::Rejected(Rejection::Locked);
         }
         let is_reading = matches!(

@@ -24,6 +24,7 @@
 //!
 //! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
 
+use super::reservations::WaitingWrite;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};
 use crate::context::Context;
 use core::cmp::Ordering;
@@ -62,9 +63,14 @@ struct LockRequest {
 }
 
 impl LockRequest {
-    /// Whether the request has waited so long that reservations no longer delay it.
+    /// Whether the request has waited so long that only a long turn still delays it.
     fn is_overdue(&self, ctx: &Context) -> bool {
         ctx.now.since(self.arrived_at) >= ctx.config.lock_age_max
+    }
+
+    fn as_write(&self, ctx: &Context) -> WaitingWrite {
+        let is_commit = self.action.accesses().is_some();
+        WaitingWrite { started_us: self.seniority.started_us, is_overdue: self.is_overdue(ctx), is_commit }
     }
 }
 
@@ -304,9 +310,7 @@ impl Partition {
         is_claimed: impl Fn(&Key, LockMode) -> bool,
     ) -> bool {
         let is_reserved = |key, mode| {
-            mode == LockMode::Exclusive
-                && self.pending.reservations.has_older(key, request.seniority.started_us)
-                && !request.is_overdue(ctx)
+            mode == LockMode::Exclusive && self.pending.reservations.delays(ctx, key, request.as_write(ctx))
         };
         let mut needed = self.records.needed_locks(&request.action);
         needed.any(|(key, mode)| {
@@ -318,13 +322,10 @@ impl Partition {
 
     /// Whether a request has to wait because an older transaction has reserved an item that it writes.
     fn awaits_item(&self, ctx: &Context, request: &LockRequest) -> bool {
-        let is_item_reserved =
-            |names| self.pending.reservations.has_older_in(names, request.seniority.started_us);
+        let is_item_reserved = |names| self.pending.reservations.delays_in(ctx, names, request.as_write(ctx));
         // A commit whose reads are outdated will be refused and writes nothing, so it cannot harm the transaction that has
         // reserved the key. It need not wait, which lets its retry queue up sooner.
-        !request.is_overdue(ctx)
-            && request.written_items.iter().any(is_item_reserved)
-            && !self.has_outdated_reads(&request.action)
+        request.written_items.iter().any(is_item_reserved) && !self.has_outdated_reads(&request.action)
     }
 
     /// Proposes a request that need not wait any longer, and records the locks that its entry will take as claims.

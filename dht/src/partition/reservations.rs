@@ -21,7 +21,8 @@
 //! Invariants:
 //! 1. A reservation delays only younger reservations and younger writes of its key, so there is no deadlock (as in wound-wait
 //!    locking).
-//! 2. It delays a write for at most the setting `lock_age_max`, and lasts at most that long once its read is answered.
+//! 2. It delays a write for at most the setting `lock_age_max`, except that commits wait for the end of a longer turn. A
+//!    turn lasts for at most `Config::turn_max`.
 //! 3. A read waits for its turn until its gateway gives up. Answering a whole crowd at once would make all but one conflict.
 //! 4. After a turn that has not written the key, more transactions have their turns together. Readers of a common key, and
 //!    clients that have vanished, therefore delay the others only briefly.
@@ -63,6 +64,16 @@ struct Reservation {
     /// When it expires: the end of its turn if `has_turn`, and otherwise the end of its wait.
     until: Time,
     has_turn: bool,
+}
+
+/// What decides whether a reservation delays a write.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WaitingWrite {
+    pub(super) started_us: u64,
+    /// Whether it has waited for `lock_age_max`.
+    pub(super) is_overdue: bool,
+    /// Whether it is a step of a transaction's commit.
+    pub(super) is_commit: bool,
 }
 
 /// The transactions that have started between two times, both included.
@@ -161,8 +172,15 @@ impl Queue {
         self.by_age.range(..started_us).nth(count - 1).is_some()
     }
 
-    fn has_older(&self, started_us: u64) -> bool {
-        self.by_age.first_key_value().is_some_and(|(oldest_us, _)| *oldest_us < started_us)
+    /// Whether a write has to wait for an older transaction in this queue (invariant 2).
+    fn delays(&self, ctx: &Context, write: WaitingWrite) -> bool {
+        let mut older = self.by_age.range(..write.started_us).map(|(_, reservation)| reservation);
+        if !write.is_overdue {
+            return older.next().is_some();
+        }
+        // A commit can conflict and queue up, whereas a single write would fail.
+        let is_long_turn = |own: &Reservation| own.has_turn && own.duration > ctx.config.lock_age_max;
+        write.is_commit && older.take(self.turns_max).any(is_long_turn)
     }
 }
 
@@ -171,14 +189,14 @@ impl Reservations {
         self.len == 0
     }
 
-    /// Whether a transaction that started before this time has reserved the key.
-    pub(super) fn has_older(&self, key: &Key, started_us: u64) -> bool {
-        self.queues.get(key).is_some_and(|queue| queue.has_older(started_us))
+    /// Whether a reservation of the key delays a write.
+    pub(super) fn delays(&self, ctx: &Context, key: &Key, write: WaitingWrite) -> bool {
+        self.queues.get(key).is_some_and(|queue| queue.delays(ctx, write))
     }
 
-    /// Whether a transaction that started before this time has reserved any key of a range, by its name or by a prefix.
-    pub(super) fn has_older_in(&self, span: &KeyRange, started_us: u64) -> bool {
-        self.overlapping(span).any(|queue| queue.has_older(started_us))
+    /// Whether a reservation of any key of a range, by its name or by a prefix, delays a write.
+    pub(super) fn delays_in(&self, ctx: &Context, span: &KeyRange, write: WaitingWrite) -> bool {
+        self.overlapping(span).any(|queue| queue.delays(ctx, write))
     }
 
     /// The queues of the keys in a range, and of the prefixes inside it and around it.
@@ -220,17 +238,19 @@ impl Reservations {
         self.prefixes.covering(&span.from).any(|prefix| names.binary_search(&prefix).is_ok())
     }
 
-    /// Reserves a key, unless there are too many reservations. Returns whether the transaction has reserved it.
+    /// Reserves a key, or renews the wait for it, unless there are too many reservations. Returns whether the transaction has reserved it.
     pub(super) fn add(&mut self, ctx: &Context, key: &Key, turn: &Turn) -> bool {
-        if self.queues.get(key).is_some_and(|queue| queue.by_age.contains_key(&turn.started_us)) {
+        let wait_until = ctx.now + ctx.config.operation_deadline;
+        if let Some(own) = self.queues.get_mut(key).and_then(|queue| queue.by_age.get_mut(&turn.started_us)) {
+            if !own.has_turn {
+                own.until = wait_until;
+            }
             return true;
         } else if self.len >= RESERVATIONS_MAX {
             return false;
         }
-        let config = &ctx.config;
-        let duration = Duration::from_millis(turn.duration_ms).min(config.lock_age_max);
-        let reservation =
-            Reservation { duration, until: ctx.now + config.operation_deadline, has_turn: false };
+        let duration = Duration::from_millis(turn.duration_ms).min(ctx.config.turn_max());
+        let reservation = Reservation { duration, until: wait_until, has_turn: false };
         let queue = self.queues.entry(key.clone()).or_insert_with(Queue::new);
         queue.by_age.insert(turn.started_us, reservation);
         self.prefixes.insert(key);
@@ -244,7 +264,7 @@ impl Reservations {
         let Some(queue) = self.queues.get_mut(key) else { return };
         if let Some(own) = queue.by_age.get_mut(&started_us).filter(|own| !own.has_turn) {
             if queue.is_slow {
-                own.duration = ctx.config.lock_age_max;
+                own.duration = own.duration.max(ctx.config.lock_age_max);
             }
             own.has_turn = true;
             own.until = ctx.now + own.duration;

@@ -61,6 +61,7 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
         mut reserved_keys,
         reserved_prefixes,
         place,
+        pace,
     } = request;
     // A prefix is reserved like a key, under a name that ends with a byte which no UTF-8 key has.
     let name_of = |prefix: &Key| Key::new(&[prefix.as_bytes(), &[ANY_SUFFIX]].concat());
@@ -69,7 +70,7 @@ pub(crate) fn operation(ctx: &mut Context, request: PointRequest) -> (GatewayOp,
     // Only a collection's keys are reserved here. Keys outside collections are reserved by the transaction's reads.
     if is_collection && conflicts > 0 && !reserved_keys.is_empty() {
         let clock_us = ctx.tx_clock.next_us(ctx.now);
-        let mut turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, clock_us);
+        let mut turn = reservations::new_turn(ctx, reserved_keys.len(), conflicts, pace, clock_us);
         // A client whose last request has timed out in the queue continues from its place.
         turn.started_us = place.unwrap_or(turn.started_us);
         reservation = Some(ItemReservation { collection: decider, keys: reserved_keys, turn });

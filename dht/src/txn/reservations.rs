@@ -19,7 +19,7 @@ use crate::gateway::Gateway;
 use core::time::Duration;
 use messages::api::TxRequest;
 use messages::message::Message;
-use messages::tx::{Turn, TurnEnd};
+use messages::tx::{Pace, Turn, TurnEnd};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
 use store::transaction::once::CollectionPart;
@@ -33,19 +33,21 @@ const TURN_DURATION_PER_KEY: Duration = Duration::from_millis(1);
 /// A turn also allows for this many rounds of replication, each a round trip and a disk sync. It includes the wait for the
 /// transaction's other keys, during which a few other transactions commit.
 const TURN_ROUNDS: u32 = 16;
+/// It also lasts for this many times the transaction's last run, which shows how slow its client and the nodes are.
+const TURN_RUNS: u32 = 2;
 
 /// The turn of a call, or `None` if it reserves no keys. `clock_us` is its arrival by the coordinators' clock.
 pub(super) fn turn(ctx: &Context, request: &TxRequest, clock_us: u64) -> Option<Turn> {
     if request.reserved_keys.is_empty() {
         return None;
     }
-    let turn = new_turn(ctx, request.keys_len(), request.conflicts, clock_us);
+    let turn = new_turn(ctx, request.keys_len(), request.conflicts, request.pace, clock_us);
     Some(Turn { started_us: request.log.trailer.started_us.unwrap_or(turn.started_us), ..turn })
 }
 
 /// The `Turn` that a transaction with this many keys and conflicts asks for in its first reservation: its age, which is its
 /// place in the queues, and the time after which a leader ends the turn by itself.
-pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, clock_us: u64) -> Turn {
+pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, pace: Pace, clock_us: u64) -> Turn {
     let keys = u32::try_from(keys).unwrap_or(u32::MAX);
     // Each key earns one head start after 1 or 2 conflicts, two after 3 conflicts, and so on. The second conflict earns nothing,
     // because being overtaken is enough to cause it. If it did, each overtaken transaction would overtake others in turn.
@@ -56,7 +58,9 @@ pub(super) fn new_turn(ctx: &Context, keys: usize, conflicts: u32, clock_us: u64
     let started_us = clock_us.saturating_sub(u64::try_from(head_start.as_micros()).unwrap_or(0));
     // Only a durable node has a journal, which measures the syncs of its write-ahead log.
     let round = ctx.distance() + ctx.journal.as_ref().map_or(Duration::ZERO, |journal| journal.sync_latency);
-    let duration = TURN_DURATION + TURN_DURATION_PER_KEY * keys + round * TURN_ROUNDS;
+    let estimate = TURN_DURATION + TURN_DURATION_PER_KEY * keys + round * TURN_ROUNDS;
+    let duration =
+        estimate.min(ctx.config.lock_age_max) + Duration::from_millis(pace.last_run_ms.into()) * TURN_RUNS;
     Turn { started_us, clock_us, duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX) }
 }
 

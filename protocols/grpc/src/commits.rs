@@ -12,6 +12,7 @@ use core::time::Duration;
 use errors::{Diagnostic, key_text};
 use messages::api::{Denial, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::{CommitPoint, OnceCommit, PointRequest};
+use messages::tx::Pace;
 use proto::client_api::{ValueForm, WireError};
 use proto::collections::edited_to_wire;
 use proto::error::ApiError;
@@ -85,6 +86,7 @@ pub(crate) fn point_request(r: v1::PointRequest) -> Result<PointRequest, ApiErro
         reserved_keys,
         reserved_prefixes: r.reserved_prefixes.iter().map(|prefix| Key::new(prefix.as_bytes())).collect(),
         place: r.place.filter(|place| *place != 0),
+        pace: Pace { last_run_ms: r.last_run_milliseconds, wait_ms: r.wait_milliseconds },
     })
 }
 

@@ -9,6 +9,7 @@ use crate::{GrpcApi, RpcResult, channel_retries, commits};
 use http_server::protocol::OverConnectionLimit;
 use messages::Reply;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
+use messages::tx::Pace;
 use proto::error::ApiError;
 use proto::transaction_log;
 use proto::v1::transactions_server::Transactions;
@@ -67,6 +68,7 @@ impl GrpcApi {
             op,
             is_retry: r.repeated_commit,
             conflicts: r.conflicts,
+            pace: Pace { last_run_ms: r.last_run_milliseconds, wait_ms: r.wait_milliseconds },
             is_read_only: r.only_reads,
             ..TxRequest::default()
         };

@@ -652,6 +652,8 @@ const CASES: &[Case] = &[
     case("backlog::concurrent_large_writes_block_nothing", backlog::concurrent_writes, Need::Faults),
     case("overload::expensive_patches_delay_no_other_key", overload::patches, Need::Nothing),
     case("overload::a_node_with_too_many_clients_is_not_suspected", overload::clients, Need::Nothing),
+    case("overload::a_crowd_on_one_key_commits_with_a_tenth_of_a_core", overload::crowd, Need::Nothing),
+    case("overload::a_slow_transaction_commits_with_a_tenth_of_a_core", overload::rename, Need::Nothing),
     case("overload::replacing_a_node_exceeds_no_memory_limit", overload::replacement, Need::Faults),
     concurrent("leases::time_without_a_quorum_does_not_count", leases::lost_quorum, Need::Faults),
     concurrent("leases::they_expire_while_a_node_keeps_crashing", leases::crash_loop, Need::Faults),

@@ -1,12 +1,15 @@
 //! Work and data that are within every limit, but more than a node can take at once.
 
 use client::{Client, Condition, Data, Operation, Patch, Value};
+use harness::binary::workspace;
+use harness::daemon::output;
 use harness::grpc::Grpc;
 use harness::poll::{ensure, until};
 use harness::process::Node;
 use harness::ring::faults::Fault;
 use harness::{Res, Ring, http};
 use serde_json::json;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -62,6 +65,27 @@ pub(crate) fn patches() -> Res<()> {
     let patch = replace_last(LENGTH, 0);
     until("the list is patched again", TIMEOUT, || runtime.block_on(kv.patch("list", &patch)).map_err(text))
         .map(drop)
+}
+
+/// Runs a scenario of `overload.py`, which gives each node and the process of the clients a tenth of a core.
+fn throttled(scenario: &str) -> Res<()> {
+    let nodes = Ring::processes(3).start_nodes()?;
+    let mut python = Command::new("python3");
+    python.arg("-B").arg(workspace().join("tests/e2e/suite/overload.py")).arg(scenario);
+    python.arg(nodes.iter().map(Node::endpoint).collect::<Vec<_>>().join(","));
+    python.args(nodes.iter().map(|node| node.pid().to_string()));
+    println!("{}", output(python.env("PYTHONPATH", workspace().join("client/python/src")))?);
+    Ok(())
+}
+
+/// A thousand clients increment the same plain key and the same key of a collection.
+pub(crate) fn crowd() -> Res<()> {
+    throttled("crowd")
+}
+
+/// A transaction renames many keys, while small ones keep writing a key that it has read.
+pub(crate) fn rename() -> Res<()> {
+    throttled("rename")
 }
 
 /// The value of a series of `/metrics`, if the node has it.

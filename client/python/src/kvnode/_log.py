@@ -1,6 +1,7 @@
 """The calls of `Transactions.Execute`, and the logs that they carry. A node evaluates every operation."""
 
 import abc
+import functools
 import math
 import time
 from collections.abc import Iterable, Sequence
@@ -12,14 +13,17 @@ from ._operation import Operation
 from ._runtime import Lane
 from ._transport import Effect, Transport
 from ._wire import Message
+from .errors import RejectedError
 
 METHOD = "transactions/execute"
 OPERATIONS_PER_CALL_MAX = 1000
 # The result of a get whose value did not fit in the response.
 VALUE_OMITTED = "KV-REQ-002"
+# A faster attempt fits into the shortest turn.
+SLOW_RUN_S = 0.05
 
 
-@dataclass(frozen=True)
+@dataclass
 class Turn:
     """Where an attempt stands among those that compete for its keys.
 
@@ -27,11 +31,17 @@ class Turn:
         deadline: When the transaction's time is up, on the monotonic clock.
         conflicts: How often the transaction has been retried. The reads of a retry reserve their keys.
         place: Its place in the queue for those keys, if the last attempt has ended while it was waiting there.
+        last_run_s: How long the last attempt took that did not end there. The length of its turn depends on that.
+        has_queued: Whether it has made a call that reserves keys.
+        sends_pace: False after a node of 0.9 has refused the fields for those times.
     """
 
     deadline: float
     conflicts: int = 0
     place: int = 0
+    last_run_s: float = 0.0
+    has_queued: bool = False
+    sends_pace: bool = True
 
     def lane(self, of_first_attempt: Lane = Lane.ORDINARY) -> Lane:
         return Lane.TURN if self.conflicts else of_first_attempt
@@ -39,9 +49,21 @@ class Turn:
     async def wait(self, transport: Transport, method: str, request: Message, key: str | None = None) -> Message:
         """Makes a call that reserves keys. It may wait for a connection for as long as the transaction has time."""
         timeout_s = max(self.deadline - time.monotonic(), transport.timeout_s)
-        return (await transport.timed_call(method, request, Effect.READ, timeout_s, default_key=key, lane=Lane.QUEUE))[
-            0
-        ]
+        # Once it has a turn, the calls in the other lane may all be waiting for it.
+        lane, self.has_queued = Lane.TURN if self.has_queued else Lane.QUEUE, True
+        call = functools.partial(
+            transport.timed_call, effect=Effect.READ, timeout_s=timeout_s, default_key=key, lane=lane
+        )
+        if self.sends_pace and (self.place or self.last_run_s >= SLOW_RUN_S):
+            times_s = {"last_run_milliseconds": self.last_run_s, "wait_milliseconds": timeout_s / 2}
+            pace = {name: int(min(time_s, 3600) * 1000) for name, time_s in times_s.items()}
+            try:
+                return (await call(method, {**request, **pace}))[0]
+            except RejectedError as error:
+                if error.code != "KV-BAK-013":
+                    raise
+                self.sends_pace = False
+        return (await call(method, request))[0]
 
 
 class Log(abc.ABC):
@@ -105,8 +127,8 @@ class PlainLog(Log):
     async def _call(self, operations: Sequence[Operation], **flags: bool) -> Message:
         turn, listed = self._turn, [operation._encode() for operation in operations]
         request = {"log": self.encoded, "operations": listed, "conflicts": turn.conflicts, "place": turn.place, **flags}
-        if turn.conflicts and not self.encoded:
-            return await turn.wait(self._transport, METHOD, request)
+        if turn.conflicts and operations:
+            return await turn.wait(self._transport, METHOD, request, self.first_key)
         return await self._transport.call(METHOD, request, Effect.READ, self.first_key, turn.lane())
 
     async def _execute(self, operations: Sequence[Operation]) -> list[Message]:

@@ -37,13 +37,15 @@ class TransactionAttempt:
         self.plain = PlainTransaction(transport, turn, self.collection, forecast.plain_keys, forecast.reads_together)
         self.results: list[Message] = []
         self._transport, self._holding, self._turn, self._forecast = transport, holding, turn, forecast
-        self._commit_bytes = 0
+        self._commit_bytes, self._began = 0, time.monotonic()
         self._has_returned = self._has_failed = False
 
     def following(self, place: int) -> "TransactionAttempt":
-        turn, forecast = Turn(self._turn.deadline, self._turn.conflicts + 1, place), self._forecast
+        turn = Turn(self._turn.deadline, self._turn.conflicts + 1, place, self._turn.last_run_s)
+        forecast = self._forecast
         # A function that a conflict has cut short, as in the queue for its keys, shows nothing new about itself.
         if self._has_returned or self._has_failed or not self._turn.conflicts:
+            turn.last_run_s = time.monotonic() - self._began
             has_written = self.plain._has_operations or self.collection._has_operations
             forecast = Forecast(
                 list(self.plain._used),

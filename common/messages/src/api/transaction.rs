@@ -2,7 +2,7 @@
 
 use super::{Failure, Reply};
 use crate::commit::{CommitPoint, OnceCommit};
-use crate::tx::{Step, TxLog};
+use crate::tx::{Pace, Step, TxLog};
 use core::time::Duration;
 use std::collections::BTreeSet;
 use store::transaction::once::CollectionDenial;
@@ -23,6 +23,8 @@ pub struct TxRequest {
     pub is_retry: bool,
     /// How often the transaction was retried after a conflict.
     pub conflicts: u32,
+    /// How long a retry needs its turn, and may wait for it.
+    pub pace: Pace,
     /// Whether the transaction is expected to be read-only. The reads of its first call are then valid at one instant.
     pub is_read_only: bool,
     /// If its large values exceed this size, the call fails with [`ResponseTooLarge`](super::Failure::ResponseTooLarge) before it reads them.

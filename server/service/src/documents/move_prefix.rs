@@ -18,6 +18,7 @@ use errors::{Diagnostic, key_text, size_text};
 use messages::Reply;
 use messages::api::{Denial, TxOutcome, TxRequest};
 use messages::commit::{CommitPoint, OnceCommit, PointRequest};
+use messages::tx::Pace;
 use proto::error::ApiError;
 use proto::v1;
 use ring::to_u64;
@@ -100,14 +101,16 @@ impl Api {
         let (task, began) = (PrefixMove { api: self, collection, from, to, in_parts }, Instant::now());
         let _slot =
             self.collections().enter(Work::LargeRange, collection).await.map_err(|e| task.failed(e))?;
-        let mut conflicts = 0;
+        let (mut conflicts, mut pace) = (0, Pace::default());
         loop {
-            match task.attempt(conflicts).await {
+            let attempted = Instant::now();
+            match task.attempt(conflicts, pace).await {
                 Err(error)
                     if error.diagnostic().code == errors::TRANSACTION_CONFLICT
                         && began.elapsed() < RETRY_TIME_MAX =>
                 {
                     conflicts += 1;
+                    pace.last_run_ms = attempted.elapsed().as_millis().try_into().unwrap_or(u32::MAX);
                 }
                 result => return result,
             }
@@ -120,11 +123,15 @@ impl PrefixMove<'_> {
         collection_error(self.collection, error)
     }
 
-    async fn attempt(&self, conflicts: u32) -> Result<v1::MovePrefixResponse, ApiError> {
+    async fn attempt(&self, conflicts: u32, pace: Pace) -> Result<v1::MovePrefixResponse, ApiError> {
         // A retry keeps other writers out of both prefixes.
         let reserved_prefixes = [self.from, self.to].map(|prefix| Key::new(prefix.as_bytes())).into();
-        let request =
-            PointRequest { conflicts, reserved_prefixes, ..PointRequest::new(self.collection.clone(), true) };
+        let request = PointRequest {
+            conflicts,
+            pace,
+            reserved_prefixes,
+            ..PointRequest::new(self.collection.clone(), true)
+        };
         let (point, _) = self.api.commit_point(None, request).await?;
         let Renamed { mut puts, mut has_more, revision, memory: _memory, .. } = self.read_source().await?;
         if puts.is_empty() {

@@ -19,6 +19,7 @@ mod follower_reads;
 mod former_members;
 mod growing;
 mod hot;
+mod hot_keys;
 mod identity;
 mod idle;
 mod key_queries;
