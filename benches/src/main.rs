@@ -16,6 +16,7 @@ mod commands {
     pub(crate) mod history_writes;
     pub(crate) mod memory;
     pub(crate) mod network;
+    pub(crate) mod regressions;
     pub(crate) mod ring_sizes;
     pub(crate) mod scale;
     pub(crate) mod scheduled_backup;
@@ -31,8 +32,8 @@ mod commands {
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
-    history_writes, memory, network, ring_sizes, scale, scheduled_backup, size, standby, threads,
-    transactions, watches, width,
+    history_writes, memory, network, regressions, ring_sizes, scale, scheduled_backup, size, standby,
+    threads, transactions, watches, width,
 };
 use std::process::ExitCode;
 
@@ -71,6 +72,8 @@ enum Command {
     Watches(watches::Settings),
     /// Transfers, shared reads, large transactions and listings on a durable ring, compared with etcd on the same disk
     Transactions(transactions::Settings),
+    /// The busiest thread, larger rings, large writes, memory and the loss of a node, compared with another build
+    Regressions(regressions::Settings),
     /// Conflicting transactions, and sums over all accounts during transfers
     Contention(contention::Settings),
     /// The mixed load on which `cargo xtask dist` trains the optimiser; it measures nothing
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
         Command::Transactions(settings) => transactions::run(&settings),
         Command::Watches(settings) => watches::run(&settings),
         Command::Contention(settings) => contention::run(&settings),
+        Command::Regressions(settings) => regressions::run(&settings),
         Command::Train => commands::train::run(),
         Command::RingSizes(settings) => ring_sizes::run(&settings),
         Command::Extremes(settings) => extremes::run(&settings),

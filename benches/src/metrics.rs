@@ -8,6 +8,8 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A ring has settled if nothing moves for this long.
 pub const QUIET: Duration = Duration::from_secs(2);
+/// How long a new ring may take to settle.
+pub const SETTLE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// One scrape of a server.
 #[derive(Debug)]

@@ -6,14 +6,14 @@ use harness::Res;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Adds to both accounts in one call.
-pub(super) async fn add(client: &Client, teller: &Teller, postings: [Posting; 2]) -> Res<()> {
+pub(crate) async fn add(client: &Client, teller: &Teller, postings: [Posting; 2]) -> Res<()> {
     let additions =
         postings.map(|(account, amount)| Operation::add_on_number(&teller.key(account), &Value::int(amount)));
     client.commit(&additions).await.map(drop).map_err(|e| e.to_string())
 }
 
 /// Reads both accounts in one call, and commits their new balances. Returns the number of conflicts.
-pub(super) async fn read_then_commit(client: &Client, teller: &Teller, postings: [Posting; 2]) -> Res<u32> {
+pub(crate) async fn read_then_commit(client: &Client, teller: &Teller, postings: [Posting; 2]) -> Res<u32> {
     let runs = &AtomicU32::new(0);
     let transfer = |tx: Transaction| async move {
         runs.fetch_add(1, Ordering::Relaxed);
