@@ -117,6 +117,18 @@ func TestCallsGoToTheLeaderOfTheirKey(t *testing.T) {
 	})
 }
 
+func TestReadersTakeTurnsAtReadsOnly(t *testing.T) {
+	a, b, leader := &node{}, &node{}, &node{}
+	view := &pb.LeadersResponse{ReplicationFactor: 3, Nodes: []string{"l"}, Leaders: []uint32{0}, Readers: []string{"a", "b"}}
+	via := &transport{pool: &pool{routes: newRoutes(view, map[string]*node{"a": a, "b": b, "l": leader})}}
+	calls := map[*node]int{}
+	for i := 0; i < 2*readsPerTurn; i++ {
+		calls[via.firstFor(&call{request: &pb.GetRequest{}, key: "k", effect: read})]++
+		calls[via.firstFor(&call{request: &pb.PutRequest{}, key: "k"})]++
+	}
+	equal(t, []int{calls[a], calls[b], calls[leader]}, []int{readsPerTurn, readsPerTurn, 2 * readsPerTurn})
+}
+
 func TestACommitGoesToTheLeaderOfItsLeastWrittenKey(t *testing.T) {
 	log, p := &txLog{transport: sharedClient(t).transport}, t.Name()
 	must(log.prepare(ctx, []Op{OpGet(p + "read")}, false))

@@ -7,6 +7,7 @@ import (
 	"math/bits"
 	"sort"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "kvnode/v1"
@@ -16,6 +17,8 @@ const (
 	refreshInterval = 3 * time.Second
 	// No ring has this ID.
 	unknownRing = "unknown"
+	// So many consecutive reads go to the same node. Alternating after each would split every message.
+	readsPerTurn = 128
 	// The default of --replication-factor, on which a key's partition depends.
 	usualReplicationFactor = 3
 )
@@ -27,12 +30,22 @@ type routes struct {
 	members map[string]*node
 	// For each partition; nil if its leader is unknown or unreachable.
 	leaders []*node
+	// The nodes that take turns at reads while one of them leads all partitions, and the number of those reads.
+	readers []*node
+	reads   atomic.Uint32
 	// The numbers of hashes in a slot and in a partition, as in ring/src/partition.rs.
 	slotLength, partitionLength *big.Int
 }
 
 func newRoutes(view *pb.LeadersResponse, members map[string]*node) *routes {
 	r := &routes{members: members}
+	for _, id := range view.GetReaders() {
+		if n := members[id]; n != nil {
+			r.readers = append(r.readers, n)
+		}
+	}
+	// Clients with few calls must not all choose the same node.
+	r.reads.Store(uint32(time.Now().UnixMicro()))
 	partitions := uint(len(view.GetLeaders()))
 	if view.GetReplicationFactor() == 0 || bits.OnesCount(partitions) != 1 {
 		return r
@@ -77,6 +90,28 @@ func (r *routes) leaderOf(key string) *node {
 		return nil
 	}
 	return r.leaders[r.partitionOf(key)]
+}
+
+// firstFor returns the node for a call's first attempt.
+func (t *transport) firstFor(c *call) *node {
+	if _, _, r := t.pool.state(); r != nil && len(r.readers) > 0 && c.key != "" && readsPlainKeys(c) {
+		if n := r.readers[int(r.reads.Add(1)/readsPerTurn)%len(r.readers)]; !n.isAvoided() {
+			return n
+		}
+	}
+	return t.pool.first(c.key)
+}
+
+func readsPlainKeys(c *call) bool {
+	switch request := c.request.(type) {
+	case *pb.GetRequest:
+		return true
+	case *pb.BatchRequest:
+		return c.effect == read
+	case *pb.ExecuteRequest:
+		return c.effect == read && request.Collection == ""
+	}
+	return false
 }
 
 // refreshIfDue updates the nodes and the routes in the background. An idle client sends nothing.

@@ -141,7 +141,7 @@ func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
 	}
 	r := retries{call: c, reported: c.lost}
 	for ; ; r.round++ {
-		nodes, mayPass := []*node{t.pool.first(c.key)}, false
+		nodes, mayPass := []*node{t.firstFor(&c)}, false
 		for i := 0; i < len(nodes); i++ {
 			if isClosed(t.pool.closed) {
 				r.record(clientClosed())

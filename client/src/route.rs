@@ -7,16 +7,21 @@ use proto::v1;
 use ring::{PartitionId, Partitions, Space};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// A member is as near as the nearest node if its calls take at most half as long again, plus this. That spans the zones of a region.
 const NEAR_MARGIN: Duration = Duration::from_millis(2);
+/// So many consecutive reads go to the same node. Alternating after each would split every message into smaller ones.
+const READS_PER_TURN: usize = 128;
 
 /// Where a call goes first. Without a route, it goes to the endpoints in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target<'a> {
     /// The leader of this key or collection, or else a near member.
     Leader(&'a str),
+    /// For a read of this plain key: the same, unless one node leads all partitions and the others can relieve it.
+    Reader(&'a str),
     /// Any of the nearest members.
     Near,
     /// The endpoints, for a call whose result depends on the node.
@@ -24,9 +29,9 @@ pub(crate) enum Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// For a call with several keys, of which this is the first.
+    /// For a read of several plain keys, of which this is the first.
     pub(crate) fn of(first_key: Option<&'a str>) -> Target<'a> {
-        first_key.map_or(Target::Near, Target::Leader)
+        first_key.map_or(Target::Near, Target::Reader)
     }
 }
 
@@ -37,6 +42,9 @@ pub(crate) struct Routes {
     /// `None` if the leader is unknown, or unreachable from this client.
     leaders: Vec<Option<Arc<Node>>>,
     members: Vec<Arc<Node>>,
+    /// The nodes that take turns at reads, and the number of those reads.
+    readers: Vec<Arc<Node>>,
+    reads: AtomicUsize,
     /// The node that gave the view. It may be a proxy that is nearer than every reachable member.
     source: Option<Arc<Node>>,
 }
@@ -54,10 +62,14 @@ impl Routes {
         source: &Arc<Node>,
     ) -> Routes {
         let node = |index: &u32| members.get(view?.nodes.get(usize::try_from(*index).ok()?)?).cloned();
+        let readers = view.iter().flat_map(|view| &view.readers);
         Routes {
             partitions: view.and_then(partitions_of),
             leaders: view.iter().flat_map(|view| &view.leaders).map(node).collect(),
             members: members.values().cloned().collect(),
+            readers: readers.filter_map(|id| members.get(id).cloned()).collect(),
+            // Clients with few calls must not all choose the same node.
+            reads: AtomicUsize::new(usize::from(rand::random::<u16>())),
             source: Some(Arc::clone(source)),
         }
     }
@@ -66,6 +78,7 @@ impl Routes {
     pub(crate) fn node_for(&self, target: Target<'_>) -> Option<Arc<Node>> {
         let node = match target {
             Target::Leader(key) => self.leader_of(key).or_else(|| self.any_near()),
+            Target::Reader(key) => self.reader().or_else(|| self.leader_of(key)).or_else(|| self.any_near()),
             Target::Near => self.any_near(),
             Target::Endpoint => None,
         };
@@ -75,6 +88,15 @@ impl Routes {
     /// The partition of a key, if the client has a view of the ring.
     pub(crate) fn partition_of(&self, key: &str) -> Option<PartitionId> {
         Some(self.partitions.as_ref()?.locate(key.as_bytes()).0)
+    }
+
+    fn reader(&self) -> Option<&Arc<Node>> {
+        if self.readers.is_empty() {
+            return None;
+        }
+        let turn = self.reads.fetch_add(1, Ordering::Relaxed) / READS_PER_TURN;
+        let node = &self.readers[turn % self.readers.len()];
+        node.is_healthy().then_some(node)
     }
 
     fn leader_of(&self, key: &str) -> Option<&Arc<Node>> {
@@ -132,6 +154,20 @@ mod tests {
         all["b"].start_cooldown();
         assert_eq!(used(&routes, Target::Leader("apple")), "");
         assert_eq!(used(&Routes::new(Some(&view()), &nodes(&["a"]), &all["a"]), Target::Leader("apple")), "");
+    }
+
+    #[test]
+    fn readers_take_long_turns_at_reads_while_they_are_healthy() {
+        let all = nodes(&["a", "b", "c"]);
+        let view = v1::LeadersResponse { readers: vec!["a".into(), "c".into()], ..view() };
+        let routes = Routes::new(Some(&view), &all, &all["a"]);
+        let chosen =
+            Vec::from_iter((0..4 * READS_PER_TURN).filter_map(|_| routes.node_for(Target::Reader("k"))));
+        assert!(chosen.chunk_by(Arc::ptr_eq).count() <= 5);
+        assert_eq!(chosen.iter().filter(|node| node.address == "c").count(), 2 * READS_PER_TURN);
+        assert_eq!(used(&routes, Target::Leader("pear")), "a");
+        all["c"].start_cooldown();
+        assert_eq!(used(&routes, Target::Reader("pear")), "a");
     }
 
     #[test]

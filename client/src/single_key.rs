@@ -123,7 +123,7 @@ impl Client {
             let (key, mut wrapped) = (operation.key(), None);
             let Method { path, request, read } = Method::of(&operation.kind, &mut wrapped);
             let (response, node) = if operation.is_get() {
-                self.run(Target::Leader(key), true, |channel: Channel| channel.unary_encoded(path, request))
+                self.run(Target::Reader(key), true, |channel: Channel| channel.unary_encoded(path, request))
                     .await?
             } else {
                 self.write_encoded(self.key_write(key, path, request)).await?

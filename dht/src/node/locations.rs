@@ -10,9 +10,12 @@
 
 use super::DhtNode;
 use super::configurations::claimants;
+use crate::context::timing::NEGLIGIBLE;
 use crate::partition::Partition;
 use messages::api::{KeyLocation, PartitionView, ScannedKey};
-use ring::{NodeRef, PartitionId, Position, Slot};
+use ring::members::LeaderRank;
+use ring::{NodeId, NodeRef, PartitionId, Position, Slot};
+use std::collections::BTreeSet;
 use store::{Key, RecordRef};
 
 /// The most keys in one page of a scan.
@@ -88,11 +91,24 @@ impl DhtNode {
     /// The members and the leader of each partition. Without a local replica, the node that claims it counts as its leader.
     pub(crate) fn partition_views(&self) -> Vec<PartitionView> {
         let with_state = |n: NodeRef| (n, self.ctx.member(n.id).is_live());
-        let view = |(id, claimant)| PartitionView {
-            partition: id,
-            extent: self.ctx.partitions.extent(id),
-            members: self.copies_of(id).into_iter().map(with_state).collect(),
-            leader: self.replicas.get(id).map_or(claimant, |p| p.log.leader()).map(|n| self.ctx.resolve(n)),
+        let is_equal = |id: &NodeId| {
+            self.ctx.member(*id).rank() == LeaderRank::Fit && self.ctx.round_trip(*id) < NEGLIGIBLE
+        };
+        let equal: BTreeSet<NodeId> =
+            self.ctx.members.in_ring().map(|m| m.node.id).filter(is_equal).collect();
+        let view = |(id, claimant)| {
+            let members = self.copies_of(id);
+            PartitionView {
+                partition: id,
+                extent: self.ctx.partitions.extent(id),
+                has_equal_members: members.iter().all(|n| equal.contains(&n.id)),
+                members: members.into_iter().map(with_state).collect(),
+                leader: self
+                    .replicas
+                    .get(id)
+                    .map_or(claimant, |p| p.log.leader())
+                    .map(|n| self.ctx.resolve(n)),
+            }
         };
         self.ctx.partitions.all().zip(claimants(&self.ctx)).map(view).collect()
     }

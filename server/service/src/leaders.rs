@@ -7,7 +7,10 @@ use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::v1;
 use ring::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// With more members, a follower and the leader are no quorum, so a read at a follower would take a further round trip.
+const READERS_MAX: usize = 3;
 
 impl Api {
     /// The leaders, as far as this node knows or expects them.
@@ -26,8 +29,20 @@ impl Api {
             })
         };
         let leaders = partitions.iter().map(leader).map(index_of).collect();
-        Ok(v1::LeadersResponse { replication_factor, nodes, leaders, ring })
+        let readers = readers(&partitions).iter().map(NodeId::to_string).collect();
+        Ok(v1::LeadersResponse { replication_factor, nodes, leaders, ring, readers })
     }
+}
+
+/// The nodes that should share the reads, because one of them would otherwise get all calls.
+fn readers(partitions: &[PartitionView]) -> BTreeSet<NodeId> {
+    let Some(leader) = partitions.first().and_then(|view| view.leader) else { return BTreeSet::new() };
+    if !partitions.iter().all(|view| view.leader == Some(leader) && view.has_equal_members) {
+        return BTreeSet::new();
+    }
+    let members: BTreeSet<NodeId> =
+        partitions.iter().flat_map(|view| &view.members).map(|(node, _)| node.id).collect();
+    if (2..=READERS_MAX).contains(&members.len()) { members } else { BTreeSet::new() }
 }
 
 /// The leader that the local replica follows, or that claims the partition. Otherwise the preferred leader or, if that is down, the next member.
@@ -45,6 +60,26 @@ mod tests {
     use ring::{Extent, NodeRef, PartitionId};
 
     #[test]
+    fn reads_are_spread_only_over_the_few_equal_members_of_one_leader() {
+        let node = |id| NodeRef { id: NodeId(id), addr: ([127, 0, 0, 1], 14195).into() };
+        let view = |leader, members: &[u64], has_equal_members| PartitionView {
+            partition: PartitionId(0),
+            extent: Extent::point(0),
+            members: members.iter().map(|id| (node(*id), true)).collect(),
+            leader: Some(node(leader)),
+            has_equal_members,
+        };
+        let beside = |other| readers(&[view(1, &[1, 2, 3], true), other]).len();
+        let others = [
+            view(1, &[2, 3, 1], true),
+            view(2, &[1, 2, 3], true),
+            view(1, &[1, 2, 4], true),
+            view(1, &[1, 2, 3], false),
+        ];
+        assert_eq!(others.map(beside), [3, 0, 0, 0]);
+    }
+
+    #[test]
     fn a_known_leader_outranks_the_preferred_one_and_neither_may_be_down() {
         let node = |id| NodeRef { id: NodeId(id), addr: ([127, 0, 0, 1], 14195).into() };
         let of = |known: Option<u64>, down: &[u64]| {
@@ -54,6 +89,7 @@ mod tests {
                 extent: Extent::point(0),
                 members,
                 leader: known.map(node),
+                has_equal_members: true,
             };
             leader(&view).map(|id| id.0)
         };

@@ -88,6 +88,7 @@ mod tests {
     fn adjacent_partitions_with_one_owner_are_merged() {
         let node = |n: u8| NodeRef { id: NodeId(n.into()), addr: ([127, 0, 0, n], 1).into() };
         let view = |number: u32, members: &[u8]| PartitionView {
+            has_equal_members: true,
             partition: PartitionId(number),
             extent: Extent::new(u128::from(number) * 10, u128::from(number) * 10 + 9),
             members: members.iter().map(|n| (node(*n), true)).collect(),

@@ -295,6 +295,8 @@ pub struct PartitionView {
     pub members: Vec<(NodeRef, bool)>,
     /// Its leader, if this node knows it.
     pub leader: Option<NodeRef>,
+    /// Whether all its members are near this node and fit to lead, so that a client loses nothing at any of them.
+    pub has_equal_members: bool,
 }
 
 /// A key in one node's memory.
