@@ -3620,6 +3620,10 @@ pub struct LeadersResponse {
     /// The ID of the ring.
     #[prost(string, tag = "4")]
     pub ring: ::prost::alloc::string::String,
+    /// If one node leads all partitions: the IDs of the nodes over which clients
+    /// should spread their reads of plain keys. Otherwise empty.
+    #[prost(string, repeated, tag = "5")]
+    pub readers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The request for Locate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -13401,6 +13405,14 @@ pub struct ExecuteRequest {
     /// next attempt. It then keeps its place in the queue. Otherwise 0.
     #[prost(uint64, tag = "10")]
     pub place: u64,
+    /// For a retry: how long the last attempt took that reached its commit. The keys
+    /// then stay reserved for twice as long, up to 15 s. Since 0.10.
+    #[prost(uint32, tag = "16")]
+    pub last_run_milliseconds: u32,
+    /// For a retry: how long this call may wait for its turn, if that is more than a
+    /// few seconds. The node waits for at most 15 s. Since 0.10.
+    #[prost(uint32, tag = "17")]
+    pub wait_milliseconds: u32,
 }
 /// The state after the step.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -13477,6 +13489,12 @@ pub struct PointRequest {
     /// counted. Each reserves all keys with it, including those that do not exist.
     #[prost(string, repeated, tag = "7")]
     pub reserved_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// As in ExecuteRequest.
+    #[prost(uint32, tag = "16")]
+    pub last_run_milliseconds: u32,
+    /// As in ExecuteRequest.
+    #[prost(uint32, tag = "17")]
+    pub wait_milliseconds: u32,
     /// What is to decide the commit. One of these is required.
     #[prost(oneof = "point_request::Decider", tags = "1, 2")]
     pub decider: ::core::option::Option<point_request::Decider>,
@@ -13486,8 +13504,8 @@ pub mod point_request {
     /// What is to decide the commit. One of these is required.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Decider {
-        /// For a commit without a collection: a plain key that it writes. Any other
-        /// key is safe too, but makes the commit slower.
+        /// For a commit without a collection: the least plain key that it writes, in
+        /// byte order. Any other key is safe too, but lets commits abort each other.
         #[prost(string, tag = "1")]
         Key(::prost::alloc::string::String),
         /// For a commit with a collection: that collection.
