@@ -42,7 +42,7 @@ pub enum WireError {
     SeveralKinds,
     /// An operation in a collection is outside a transaction on one, or inside another such operation.
     #[error(
-        "an Operation of the kind 'item' outside the operations of Execute or Commit with a 'collection'"
+        "an Operation of the kind 'item' outside a call of Execute, Commit or Combine with a 'collection'"
     )]
     MisplacedItem,
     /// A put with a TTL lacks one of its parts, or has a lease or another kind beside it.
@@ -51,6 +51,9 @@ pub enum WireError {
     /// A range inside an edit is reversed.
     #[error("a range with 'reverse' inside an edit")]
     ReverseInEdit,
+    /// A range in the order of creation has another order too, or is inside an edit.
+    #[error("a range with 'created_until' inside an edit, or with 'after' or 'reverse'")]
+    MisplacedCreatedUntil,
     /// An enum value other than `NULL_VALUE`.
     #[error("a null_value other than NULL_VALUE")]
     BadNull,

@@ -12,8 +12,8 @@ use crate::v1::edit_result::Kind as Outcome;
 use crate::v1::span::Kind as Keys;
 use crate::v1::update_item::Kind as Computation;
 use store::collection::{
-    CollectionItem, Compare, CompareOperand, KeyRange, Op, Projection, Put, RangeEnd, RangeOrder, RangeQuery,
-    RangeResult, Relation, RevisionEvents, Txn, TxnOpResult, TxnResult, Update,
+    CollectionItem, Compare, CompareOperand, KeyRange, Op, OrderBy, Projection, Put, RangeEnd, RangeOrder,
+    RangeQuery, RangeResult, Relation, RevisionEvents, Txn, TxnOpResult, TxnResult, Update,
 };
 use store::patch::Patch;
 use store::{Change, Condition, Key, LeaseId};
@@ -74,7 +74,20 @@ pub fn range_from_wire(range: v1::RangeRequest) -> Result<RangeQuery, WireError>
         }
     }
     let order = RangeOrder { is_descending: range.reverse, ..RangeOrder::default() };
-    Ok(RangeQuery { revision: range.revision, limit: range.limit, order, projection, ..RangeQuery::of(span) })
+    let query = RangeQuery {
+        revision: range.revision,
+        limit: range.limit,
+        order,
+        projection,
+        ..RangeQuery::of(span)
+    };
+    if range.created_until == 0 {
+        return Ok(query);
+    } else if range.reverse || !range.after.is_empty() {
+        return Err(WireError::MisplacedCreatedUntil);
+    }
+    let order = RangeOrder { by: OrderBy::CreateRevision, is_descending: true };
+    Ok(RangeQuery { order, create_revision: (0, range.created_until), ..query })
 }
 
 fn compare(wire: v1::Compare) -> Result<Compare, WireError> {
@@ -120,6 +133,7 @@ fn operation(wire: v1::EditOperation, lease_for: LeaseForTtl<'_>) -> Result<Op, 
         Operation::Delete(d) => Op::Delete { span: named_span(d.span)?, include_previous: d.shows_before },
         Operation::Range(r) if r.stale.is_some() => return Err(WireError::StaleInTransaction),
         Operation::Range(r) if r.reverse => return Err(WireError::ReverseInEdit),
+        Operation::Range(r) if r.created_until != 0 => return Err(WireError::MisplacedCreatedUntil),
         Operation::Range(r) => Op::Range(range_from_wire(r)?),
         Operation::Edit(e) => Op::Txn(Box::new(edit_from_wire(e, lease_for)?)),
         Operation::Update(u) => Op::Update(Box::new(Update::new(key(&u.key), change(u.kind)?))),

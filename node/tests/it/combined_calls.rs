@@ -161,3 +161,34 @@ async fn the_json_form_streams_a_result_for_each_call() {
     assert!(results.len() == 2 && results[0]["result"]["put"].is_object(), "{}", response.body);
     assert_eq!(results[1]["result"]["error"]["metadata"]["code"], "KV-KEY-001");
 }
+
+#[tokio::test]
+async fn a_request_may_have_calls_in_several_collections_and_on_plain_keys() {
+    let node = FaultyNode::start().await;
+    let item = |collection: &str, call: CombinedCall| {
+        let item = v1::ItemOperation { operation: call.operation.map(Box::new), ..Default::default() };
+        CombinedCall {
+            operation: Some(item.into()),
+            collection: collection.to_owned(),
+            ..CombinedCall::default()
+        }
+    };
+    let writes = vec![item("a", put("k", 1)), item("b", put("large", 20_000)), put("plain", 1)];
+    let written = answers(&mut combine(node.addr, writes).await.unwrap(), 3).await;
+    assert_eq!(Vec::from_iter(written.values()), ["ok"; 3]);
+    let unwrapped = CombinedCall { collection: "a".to_owned(), ..get("k") };
+    let reads = vec![
+        item("a", get("k")),
+        item("b", get("k")),
+        get("k"),
+        item("b", get("large")),
+        unwrapped,
+        item("", get("k")),
+    ];
+    let read = answers(&mut combine(node.addr, reads).await.unwrap(), 6).await;
+    let (missing, malformed) = (errors::KEY_NOT_FOUND.code, errors::REQUEST_MALFORMED.code);
+    assert_eq!(
+        Vec::from_iter(read.values()),
+        ["ok", missing, missing, "declined", malformed, errors::VALUE_MALFORMED.code]
+    );
+}

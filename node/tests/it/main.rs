@@ -66,6 +66,7 @@ mod partial;
 mod peers;
 mod plain_keys;
 mod processes;
+mod raw_values;
 mod register;
 mod register_docker;
 mod remove_and_upgrade;

@@ -6385,7 +6385,7 @@ pub struct Operation {
     /// As Kv.KeepTtl. Its result is that of the write inside it.
     #[prost(message, optional, boxed, tag = "10")]
     pub keep_ttl: ::core::option::Option<::prost::alloc::boxed::Box<KeepTtlRequest>>,
-    /// An operation in the collection of a call of Transactions.Execute or Commit.
+    /// An operation in the collection of a CombinedCall, or of Execute or Commit.
     #[prost(message, optional, boxed, tag = "11")]
     pub item: ::core::option::Option<::prost::alloc::boxed::Box<ItemOperation>>,
     /// The operation.
@@ -6613,6 +6613,9 @@ pub struct CombinedCall {
     /// Its own timeout. With 0, only that of the request applies.
     #[prost(uint32, tag = "2")]
     pub timeout_milliseconds: u32,
+    /// The collection of an operation of the kind "item".
+    #[prost(string, tag = "3")]
+    pub collection: ::prost::alloc::string::String,
 }
 /// The answers that have become ready. Each call is answered once.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8157,6 +8160,11 @@ pub struct RangeRequest {
     /// page. Check "is_reversed" in the response. Not allowed in an edit.
     #[prost(bool, tag = "8")]
     pub reverse: bool,
+    /// If set, reads only the keys that were created up to this revision, newest
+    /// first. With a lock's token and the limit 2, that is the waiter and the one
+    /// before it. Not allowed with "after" or "reverse", or in an edit.
+    #[prost(uint64, tag = "20")]
+    pub created_until: u64,
 }
 /// One page of a range, in the requested order.
 #[derive(Clone, PartialEq, ::prost::Message)]

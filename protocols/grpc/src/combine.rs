@@ -8,7 +8,7 @@
 //! 3. Only a get is declined, because the client sends a declined call again.
 
 use crate::encoded_stream::{self, Encoded};
-use crate::kv::{Finisher, PreparedOperation};
+use crate::kv::Finisher;
 use crate::limits::{COMBINE, check_operations};
 use crate::{GrpcApi, RpcResult};
 use bytes::{BufMut, BytesMut};
@@ -27,13 +27,14 @@ use proto::v1::{CombineRequest, CombineResponse, CombinedCall, CombinedResult, O
 use runtime::budget::{Account, Class, Grant};
 use runtime::offload::{INLINE_PARSE_BYTES_MAX, reply_bytes, value_bytes};
 use runtime::task;
-use service::error::closed;
 use tokio::sync::mpsc;
 use tokio_stream::Empty;
 use tonic::{Request, Status};
 
 /// The state of a call that waits, here and in the core.
 const CALL_BYTES: usize = 1536;
+/// What a call in a collection adds to that.
+const ITEM_BYTES: usize = 4096;
 /// A larger value would delay the results behind it.
 const VALUE_BYTES_MAX: usize = INLINE_PARSE_BYTES_MAX;
 /// Further values are declined, which keeps a response below gRPC's usual limit.
@@ -59,7 +60,9 @@ impl Answers {
     /// Admits the calls of a request.
     fn new(account: &Account, calls: &[CombinedCall]) -> Result<Answers, ApiError> {
         check_operations(COMBINE, calls.len(), COMBINED_CALLS_MAX)?;
-        let call_bytes: Vec<usize> = calls.iter().map(|call| CALL_BYTES + call.encoded_len()).collect();
+        let item_bytes = |call: &CombinedCall| if call.collection.is_empty() { 0 } else { ITEM_BYTES };
+        let call_bytes: Vec<usize> =
+            calls.iter().map(|call| CALL_BYTES + item_bytes(call) + call.encoded_len()).collect();
         let unanswered_bytes = call_bytes.iter().sum();
         account.charge_to_plain_keys();
         Ok(Answers {
@@ -156,18 +159,16 @@ impl GrpcApi {
         let mut answers = Answers::new(self.account(), &calls)?;
         // The channel has room for a message for each call and for the status, so that every reply is charged at once.
         let (responses, stream) = mpsc::channel(calls.len() + 1);
-        let run = |(index, call): (u32, CombinedCall)| {
-            let (timeout, handle) = (timeout_of(&call, request_timeout), self.handle().clone());
-            let prepared = self.operation(call.operation.unwrap_or_default());
-            let replied = async move {
-                let PreparedOperation { request, finish } = prepared?;
-                let pending = handle.submit_in(parent, request).await.map_err(closed)?;
-                Ok((finish, pending.answer().await.map_err(closed)?))
-            };
-            async move { (index, deadline::with_deadline(timeout, replied).await) }
-        };
-        let mut running: FuturesUnordered<_> = (0..).zip(calls).map(run).collect();
+        let api = self.clone();
         task::spawn(async move {
+            let api = &api;
+            let run = |(index, call): (u32, CombinedCall)| async move {
+                let timeout = timeout_of(&call, request_timeout);
+                let replied =
+                    api.apply_operation(parent, &call.collection, call.operation.unwrap_or_default());
+                (index, deadline::with_deadline(timeout, replied).await)
+            };
+            let mut running: FuturesUnordered<_> = (0..).zip(calls).map(run).collect();
             while let Some((index, replied)) = running.next().await {
                 answers.add(index, replied);
                 while let Some(Some((index, replied))) = running.next().now_or_never() {

@@ -4,7 +4,7 @@ use crate::GrpcApi;
 use crate::channel_retries::has_previous_attempts;
 use crate::fast_path;
 use crate::json::response::report_response;
-use crate::json::{self, JsonMethods};
+use crate::json::{self, JsonMethods, raw_values};
 use crate::limits::{only_reads, request_check};
 use auth::Caller;
 use bytes::Bytes;
@@ -190,12 +190,19 @@ impl Protocol for GrpcEndpoint {
         if !path.starts_with(json::PREFIX) {
             return self.grpc_route(path);
         }
-        let Some(method) = self.json.get(path) else { return Some(Route::default()) };
-        let route = self.grpc_route(method.grpc_uri.path())?;
+        let route = match self.json.get(path) {
+            Some(method) => self.grpc_route(method.grpc_uri.path())?,
+            None if path.starts_with(raw_values::PREFIX) => self.grpc_route("/kvnode.v1.Kv/Put")?,
+            None => return Some(Route::default()),
+        };
         Some(Route { is_grpc_only: false, is_transcoded: true, ..route })
     }
 
     fn call(&self, api: Api, mut request: Request<ClientBody>) -> ResponseFuture {
+        if request.uri().path().starts_with(raw_values::PREFIX) {
+            let (api, transcoder) = (GrpcApi(api, ValueForm::Stored), self.json.1.clone());
+            return Box::pin(async move { Ok(api.serve_raw_value(&transcoder, request).await) });
+        }
         request.extensions_mut().insert(request_check(&api));
         let path = request.uri().path();
         if only_reads(self.json.get(path).map_or(path, |method| method.grpc_uri.path())) {

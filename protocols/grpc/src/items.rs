@@ -1,7 +1,7 @@
-//! The operations of the kind `item`, in `kvnode.v1.Transactions.Execute` and `Commit`.
+//! The operations of the kind `item`, singly and in `kvnode.v1.Transactions.Execute` and `Commit`.
 
 use super::collections::collection_key;
-use super::kv::{BatchResults, Finisher, malformed};
+use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
 use super::transaction_fields::LOG_ENTRY_BYTES;
 use crate::GrpcApi;
 use crate::item_ranges::{RANGES_MAX, range_from_wire};
@@ -18,11 +18,12 @@ use proto::v1::{ExecuteRequest, ExecuteResponse};
 use proto::{item_log, v1};
 use runtime::budget::Class;
 use runtime::offload::reply_bytes;
-use service::error::collection_error;
+use service::error::{closed, collection_error};
 use service::items::{ItemPlan, ItemRange, ItemStep};
 use service::limits::VALUES_BYTES_MAX;
 use store::transaction::once::Guard;
 use store::{Change, Condition, Key, LeaseId};
+use telemetry::traces::TraceParent;
 
 /// A call's operations in its collection.
 #[derive(Default)]
@@ -37,6 +38,15 @@ impl ItemCall {
     pub(crate) fn take_guards(&mut self) -> Vec<Guard> {
         self.log.ranges.drain(..).map(|read| Guard::Range(Box::new(read))).collect()
     }
+}
+
+/// A single operation that was applied or refused.
+struct AppliedItem {
+    key: Key,
+    is_get: bool,
+    revision: u64,
+    finisher: Finisher,
+    reply: Reply,
 }
 
 pub(crate) fn invalid(message: &str, cause: impl Into<String>, fix: &str) -> ApiError {
@@ -199,10 +209,26 @@ impl GrpcApi {
             return Err(invalid("a call of Execute with a collection is malformed", cause, fix));
         };
         let item = take_item(&mut operation)?.unwrap_or_default();
+        let AppliedItem { key, is_get, revision, finisher, reply } =
+            self.apply_item_operation(name, item).await?;
+        if let Reply::Value { .. } = reply {
+            self.hold_response(reply_bytes(&reply))?;
+        }
+        let (done, mut batch) = (finisher.respond(reply), BatchResults::new(1));
+        let committed = is_get || done.is_ok();
+        batch.add(done);
+        let failed_key = (!committed).then(|| String::from_utf8_lossy(key.as_bytes()).into_owned());
+        Ok(ExecuteResponse { results: batch.results, committed, failed_key, revision, ..Default::default() })
+    }
+
+    async fn apply_item_operation(
+        &self,
+        name: &Key,
+        item: v1::ItemOperation,
+    ) -> Result<AppliedItem, ApiError> {
         let (lease, ttl_ms) = (LeaseId(item.lease), item.ttl_if_none_milliseconds);
         let (step, finisher) = self.item_step(item)?;
-        let key = String::from_utf8_lossy(step.key.as_bytes()).into_owned();
-        let is_get = step.change.is_none();
+        let (key, is_get) = (step.key.clone(), step.change.is_none());
         let applied = if ttl_ms == 0 {
             self.apply_item(name, ItemStep::new(step, lease)).await
         } else if let Some(Change::AddOnNumber { by }) = step.change {
@@ -211,14 +237,26 @@ impl GrpcApi {
             return Err(invalid_item("only add_on_number can have 'ttl_if_none_milliseconds'"));
         };
         let (revision, reply) = applied.map_err(|error| collection_error(name, error))?;
-        if let Reply::Value { .. } = reply {
-            self.hold_response(reply_bytes(&reply))?;
+        Ok(AppliedItem { key, is_get, revision, finisher, reply })
+    }
+
+    /// Applies one operation: of the kind `item` in a collection, or with an empty name to a plain key.
+    pub(crate) async fn apply_operation(
+        &self,
+        parent: Option<TraceParent>,
+        collection: &str,
+        mut operation: v1::Operation,
+    ) -> Result<(Finisher, Reply), ApiError> {
+        if collection.is_empty() {
+            let PreparedOperation { request, finish } = self.operation(operation)?;
+            let pending = self.handle().submit_in(parent, request).await.map_err(closed)?;
+            return Ok((finish, pending.answer().await.map_err(closed)?));
         }
-        let (done, mut batch) = (finisher.respond(reply), BatchResults::new(1));
-        let committed = is_get || done.is_ok();
-        batch.add(done);
-        let failed_key = (!committed).then_some(key);
-        Ok(ExecuteResponse { results: batch.results, committed, failed_key, revision, ..Default::default() })
+        let item = take_item(&mut operation)?.ok_or_else(|| invalid_item("it is not of the kind 'item'"))?;
+        let name = collection_key(collection)?;
+        // Boxed, because the operations on plain keys would otherwise have its size.
+        let applied = Box::pin(self.apply_item_operation(&name, item)).await?;
+        Ok((applied.finisher, applied.reply))
     }
 
     /// Plans a commit's operations in its collection. Also returns what builds their results.

@@ -2,20 +2,20 @@
 //!
 //! A request is transcoded and passed to the gRPC service, so that both forms share their checks and limits.
 
+pub(crate) mod raw_values;
 pub(crate) mod response;
 
 use crate::limits::{EXECUTE, refusal_of_unread};
 use bytes::{Bytes, BytesMut};
 use errors::{Diagnostic, abbreviate};
-use http::header::ALLOW;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http::{Method, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
 use http_server::body::{ClientBody, drain_request};
 use http_server::protocol::ResponseFuture;
 use http_server::transcoder::{Options, Parsed, StreamFormat, Transcoder};
 use prost_reflect::MethodDescriptor;
 use proto::error::ApiError;
-use response::{JSON, JSON_LINES, report_response, respond};
+use response::{JSON, JSON_LINES, method_not_allowed, respond};
 use runtime::budget::Account;
 use runtime::json_scan;
 use std::collections::BTreeMap;
@@ -56,9 +56,9 @@ pub struct JsonMethod {
     pub(crate) grpc_uri: Uri,
 }
 
-/// All methods, by path.
+/// All methods by path, and their transcoder.
 #[derive(Debug)]
-pub struct JsonMethods(BTreeMap<String, Arc<JsonMethod>>);
+pub struct JsonMethods(BTreeMap<String, Arc<JsonMethod>>, pub(crate) Transcoder);
 
 impl JsonMethods {
     /// Reads the methods from the descriptors of `kvnode.v1`.
@@ -77,7 +77,7 @@ impl JsonMethods {
                 );
             }
         }
-        Ok(JsonMethods(methods))
+        Ok(JsonMethods(methods, transcoder))
     }
 
     /// The method at a path.
@@ -123,7 +123,9 @@ impl JsonMethod {
         let (mut head, mut body) = request.into_parts();
         // A link on another site passes the CSRF check, and the router does not authenticate OPTIONS.
         if head.method != Method::POST {
-            return drain_request(method_not_allowed(&head.method, head.uri.path()), body);
+            let (cause, fix) =
+                ("every call is a POST with a JSON body", "use POST, as curl does with -d '{}'");
+            return drain_request(method_not_allowed(&head, "POST", cause, fix), body);
         }
         let answer = async {
             if let Some(query) = head.uri.query().filter(|query| !query.is_empty()) {
@@ -198,16 +200,4 @@ impl JsonMethod {
             fix,
         )
     }
-}
-
-fn method_not_allowed(method: &Method, path: &str) -> Response<Body> {
-    let mut response = report_response(&Diagnostic::new(
-        errors::PATH_UNKNOWN,
-        format!("{path} does not support the method {}", abbreviate(method.as_str())),
-        "every call is a POST with a JSON body",
-        "use POST, as curl does with -d '{}'",
-    ));
-    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("POST"));
-    response
 }

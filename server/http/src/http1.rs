@@ -11,7 +11,7 @@ use core::task::{Context, Poll};
 use core::time::Duration;
 use futures_util::TryFutureExt;
 use http::header::CONNECTION;
-use http::{HeaderValue, Request};
+use http::{HeaderName, HeaderValue, Request};
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
@@ -26,6 +26,9 @@ use tokio::time::{Instant, sleep};
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// How often a half-closed connection checks whether others need its memory.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Tells a direct client which routes of this release it may use. Behind a proxy, its next request could reach an older node.
+static FEATURES: HeaderName = HeaderName::from_static("x-kvnode-features");
+const FEATURE_NAMES: &str = "raw-values, combined-items";
 
 /// Serves a connection until it ends.
 pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Result<()> {
@@ -38,6 +41,7 @@ pub(super) async fn serve(stream: ClientStream, router: Arc<Router>) -> io::Resu
         router.answer(request).map_ok(move |mut response| {
             if is_direct {
                 repetition::mark_direct(response.headers_mut());
+                response.headers_mut().insert(&FEATURES, HeaderValue::from_static(FEATURE_NAMES));
             }
             // Closing an idle connection instead would race with the client's next request.
             if router.server.api.info().drain.has_expired(router.client.opened_at) {

@@ -140,10 +140,7 @@ impl Router {
         if let Some(protocol) = protocol {
             let api = self.server.api.for_call(account, caller);
             // A ticket is logged, which a caller without a login must not cause.
-            if route.needs_auth
-                && request.method() == Method::POST
-                && repetition::has_ticket(request.headers())
-            {
+            if route.needs_auth && !request.method().is_safe() && repetition::has_ticket(request.headers()) {
                 return Arc::clone(self).call_once(api, request);
             }
             return protocol.call(api, request);

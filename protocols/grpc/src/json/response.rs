@@ -1,8 +1,9 @@
 //! The HTTP responses of the JSON API. An error has the fields that the command line prints, and its code's HTTP status.
 
 use bytes::Bytes;
-use errors::Diagnostic;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
+use errors::{Diagnostic, abbreviate};
+use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use http_server::transcoder::Transcoder;
@@ -29,7 +30,22 @@ pub(crate) fn report_response(report: &Diagnostic) -> Response<Body> {
     error_response(error_line(report, &[]))
 }
 
-/// The same for an error of a gRPC service.
+/// The response for an HTTP method that is not among the `allowed` ones.
+pub(super) fn method_not_allowed(
+    head: &Parts,
+    allowed: &'static str,
+    cause: &str,
+    fix: &str,
+) -> Response<Body> {
+    let (path, method) = (abbreviate(head.uri.path()), abbreviate(head.method.as_str()));
+    let message = format!("{path} does not support the method {method}");
+    let mut response = report_response(&Diagnostic::new(errors::PATH_UNKNOWN, message, cause, fix));
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    response
+}
+
+/// The response for an error of a gRPC service.
 pub(super) fn status_response(transcoder: &Transcoder, status: &Status) -> Response<Body> {
     error_response(describe(transcoder, status))
 }
