@@ -12,6 +12,7 @@ import test_mixed_transactions
 import test_proxies
 import test_routing
 import test_security
+import test_shortcuts
 import test_snapshots
 import test_tenants
 import test_transactions
@@ -106,4 +107,9 @@ class AsyncChanges(test_changes.Changes):
 
 @slow
 class AsyncProxies(test_proxies.Proxies):
+    is_async = True
+
+
+@slow
+class AsyncShortcuts(test_shortcuts.Shortcuts):
     is_async = True

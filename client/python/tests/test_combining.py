@@ -34,7 +34,7 @@ class Received:
     def __init__(self, method: str, body: Any, writer: asyncio.StreamWriter) -> None:
         self.method, self.writer = method, writer
         calls = [next(iter(call["operation"].values())) for call in body["calls"]] if method == COMBINE else [body]
-        self.keys = [call["key"] for call in calls]
+        self.keys = [call.get("span", call)["key"] for call in calls]
         self._has_begun = False
 
     def line(self, message: Any, status: int = 200) -> None:
@@ -163,6 +163,11 @@ class WithMockNode(AsyncCase):
         await self.serve_singly("a")
         self.puts("ab", "x" * 4096)
         await self.serve_singly("ab")
+
+    async def test_a_node_that_announces_no_features_gets_the_calls_in_a_collection_singly(self) -> None:
+        for key in "ab":
+            self.start(self.kv.collection("c").get(key))
+        self.assertEqual([(await self.node.next()).method for _ in "ab"], ["collections/range"] * 2)
 
     async def test_the_option_turns_it_off(self) -> None:
         await self.use(self.node.endpoint, combine_calls=False)
@@ -429,6 +434,36 @@ class WithRing(AsyncCase):
             self.requests.clear()
             single, *combined = await asyncio.gather(*(self.outcome(call, f"{self.name}/{n}") for n in range(3)))
             self.assertEqual((combined, self.requests.count(COMBINE), len(self.requests)), ([single] * 2, 1, 2), number)
+
+    async def test_the_same_holds_in_collections_and_each_may_be_another_one(self) -> None:
+        spaces = [self.kv.collection(f"{self.name}/{n}") for n in range(3)]
+        for keys in spaces:
+            self.ring.call("collections/grant", collection=keys.name, lease=7, ttl_seconds=600)
+        calls: list[Callable[[aio.Collection], Awaitable[Any]]] = [
+            lambda keys: keys.get("k", "default"),
+            lambda keys: keys.delete("k"),
+            lambda keys: keys.put("k", 1, lease=8),
+            lambda keys: keys.put("k", [b"x", None], lease=7),
+            lambda keys: keys.get("k"),
+            lambda keys: keys.put("k", 1, if_absent=True),
+            lambda keys: keys.incr("k"),
+            lambda keys: keys.put("k", b"x"),
+            lambda keys: keys.cas("k", b"x", 0.5),
+            lambda keys: keys.incr("k", ttl=600),
+            lambda keys: keys.set_ttl("k", None),
+            lambda keys: keys.delete("k", if_version=1),
+            lambda keys: keys.delete("k"),
+        ]
+        for number, call in enumerate(calls):
+            self.requests.clear()
+            results = await asyncio.gather(*map(call, spaces), return_exceptions=True)
+            self.assertEqual((self.requests.count(COMBINE), len(self.requests)), (1, 2), number)
+            for position, (keys, result) in enumerate(zip(spaces, results, strict=True)):
+                if isinstance(result, kvnode.Error):
+                    results[position] = type(result), result.code
+                elif type(result) is int:
+                    results[position] = result == (await keys.entry("k")).version
+            self.assertEqual(results[1:], results[:1] * 2, number)
 
     async def test_a_malformed_call_fails_as_it_does_alone_and_fails_no_other(self) -> None:
         calls: list[Callable[[Any, str], Awaitable[Any]]] = [

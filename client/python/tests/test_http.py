@@ -17,7 +17,7 @@ class Source:
     def __init__(self, response: bytes, size: int) -> None:
         self._parts = (response[start : start + size] for start in range(0, len(response), size))
 
-    async def receive(self) -> bytes:
+    async def receive(self, _expected_bytes: int = 0) -> bytes:
         return next(self._parts, b"")
 
     def is_idle(self) -> bool:

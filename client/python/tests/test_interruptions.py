@@ -16,7 +16,7 @@ import kvnode.aio
 from support import TIMEOUT_S, Case, shared_ring, take, until
 
 # The code that owns leases, threads and their locks. An interruption anywhere else reaches it as a failed call.
-OWNERS = ("_lease.py", "_lock.py", "_mirror.py", "_runtime.py", "_single_use.py", "_watch.py", "locks.py", "threads.py")
+OWNERS = ("_lease", "_lock", "_mirror", "_runtime", "_single_use", "_watch", "generated", "threads", "wrapping")
 
 
 class Interrupted(BaseException):
@@ -54,7 +54,7 @@ def in_owner(frame, event):
     is_unprotected = event == "call" and frame.f_code.co_name == "guarded"
     is_io = frame.f_code.co_name == "wait_ready"
     is_own = frame.f_globals.get("__name__", "").startswith("kvnode.")
-    return is_own and Path(frame.f_code.co_filename).name in OWNERS and not (is_unprotected or is_io)
+    return is_own and Path(frame.f_code.co_filename).stem in OWNERS and not (is_unprotected or is_io)
 
 
 class Signals(Case):

@@ -10,10 +10,11 @@ Invariants:
 import contextlib
 import ssl
 import time
+import weakref
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, TypeVar
 
-from . import _health, _wire
+from . import _health, _values, _wire
 from ._credentials import tls_error
 from ._http import Connection
 from ._nodes import CONNECTIONS_MAX, Node, Nodes
@@ -35,6 +36,7 @@ URGENT_SILENCE_S = 0.5
 CANNOT_CONNECT = "KV-CONN-001"
 ENDPOINT_REJECTED = "KV-CONN-004"
 NO_RESPONSE = "KV-OP-006"
+JSON_HEADER = "Content-Type: application/json\r\n"
 UNAVAILABLE_FIX = "retry later; 'kvnode status' names missing nodes"
 UNKNOWN_FIX = "read the key before retrying: the operation may have been applied"
 
@@ -70,20 +72,23 @@ class Attempt:
         self._give_back_slot: Callable[[], None] | None = None
 
     def __enter__(self) -> "Attempt":  # noqa: PYI034 - typing.Self needs Python 3.11
-        self.node.attempts.add(self)
+        attempts = self.node.attempts
+        self._reference: weakref.ref[object] = weakref.ref(self, attempts.discard)
+        attempts.add(self._reference)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.node.attempts.discard(self)
+        self.node.attempts.discard(self._reference)
         if self._has_connection:
             self.connection.close()
         if self._give_back_slot is not None:
             self._give_back_slot()
 
     async def wait_for_slot(self, lane: Lane, timeout_s: float) -> None:
-        self._give_back_slot = await self.node.slots.take(lane, timeout_s)
-        if self._give_back_slot is None:
-            raise no_slot(self.node)
+        if (slots := self.node.slots) is not None:
+            self._give_back_slot = await slots.take(lane, timeout_s)
+            if self._give_back_slot is None:
+                raise no_slot(self.node)
 
     async def prepare(self, plan: Plan) -> None:
         """Gets a connection on which the request may be sent."""
@@ -92,21 +97,23 @@ class Attempt:
             await self.confirm(plan.needs_ready, plan.always_confirms)
 
     async def connect(self, timeout_s: float) -> None:
-        with _before_sending(self.node):
-            self.connection: Connection = await self.nodes.take(self.node, timeout_s)
+        node = self.node
+        connection = node.take_idle(timeout_s)
+        if connection is None:
+            with _before_sending(node):
+                connection = await self.nodes.connect(node, timeout_s)
+        self.connection: Connection = connection
         self._has_connection = True
-        await self._identify_if_discovered()
-
-    async def _identify_if_discovered(self) -> None:
-        if self.node.expected_id is not None:
-            await self.identify(self.node.expected_id)
+        if node.expected_id is not None and connection.node_id != node.expected_id:
+            await self.identify(node.expected_id)
 
     async def identify(self, member: str) -> None:
         """Fails unless the connection leads to this member. Few users may read the status, so it lists members."""
         connection = self.connection
         with _before_sending(self.node):
             if connection.node_id is None:
-                await connection.request("POST", "/kvnode/v1/cluster/members", self._headers(), b"{}")
+                headers = JSON_HEADER + self.nodes.credentials.headers()
+                await connection.request("POST /kvnode/v1/cluster/members", headers, b"{}")
                 if (status := await connection.read_status()) != 200:
                     raise ConnectionError(f"it refuses to list the members, with the status {status}")
                 with contextlib.suppress(ValueError, LookupError, TypeError):
@@ -117,9 +124,6 @@ class Attempt:
     async def is_ready(self) -> bool:
         with _before_sending(self.node):
             return await _health.is_ready(self.connection)
-
-    def _headers(self) -> dict[str, str]:
-        return {"Content-Type": "application/json", **self.nodes.credentials.headers()}
 
     async def confirm(self, needs_ready: bool, always: bool) -> None:
         """Checks the node's health before a write, unless the connection has just been used.
@@ -136,7 +140,8 @@ class Attempt:
                     checked.close()
                     self.connection = await self.nodes.connect(self.node, checked.socket.timeout_s)
                     self.connection.is_direct = checked.is_direct
-                    await self._identify_if_discovered()
+                    if self.node.expected_id is not None:
+                        await self.identify(self.node.expected_id)
 
     async def exchange(
         self,
@@ -145,25 +150,34 @@ class Attempt:
         timeout_s: float,
         receive: Callable[["Attempt"], Work[T]],
         sendings: Sendings | None = None,
+        raw_start: str = "",
     ) -> T:
-        """Sends a request. The timeout starts again whenever a part of the response arrives."""
+        """Sends a request. The timeout starts again whenever a part of the response arrives.
+
+        `raw_start` has the HTTP method and the path for a body that is not JSON.
+        """
         node, connection = self.node, self.connection
-        headers = self._headers()
+        headers = self.nodes.credentials.headers()
+        if not raw_start:
+            headers += JSON_HEADER
         if sendings is not None:
-            headers.update(sendings.headers())
+            headers += sendings.headers()
         connection.socket.timeout_s = timeout_s + len(body) / BYTES_PER_S_MIN
         connection.socket.on_silence = self._on_silence
         self._sent_at = time.monotonic()
-        with _before_sending(node):
-            try:
-                await connection.request("POST", f"/kvnode/v1/{method}", headers, body)
-            except (ConnectionError, ssl.SSLError):
-                await _raise_early_refusal(node, connection)
+        try:
+            await connection.request(raw_start or f"POST /kvnode/v1/{method}", headers, body)
+        except OSError as error:
+            with _before_sending(node):
+                if isinstance(error, (ConnectionError, ssl.SSLError)):
+                    await _raise_early_refusal(node, connection)
                 raise
-        with _awaiting_response(node):
+        try:
             if (status := await connection.read_status()) == 200:
                 return await receive(self)
             answer = await connection.read_body()
+        except OSError as error:
+            raise _after_sending(node, error) from error
         refusal = _refusal(node, status, answer)
         if sendings is not None:
             sendings.note_refusal(connection, refusal)
@@ -191,7 +205,20 @@ class Attempt:
 
     async def finish(self) -> tuple[Message, float]:
         """Returns the response, and when the request was sent."""
-        message = parse(self.node, await self.connection.read_body())
+        return self._finish_with(parse(self.node, await self.connection.read_body()))
+
+    async def finish_value(self) -> tuple[Message, float]:
+        """The same for a response whose body is the value itself."""
+        body, kind = await self.connection.read_body(), self.connection.fields.get(b"content-type")
+        value: object = body
+        if kind != b"application/octet-stream":
+            try:
+                value = _values.parse(body.decode()) if kind == b"application/json" else body.decode()
+            except ValueError:
+                raise ConnectionError("the value in the response is malformed") from None
+        return self._finish_with({"value": value})
+
+    def _finish_with(self, message: Message) -> tuple[Message, float]:
         self.node.link.note_answer(time.monotonic() - self._sent_at)
         self.put_back()
         return message, self._sent_at
@@ -225,9 +252,11 @@ class Stream:
     async def read(self) -> Message:
         """Waits for the next message."""
         try:
-            with _awaiting_response(self.node):
+            try:
                 line = await self._connection.read_line()
-                message, self.message_bytes = parse(self.node, line), len(line)
+            except OSError as error:
+                raise _after_sending(self.node, error) from error
+            message, self.message_bytes = parse(self.node, line), len(line)
         except OutcomeUnknownError as error:
             raise of_read(error) from error
         self.on_message()
@@ -241,9 +270,11 @@ class Stream:
 
 
 def parse(node: Node, body: bytes) -> Message:
-    with contextlib.suppress(ValueError):
+    try:
         if "error" not in (message := _wire.loads(body)):
             return message
+    except ValueError:
+        pass
     raise _refusal(node, 200, body)
 
 
@@ -280,19 +311,13 @@ def _before_sending(node: Node) -> Iterator[None]:
         raise refusal or UnavailableError(CANNOT_CONNECT, "cannot connect to any node", cause, fix) from error
 
 
-@contextlib.contextmanager
-def _awaiting_response(node: Node) -> Iterator[None]:
-    """Translates the failures of a connection after the request was sent."""
-    try:
-        yield
-    except OSError as error:
-        raise_if_interruption(error)
-        node.disconnect()
-        refusal = tls_error(str(node.target), error) if isinstance(error, ssl.SSLError) else None
-        # With TLS 1.3, a client learns only now that the handshake has failed.
-        if refusal is not None and refusal.code == "KV-TLS-008":
-            raise refusal from error
-        raise no_response(node, error) from error
+def _after_sending(node: Node, error: OSError) -> Error:
+    """Translates the failure of a connection after the request was sent."""
+    raise_if_interruption(error)
+    node.disconnect()
+    refusal = tls_error(str(node.target), error) if isinstance(error, ssl.SSLError) else None
+    # With TLS 1.3, a client learns only now that the handshake has failed.
+    return refusal if refusal is not None and refusal.code == "KV-TLS-008" else no_response(node, error)
 
 
 def no_response(node: Node, error: OSError) -> OutcomeUnknownError:

@@ -17,6 +17,7 @@ from ._opening import Opening
 from ._operation import Operation
 from ._pages import Pages
 from ._plain_transaction import PlainTransaction
+from ._shortcut import Shortcut
 from ._snapshot import Snapshot
 from ._transport import Effect, Transport
 from ._watch import ChangeWatch
@@ -43,11 +44,12 @@ class Client(KeySpace):
         return self.collection("locks").lock(name, ttl=ttl, timeout=timeout, holder=holder)
 
     async def get(self, key: str, default: Any = None) -> Any:
-        # Unlike the call of `entry`, this one can be combined with others.
+        # Unlike the call of `entry`, this one has a shortcut.
         try:
-            return (await self._transport.call("kv/get", {"key": key}, Effect.READ)).get("value")
+            found = await self._transport.call("kv/get", {"key": key}, Effect.READ, shortcut=Shortcut.of_get("", key))
         except NotFoundError:
             return default
+        return found.get("value")
 
     async def entry(self, key: str) -> Entry | None:
         try:
@@ -56,16 +58,18 @@ class Client(KeySpace):
             return None
 
     async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]:
+        request = {"key": key, "stale": limit}
         try:
-            found = await self._transport.call("kv/get", {"key": key, "stale": limit}, Effect.READ)
+            found = await self._transport.call("kv/get", request, Effect.READ, shortcut=Shortcut("", {"get": request}))
         except NotFoundError as missing:
             return None, age_of(missing.facts if "stale" in missing.facts else None)
         return entry_of(key, found), age_of(found.get("stale"))
 
     async def _write(self, operation: Operation) -> Message:
-        ((kind, request),) = operation._encode().items()
+        shortcut = operation._shortcut()
+        ((kind, request),) = shortcut.operation.items()
         service = "collections" if kind == "put_for" else "kv"
-        return await write(self._transport, f"{service}/{kind}", request)
+        return await write(self._transport, f"{service}/{kind}", request, shortcut)
 
     async def _write_expiring(self, addition: Operation, ttl_ms: int) -> Message:
         request = {**addition._fields, "ttl_milliseconds": ttl_ms}

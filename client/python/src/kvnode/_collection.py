@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 from . import _prefix, _retry
 from ._collection_transaction import CollectionTransaction
@@ -16,10 +16,12 @@ from ._log import METHOD as EXECUTE
 from ._opening import Opening
 from ._operation import Operation
 from ._pages import Pages, Parsed
+from ._shortcut import Shortcut
 from ._transport import Effect, Transport
 from ._watch import Watch
 from ._wire import Message, check_collection, error_of_operation, selection
 from ._writes import write
+from .errors import NotFoundError
 
 T = TypeVar("T")
 
@@ -76,6 +78,15 @@ class Collection(KeySpace):
         """The collection's name."""
         return self._collection
 
+    async def get(self, key: str, default: Any = None) -> Any:
+        request, shortcut = {"collection": self.name, "span": {"key": key}}, Shortcut.of_get(self.name, key)
+        try:
+            found = await self._transport.call("collections/range", request, Effect.READ, shortcut=shortcut)
+        except NotFoundError:
+            return default
+        items = found.get("items", [found])
+        return items[0].get("value") if items else default
+
     async def entry(self, key: str) -> Entry | None:
         page = await self._transport.call(
             "collections/range", {"collection": self.name, "span": {"key": key}}, Effect.READ
@@ -88,22 +99,26 @@ class Collection(KeySpace):
         return entry_of(key, page["items"][0], "changed") if page["items"] else None, age_of(page.get("stale"))
 
     async def _write(self, operation: Operation) -> Message:
-        return await self._apply(operation._encode(self.name))
+        return await self._apply(operation._shortcut(self.name))
 
     async def _write_expiring(self, addition: Operation, ttl_ms: int) -> Message:
-        return await self._apply({"item": {**addition._encode(self.name)["item"], "ttl_if_none_milliseconds": ttl_ms}})
+        item = {**addition._encode(self.name)["item"], "ttl_if_none_milliseconds": ttl_ms}
+        return await self._apply(Shortcut(self.name, {"item": item}))
 
-    async def _apply(self, operation: Message) -> Message:
-        request = {"collection": self.name, "operations": [operation], "commit": True}
-        (result,) = (await write(self._transport, EXECUTE, request))["results"]
+    async def _apply(self, shortcut: Shortcut) -> Message:
+        request = {"collection": self.name, "operations": [shortcut.operation], "commit": True}
+        done = await write(self._transport, EXECUTE, request, shortcut)
+        if "results" not in done:
+            return done
+        (result,) = done["results"]
         if "error" in result:
             raise error_of_operation(result["error"])
         return dict(*result.values())
 
-    async def _edit(self, operation: Message) -> Message:
+    async def _edit(self, operation: Message, shortcut: Shortcut | None = None) -> Message:
         """Unlike `_apply`, this takes a span."""
         edit = {"collection": self.name, "then": [operation]}
-        return await write(self._transport, "collections/edit", edit)
+        return await write(self._transport, "collections/edit", edit, shortcut)
 
     async def put(
         self,
@@ -125,23 +140,25 @@ class Collection(KeySpace):
         )
         if ttl is not None or if_version is not None or if_absent or keep_ttl:
             return await self._version_after(put)
-        return int((await self._edit({"put": {**put._fields, "lease": lease_id(self.name, lease)}}))["revision"])
+        done = await self._edit({"put": {**put._fields, "lease": lease_id(self.name, lease)}}, put._shortcut(self.name))
+        return int(done["revision"] if "revision" in done else done["version"])
 
     async def ttl(self, key: str) -> float | None:
         request = {"collection": self.name, "key": key}
         return ttl_of(await self._transport.call("collections/describe_item", request, Effect.READ))
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
-        if if_version is None:
-            return await self._delete_span({"key": key}) > 0
-        return await super().delete(key, if_version=if_version)
+        if if_version is not None:
+            return await super().delete(key, if_version=if_version)
+        done = await self._edit({"delete": {"span": {"key": key}}}, Operation.delete(key)._shortcut(self.name))
+        return bool(done["existed"] if "existed" in done else _deleted(done))
 
     async def delete_prefix(self, prefix: str) -> int:
         """Deletes all keys with a prefix, and returns their number. Fewer than 200,000 take one revision."""
         return await _prefix.delete_items(prefix, self._delete_span, self.ls)
 
     async def _delete_span(self, span: Message) -> int:
-        return int((await self._edit({"delete": {"span": span}}))["results"][0]["delete"]["count"])
+        return _deleted(await self._edit({"delete": {"span": span}}))
 
     async def move_prefix(self, old: str, new: str) -> int:
         """Gives all keys with the prefix `old` the prefix `new`, in one revision, and returns their number.
@@ -247,6 +264,10 @@ class Collection(KeySpace):
             done = await write(self._transport, "documents/undo", request)
         changes = tuple(UndoChange(each["key"], each["action"].lower(), each["reason"]) for each in done["changes"])
         return Undo(int(done["revision"]), int(done["restored"]), int(done["deleted"]), int(done["skipped"]), changes)
+
+
+def _deleted(edited: Message) -> int:
+    return int(edited["results"][0]["delete"]["count"])
 
 
 def _versions(page: Message) -> Parsed[Event]:

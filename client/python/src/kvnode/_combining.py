@@ -10,6 +10,7 @@ Invariants:
 4. After the first response, a failure of the request gives each unanswered call an unknown outcome.
 5. A request's task ends with the last of its calls, except that it may then read the end of a complete response.
 6. Writes pass an HTTP proxy singly, because each needs a ticket there.
+7. Calls in collections share no request with those on plain keys, because only some nodes combine them.
 """
 
 import asyncio
@@ -23,7 +24,9 @@ from . import _wire
 from ._attempt import ENDPOINT_REJECTED, Attempt, Plan, is_not_routed, no_response, no_slot, parse
 from ._nodes import Node, Nodes
 from ._runtime import Work
+from ._shortcut import COMBINED_ITEMS, Shortcut
 from ._socket import BYTES_PER_S_MIN
+from ._values import Value
 from ._wire import Message
 from .errors import Error, NotAppliedError
 
@@ -48,20 +51,7 @@ PAUSE_S_BY_REFUSAL = {
     _wire.NO_MEMORY_FOR_REQUEST: DECLINED_PAUSE_S,
 }
 
-# The field of `Operation` for each method that has one.
-OPERATIONS = {
-    "collections/put_for": b"put_for",
-    "kv/add_del_on_list": b"add_del_on_list",
-    "kv/add_on_number": b"add_on_number",
-    "kv/delete": b"delete",
-    "kv/get": b"get",
-    "kv/keep_ttl": b"keep_ttl",
-    "kv/patch": b"patch",
-    "kv/put": b"put",
-    "kv/set_ttl": b"set_ttl",
-    "kv/test_and_set": b"test_and_set",
-}
-UNSIGNED_FIELDS = ("version", "ttl_milliseconds", "max_age_milliseconds")
+UNSIGNED_FIELDS = ("version", "ttl_milliseconds", "ttl_if_none_milliseconds", "max_age_milliseconds")
 
 
 class Combiner:
@@ -69,23 +59,25 @@ class Combiner:
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
-        # The latest request for each plan, until its task has ended.
-        self._latest: dict[tuple[asyncio.AbstractEventLoop, Plan], _Request] = {}
+        # The latest request for each plan and kind of keys, until its task has ended.
+        self._latest: dict[tuple[asyncio.AbstractEventLoop, Plan, bool], _Request] = {}
         # The number of calls in progress at each node that could be combined.
         self._in_progress: dict[tuple[asyncio.AbstractEventLoop, Node], int] = {}
         self._requests: set[_Request] = set()
 
     @staticmethod
-    def encode(method: str, request: Message, body: bytes) -> bytes | None:
+    def encode(shortcut: Shortcut) -> bytes | None:
         """Returns a call's part of a request. A node rejects a request as a whole, so a doubtful call has none."""
-        if method not in OPERATIONS or len(body) > CALL_BYTES_MAX:
+        call: Message = {"operation": shortcut.operation}
+        if shortcut.collection:
+            call["collection"] = shortcut.collection
+        if not _is_small_and_typed(call):
             return None
-        if body.count(b"[") + body.count(b"{") > CONTAINERS_MAX or not _has_right_types(request):
-            return None
-        return b'{"operation":{"%s":%s}}' % (OPERATIONS[method], body)
+        text = _wire.dumps(call)
+        return text if len(text) <= CALL_BYTES_MAX and text.count(b"[") + text.count(b"{") <= CONTAINERS_MAX else None
 
     async def attempt(
-        self, plan: Plan, text: bytes, deadline: float, limit_s: float, singly: Callable[[], Work[T]]
+        self, plan: Plan, text: bytes, is_item: bool, deadline: float, limit_s: float, singly: Callable[[], Work[T]]
     ) -> T:
         """Makes one attempt of a call that `encode` has accepted. For such a call, `singly` returns an `Answer`."""
         loop, node = asyncio.get_running_loop(), plan.node
@@ -93,9 +85,9 @@ class Combiner:
         self._in_progress[loop, node] = others + 1
         try:
             if others and time.monotonic() >= node.single_calls_until:
-                request = self._latest.get((loop, plan))
+                request = self._latest.get((loop, plan, is_item))
                 if request is None or not request.has_room_for(text):
-                    request = self._start(loop, plan)
+                    request = self._start(loop, plan, is_item)
                 if (answer := await request.run(_Call(text, deadline, limit_s))) is not None:
                     return cast(T, answer)
             return await singly()
@@ -104,14 +96,15 @@ class Combiner:
             if not self._in_progress[loop, node]:
                 del self._in_progress[loop, node]
 
-    def _start(self, loop: asyncio.AbstractEventLoop, plan: Plan) -> "_Request":
-        request = self._latest[loop, plan] = _Request(self._nodes, plan)
+    def _start(self, loop: asyncio.AbstractEventLoop, plan: Plan, has_items: bool) -> "_Request":
+        group = loop, plan, has_items
+        request = self._latest[group] = _Request(self._nodes, plan, has_items)
         self._requests.add(request)
 
         def forget(_: object) -> None:
             self._requests.remove(request)
-            if self._latest.get((loop, plan)) is request:
-                del self._latest[loop, plan]
+            if self._latest.get(group) is request:
+                del self._latest[group]
 
         request.task.add_done_callback(forget)
         return request
@@ -133,15 +126,19 @@ def _pause_after(error: Error) -> float | None:
     return PROXY_PAUSE_S if is_not_routed(error) else None
 
 
-def _has_right_types(request: Message) -> bool:
-    """Checks the fields that come from the program. `_wire.Value` has checked the values."""
+def _is_small_and_typed(request: Message) -> bool:
+    """Checks the fields that come from the program. A large value is not copied just to measure the call."""
     for name, field in request.items():
-        if name == "key":
+        if name in ("key", "collection"):
             is_right = isinstance(field, str)
         elif name in UNSIGNED_FIELDS:
             is_right = type(field) is int and 0 <= field < 1 << 64
+        elif name == "lease":
+            is_right = type(field) is int and abs(field) < 1 << 63
+        elif isinstance(field, Value):
+            is_right = len(field.raw or field.text()) <= CALL_BYTES_MAX
         else:
-            is_right = not isinstance(field, dict) or _has_right_types(field)
+            is_right = not isinstance(field, dict) or _is_small_and_typed(field)
         if not is_right:
             return False
     return True
@@ -160,8 +157,9 @@ class _Call:
 class _Request:
     """It takes calls until its task has a slot. If one is free, that is in the next iteration of the event loop."""
 
-    def __init__(self, nodes: Nodes, plan: Plan) -> None:
+    def __init__(self, nodes: Nodes, plan: Plan, has_items: bool) -> None:
         self._plan = plan
+        self._has_items = has_items
         # Those that wait, in the order of their arrival.
         self.calls: dict[_Call, None] = {}
         self._text_bytes = 0
@@ -246,7 +244,7 @@ class _Request:
                     for call in self.calls:
                         call.due = math.inf
                     await attempt.prepare(plan)
-                    if attempt.connection.is_direct or not plan.is_write:
+                    if await self._may_be_sent(attempt):
                         await self._exchange(attempt)
                     else:
                         attempt.put_back()
@@ -259,6 +257,14 @@ class _Request:
                 self._end_all(None)
             else:
                 self._end_all(error)
+
+    async def _may_be_sent(self, attempt: Attempt) -> bool:
+        if not self._has_items:
+            return attempt.connection.is_direct or not self._plan.is_write
+        if attempt.connection.answered_at == -math.inf and not self._plan.is_write:
+            # The node announces its features in its first response.
+            await attempt.confirm(needs_ready=False, always=True)
+        return COMBINED_ITEMS in attempt.connection.features
 
     async def _exchange(self, attempt: Attempt) -> None:
         # A task that was just cancelled has not yet abandoned its call.

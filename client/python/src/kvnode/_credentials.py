@@ -94,10 +94,10 @@ class Credentials:
                 self._login = parse_login(_read_text(self._token_file))
         return self._login
 
-    def headers(self) -> dict[str, str]:
-        """Returns the headers of a call."""
+    def headers(self) -> str:
+        """Returns the header lines of a call."""
         login = self._current_login()
-        return {} if login is None else {"Authorization": f"Bearer {login.token}"}
+        return "" if login is None else f"Authorization: Bearer {login.token}\r\n"
 
     def tls_context(self) -> ssl.SSLContext:
         """Returns the settings for a new connection, which verify the node's certificate."""

@@ -19,7 +19,7 @@ CHECK_TIMEOUT_S = 1.5
 
 
 async def is_ready(connection: Connection) -> bool:
-    await connection.request("GET", "/readyz", {})
+    await connection.request("GET /readyz")
     status = await connection.read_status()
     await connection.read_body()
     return status < 500
@@ -27,7 +27,7 @@ async def is_ready(connection: Connection) -> bool:
 
 def suspect(nodes: Nodes, node: Node) -> None:
     """Starts a check in the background, if one is due and there is another node to move to."""
-    if time.monotonic() >= node.check_due and len(nodes.in_order()) > 1:
+    if time.monotonic() >= node.check_due and len(nodes.all()) > 1:
         timeout_s = CHECK_TIMEOUT_S + 2 * node.link.round_trip_s
         node.checked_at = time.monotonic()
         node.check_due = node.checked_at + timeout_s + CHECK_INTERVAL_S
@@ -60,7 +60,7 @@ async def _check(nodes: Nodes, node: Node, timeout_s: float) -> None:
             node.silent_at = time.monotonic()
             nodes.avoid(node)
             node.disconnect()
-            node.slots.dismiss_waiters()
+            node.dismiss_waiters()
     except (OSError, Error):
         # A node that is stopping refuses connections, but still answers the calls that it has.
         pass

@@ -68,10 +68,9 @@ class KeySpace(abc.ABC):
     async def entry(self, key: str) -> Entry | None:
         """Returns a key's value with its version, or None if the key does not exist."""
 
+    @abc.abstractmethod
     async def get(self, key: str, default: Any = None) -> Any:
         """Returns a key's value, or `default` if the key does not exist."""
-        entry = await self.entry(key)
-        return default if entry is None else entry.value
 
     async def get_stale(self, key: str, default: Any = None, *, max_age: float | None = None) -> Stale:
         """Reads a key from any reachable replica, without a quorum. The value may be older than that of an earlier read.

@@ -13,9 +13,10 @@ from ._feed import CollectionFeed
 from ._lease import Lease
 from ._single_use import SingleUse
 from ._transport import Effect, Transport
+from ._values import Value
 from ._watch import Watch
-from ._wire import Message, Value
-from .errors import Error, HistoryGoneError, LockLostError, LockTimeoutError, UnavailableError
+from ._wire import CALL_UNKNOWN, Message
+from .errors import Error, HistoryGoneError, LockLostError, LockTimeoutError, RejectedError, UnavailableError
 
 # The pause before a failed read of the queue is repeated, and how often a waiter looks at its lease.
 PAUSE_S = 0.2
@@ -88,18 +89,35 @@ class Lock:
         queue: dict[int, Message] = {}
         while True:
             page = await self._transport.call("collections/range", request, Effect.READ)
-            queue.update((int(item["created"]), item) for item in page["items"])
+            queue.update(_by_place(page))
             request.setdefault("revision", int(page["revision"]))
             if not page["is_more"]:
                 return queue, request["revision"]
             request["after"] = page["items"][-1]["key"]
+
+    async def _read_predecessor(self, span: Message) -> tuple[dict[int, Message], int]:
+        """Like `_read_queue`, but may return only this waiter and the one before it."""
+        request = {"collection": self.lease.collection, "span": span, "shows": "SHOWS_KEYS", "limit": 2}
+        try:
+            page = await self._transport.call("collections/range", {**request, "created_until": self.token}, Effect.READ)
+        except RejectedError as error:
+            if error.code != CALL_UNKNOWN:
+                raise
+            # The node has the previous release.
+            return await self._read_queue(span)
+        if page["is_more"] and len(page["items"]) < 2:
+            # A node that is short of memory cuts a page.
+            return await self._read_queue(span)
+        return _by_place(page), int(page["revision"])
 
     async def _wait_until_first(self, deadline: float) -> int:
         """Returns a revision at which the lock was held. Outages are tolerated for as long as the lease lasts."""
         prefix, has_warned = f"{self.name}/", False
         while not self.lease.is_lost:
             try:
-                queue, revision = await self._read_queue({"prefix": prefix})
+                # The error of a timeout names the holder, which may be far ahead.
+                is_late = time.monotonic() >= deadline
+                queue, revision = await (self._read_queue if is_late else self._read_predecessor)({"prefix": prefix})
                 if queue.get(self.token, {}).get("key") != self.key or self.lease.is_lost:
                     break
                 ahead = [place for place in queue if place < self.token]
@@ -112,7 +130,7 @@ class Lock:
                 else:
                     cause = f"the key {data!r} belongs to no lock, but every older key under {prefix!r} blocks this one"
                     fix = f"use a name under which no data is stored, such as {'locks/' + self.name!r}"
-                if time.monotonic() >= deadline:
+                if is_late:
                     raise LockTimeoutError("KV-CON-004", f"the lock {self.name!r} was not acquired in time", cause, fix)
                 if data is not None and not has_warned:
                     has_warned = True
@@ -188,6 +206,10 @@ class Lock:
     def _lost(self, when: str, fix: str) -> LockLostError:
         cause = "its lease was revoked or could not be renewed in time, or its key was deleted"
         return LockLostError("KV-COL-006", f"the lock {self.name!r} was lost {when}", cause, fix)
+
+
+def _by_place(page: Message) -> dict[int, Message]:
+    return {int(item["created"]): item for item in page["items"]}
 
 
 def _is_lock_entry(item: Message) -> bool:

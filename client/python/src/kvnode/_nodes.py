@@ -9,7 +9,7 @@ import threading
 import time
 import weakref
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
@@ -78,8 +78,8 @@ class Node:
         self.advertised: Target | None = None
         # It then gets no routed calls, until it passes a check in the background.
         self.has_failed = False
-        # Those in progress. The set is weak, because a signal handler's exception can skip a removal.
-        self.attempts: weakref.WeakSet[object] = weakref.WeakSet()
+        # Those in progress. The references are weak, because a signal handler's exception can skip a removal.
+        self.attempts: set[weakref.ref[object]] = set()
         self.link = Link()
         self.slots = runtime.slots(CONNECTIONS_MAX)
         # Until when its calls are not combined.
@@ -93,14 +93,15 @@ class Node:
         self.is_open = True
 
     def take_idle(self, timeout_s: float) -> Connection | None:
-        with contextlib.suppress(IndexError):
-            while True:
+        while True:
+            try:
                 connection = self._idle.pop()
-                if time.monotonic() - connection.answered_at <= IDLE_MAX_S and connection.is_reusable():
-                    connection.socket.timeout_s = timeout_s
-                    return connection
-                connection.close()
-        return None
+            except IndexError:
+                return None
+            if time.monotonic() - connection.answered_at <= IDLE_MAX_S and connection.is_reusable():
+                connection.socket.timeout_s = timeout_s
+                return connection
+            connection.close()
 
     async def connect(self, timeout_s: float) -> Connection:
         target = self.target
@@ -134,9 +135,13 @@ class Node:
             while len(self._idle) > keep:
                 self._idle.popleft().close()
 
+    def dismiss_waiters(self) -> None:
+        if self.slots is not None:
+            self.slots.dismiss_waiters()
+
     def close(self) -> None:
         self.is_open = False
-        self.slots.dismiss_waiters()
+        self.dismiss_waiters()
         self.disconnect()
 
 
@@ -161,26 +166,32 @@ class Nodes:
         self._leaders: Leaders | None = None
         self._near: set[Node] = set()
         self.is_closed = False
-        self.preferred = self.given()[0]
+        self._given = [node for (node,) in self._by_endpoint.values()]
+        # The given nodes and the members from which `all` has last made its list, and that list.
+        self._known: tuple[object, object, list[Node]] = (None, None, [])
+        self.preferred = self._given[0]
 
     def given(self) -> list[Node]:
-        return [node for nodes in self._by_endpoint.values() for node in nodes]
+        return self._given
 
-    def _all(self) -> list[Node]:
-        return list(dict.fromkeys([*self.given(), *self.members.values()]))
+    def all(self) -> list[Node]:
+        given, members, known = self._given, self.members, self._known
+        if known[0] is not given or known[1] is not members:
+            known = self._known = given, members, list(dict.fromkeys([*given, *members.values()]))
+        return known[2]
 
     def _share(self) -> int:
         return max(ROUTED_CONNECTIONS // max(len(self.members), 1), 2)
 
     def set_members(self, members: dict[str, Node], leaders: Leaders | None) -> None:
         """Each client prefers a random one of the nearest members, and draws again when those change."""
-        before, self.members, self._leaders = self._all(), members, leaders
+        before, self.members, self._leaders = self.all(), members, leaders
         usable = [node for node in members.values() if not node.has_failed]
         near_s = 1.5 * min((node.link.fastest_s for node in usable), default=0) + NEAR_S
         near = [node for node in usable if node.link.fastest_s <= near_s]
         if near and (set(near) != self._near or self.preferred not in near):
             self.preferred = random.SystemRandom().choice(near)
-        self._near, current = set(near), self._all()
+        self._near, current = set(near), self.all()
         for node in {*before, *current}:
             if self.is_closed or node not in current:
                 node.close()
@@ -192,17 +203,35 @@ class Nodes:
         leaders = self._leaders
         return None if leaders is None else leaders.partition_of(key)
 
+    def _first(self, key: str | None) -> Node:
+        """Returns the leader of a key, or else the preferred node."""
+        leaders = self._leaders
+        leader = None if key is None or leaders is None else self.members.get(leaders.leader_of(key))
+        # Every member has a share of at least two.
+        if leader is not None and (len(leader.attempts) < 2 or len(leader.attempts) < self._share()):
+            return leader
+        return self.preferred
+
     def in_order(self, key: str | None = None) -> list[Node]:
         """Returns the nodes, starting with the leader of a key or else with the preferred one."""
-        self._start_lookup(LOOKUP_INTERVAL_S)
-        nodes, preferred = self._all(), self.preferred
+        nodes, preferred = self.all(), self.preferred
         start = nodes.index(preferred) if preferred in nodes else 0
-        nodes, members, leaders = nodes[start:] + nodes[:start], self.members, self._leaders
-        if members and leaders is not None:
-            leader = None if key is None else members.get(leaders.leader_of(key))
-            first = leader if leader is not None and len(leader.attempts) < self._share() else preferred
+        nodes = nodes[start:] + nodes[:start]
+        if self.members and self._leaders is not None:
+            first = self._first(key)
             nodes.sort(key=lambda node: (node.has_failed, node is not first, node not in self._near))
         return nodes
+
+    def for_call(self, key: str | None) -> Iterator[Node]:
+        """Like `in_order`, but it sorts the nodes only if the first one has failed."""
+        if self._names:
+            self._start_lookup(LOOKUP_INTERVAL_S)
+        first = self._first(key)
+        if first.has_failed or not first.is_open:
+            yield from self.in_order(key)
+        else:
+            yield first
+            yield from (node for node in self.in_order(key) if node is not first)
 
     def avoid(self, node: Node) -> None:
         """Prefers the next node, unless another call has already moved on."""
@@ -229,7 +258,7 @@ class Nodes:
 
     def close(self) -> None:
         self.is_closed = True
-        for node in self._all():
+        for node in self.all():
             node.close()
 
     def _start_lookup(self, age_max_s: float) -> None:
@@ -254,5 +283,6 @@ class Nodes:
             self._by_endpoint[name] = [
                 known.pop(each) if each in known else Node(each, self.runtime, self.credentials) for each in targets
             ]
+            self._given = [node for nodes in self._by_endpoint.values() for node in nodes]
             for node in known.values():
                 node.close()

@@ -4,7 +4,9 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 
 from ._lease import LeaseOrId, lease_id
-from ._wire import Message, Value, check_ttl
+from ._shortcut import Shortcut
+from ._values import Value
+from ._wire import Message, check_ttl
 
 Patch = Mapping[str, object] | Sequence[Mapping[str, object]]
 
@@ -101,6 +103,20 @@ class Operation:
         if self._lease is not None:
             raise ValueError("a plain key cannot have a lease; pass a ttl, or put the key in the lease's collection")
         return self._without_lease()
+
+    def _shortcut(self, collection: str = "") -> Shortcut:
+        shortcut, fields = Shortcut(collection, self._encode(collection)), self._fields
+        if self._kind == "put" and fields["value"].raw is not None:
+            condition = fields.get("condition", {})
+            parameters = {
+                "if_version": condition.get("version"),
+                "if_absent": "true" if "absent" in condition else None,
+                "ttl_milliseconds": None if self._ttl is None else milliseconds(self._ttl),
+                "keep_ttl": "true" if self._keeps_ttl else None,
+                "lease": lease_id(collection, self._lease) or None,
+            }
+            shortcut.add_raw_put(self._key, fields["value"].raw, parameters)
+        return shortcut
 
     def _without_lease(self) -> Message:
         if self._keeps_ttl:

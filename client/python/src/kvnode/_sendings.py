@@ -36,8 +36,8 @@ class Sendings:
         if not self.ticket:
             self._source = None
 
-    def headers(self) -> dict[str, str]:
-        return {TICKET_HEADER: self.ticket} if self.ticket else {}
+    def headers(self) -> str:
+        return f"{TICKET_HEADER}: {self.ticket}\r\n" if self.ticket else ""
 
     def note_refusal(self, connection: Connection, error: Error) -> None:
         if TICKET_USED_HEADER in connection.fields:

@@ -11,11 +11,9 @@ import time
 import traceback
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from ._runtime import Runtime
-
-T = TypeVar("T")
 
 # The round trip that is assumed until one has been measured, and the longest one that is believed.
 ROUND_TRIP_MAX_S = 0.6
@@ -27,9 +25,12 @@ RETRANSMIT_MAX_MS = 20_000
 BYTES_PER_S_MIN = 250_000
 # More than a TLS record, so that no received bytes stay behind in the TLS layer.
 PART_BYTES = 64 << 10
+# The most that one call of the socket moves.
+TRANSFER_BYTES_MAX = 1 << 20
 # The buffer of a socket drains within this time after an upload.
 DRAIN_MAX_S = 5.0
 SILENCE_TICK_S = 0.25
+WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 @dataclass
@@ -120,7 +121,12 @@ class Socket:
 
     async def start_tls(self, context: ssl.SSLContext, host: str) -> None:
         self._socket = secured = context.wrap_socket(self._socket, server_hostname=host, do_handshake_on_connect=False)
-        await self._when_ready(secured.do_handshake, to_write=False)
+        while True:
+            try:
+                return secured.do_handshake()
+            except WOULD_BLOCK as error:
+                to_write = isinstance(error, ssl.SSLWantWriteError)
+            await self._wait(to_write)
 
     async def _wait(self, to_write: bool) -> None:
         began, left_s = time.monotonic(), self.timeout_s
@@ -130,30 +136,33 @@ class Socket:
             if self.on_silence is not None:
                 self.on_silence(began)
 
-    async def _when_ready(self, operation: Callable[[], T], to_write: bool) -> T:
-        while True:
-            try:
-                return operation()
-            except BlockingIOError:
-                wants_write = to_write
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
-                wants_write = isinstance(error, ssl.SSLWantWriteError)
-            await self._wait(wants_write)
-
     async def send(self, data: bytes) -> None:
-        left = memoryview(data)
+        is_large = len(data) > PART_BYTES
+        left = memoryview(data) if is_large else data
         while left:
-            sent = await self._when_ready(functools.partial(self._socket.send, left[:PART_BYTES]), to_write=True)
-            left = left[sent:]
-            if len(data) > PART_BYTES:
-                self._link.note_activity(min(len(data) / BYTES_PER_S_MIN, DRAIN_MAX_S))
+            try:
+                left = left[self._socket.send(left[:TRANSFER_BYTES_MAX]) :]
+            except WOULD_BLOCK as error:
+                to_write = not isinstance(error, ssl.SSLWantReadError)
+            else:
+                if is_large:
+                    self._link.note_activity(min(len(data) / BYTES_PER_S_MIN, DRAIN_MAX_S))
+                continue
+            await self._wait(to_write)
 
-    async def receive(self) -> bytes:
+    async def receive(self, expected_bytes: int = 0) -> bytes:
         """Returns some bytes, or none at the end. It always waits first, so a busy stream starves no other task."""
-        await self._wait(to_write=False)
-        part = await self._when_ready(lambda: self._socket.recv(PART_BYTES), to_write=False)
-        self._link.note_activity()
-        return part
+        size = PART_BYTES if expected_bytes < PART_BYTES else min(expected_bytes, TRANSFER_BYTES_MAX)
+        to_write = False
+        while True:
+            await self._wait(to_write)
+            try:
+                part = self._socket.recv(size)
+            except WOULD_BLOCK as error:
+                to_write = isinstance(error, ssl.SSLWantWriteError)
+            else:
+                self._link.note_activity()
+                return part
 
     def is_idle(self) -> bool:
         """Whether it is open at both ends, has nothing to read, and is not shared with the parent of a fork."""
@@ -161,9 +170,10 @@ class Socket:
             return False
         try:
             self._socket.recv(1)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            return True
         except OSError as error:
             raise_if_interruption(error)
-            return isinstance(error, (BlockingIOError, ssl.SSLWantReadError))
         return False
 
     def interrupt(self) -> None:

@@ -12,7 +12,8 @@ from typing import Any
 from ._log import VALUE_OMITTED, Turn, error_code
 from ._operation import Operation, Patch
 from ._transport import Transport
-from ._wire import Message, Value, key_list
+from ._values import Value
+from ._wire import Message, key_list
 
 
 @dataclass(frozen=True)

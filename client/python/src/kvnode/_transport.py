@@ -14,7 +14,7 @@ import random
 import time
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from . import _wire
 from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Plan, Stream, is_not_routed, of_read
@@ -24,6 +24,7 @@ from ._nodes import Node, Nodes
 from ._routes import routing_key
 from ._runtime import Lane, Work
 from ._sendings import Sendings, TicketSource
+from ._shortcut import RAW_VALUES, Shortcut
 from ._wire import Message
 from .errors import AccessDeniedError, Error, NotAppliedError, OutcomeUnknownError, UnavailableError
 
@@ -60,6 +61,33 @@ class Effect(enum.Enum):
 
 class Closeable(Protocol):
     async def close(self) -> None: ...
+
+
+class _Call(Generic[T]):
+    """What each attempt of a call sends. A call with a shortcut is received by `Attempt.finish`."""
+
+    __slots__ = ("_body", "_method", "_raw", "_receive", "_request", "sendings")
+
+    def __init__(
+        self,
+        method: str,
+        request: Message,
+        receive: Callable[[Attempt], Work[T]],
+        sendings: Sendings | None,
+        shortcut: Shortcut | None,
+    ) -> None:
+        self._method, self._request, self._receive, self.sendings = method, request, receive, sendings
+        self._raw = None if shortcut is None else shortcut.raw
+        # A request with a wrong type has no raw form, so it fails here, before any attempt.
+        self._body = _wire.dumps(request) if self._raw is None else b""
+
+    def send(self, attempt: Attempt, limit_s: float) -> Work[T]:
+        if self._raw is not None and RAW_VALUES in attempt.connection.features:
+            start, body = self._raw
+            receive: Any = Attempt.finish_value if start[0] == "G" else Attempt.finish
+            return attempt.exchange(self._method, body, limit_s, receive, self.sendings, start)
+        self._body = self._body or _wire.dumps(self._request)
+        return attempt.exchange(self._method, self._body, limit_s, self._receive, self.sendings)
 
 
 class Transport:
@@ -108,13 +136,14 @@ class Transport:
         default_key: str | None = None,
         lane: Lane = Lane.ORDINARY,
         tickets: TicketSource | None = None,
+        shortcut: Shortcut | None = None,
     ) -> Message:
         """Returns the response to a call. If the request names no key, it goes to the leader of `default_key`."""
         key = (routing_key(request) or default_key) if self.nodes.members else None
         sendings = Sendings(tickets) if effect in (Effect.WRITE, Effect.COMMIT) else None
         try:
             response, _ = await self._run(
-                method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish, sendings
+                method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish, sendings, shortcut
             )
         except NotAppliedError:
             if sendings is not None:
@@ -166,21 +195,23 @@ class Transport:
         lane: Lane,
         receive: Callable[[Attempt], Work[T]],
         sendings: Sendings | None = None,
+        shortcut: Shortcut | None = None,
     ) -> T:
         if is_optional := effect is Effect.OPTIONAL_READ:
             effect = Effect.READ
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
         is_repeated = effect is Effect.REPEATED_COMMIT
-        body, combiner = _wire.dumps(request), self._combiner
-        text = None if combiner is None else combiner.encode(method, request, body)
+        call, combiner = _Call(method, request, receive, sendings, shortcut), self._combiner
+        text = None if combiner is None or shortcut is None else combiner.encode(shortcut)
+        is_item = shortcut is not None and bool(shortcut.collection)
         self._note_use()
         deadline = time.monotonic() + timeout_s
         failures: dict[Node, Error] = {}
         refusal_took_s = 0.0
         rounds = 0
         while True:
-            nodes = self.nodes.in_order(key)
-            for node in nodes:
+            has_others = len(self.nodes.all()) > 1
+            for node in self.nodes.for_call(key):
                 if self._is_closed:
                     raise RuntimeError("the client is closed")
                 began = time.monotonic()
@@ -190,18 +221,18 @@ class Transport:
                 growth = 1 << min(rounds, 8)
                 path_s = 2 * node.link.round_trip_s
                 step_s = min((STEP_TIMEOUT_S + path_s) * growth, timeout_s)
-                has_choice = rounds == 0 and len(nodes) > 1
+                has_choice = rounds == 0 and has_others
                 limit_s = max(deadline - began, step_s)
                 if attempt_s is not None:
                     limit_s = min(limit_s, (attempt_s + path_s) * growth)
                 elif is_repeated:
                     limit_s = min(limit_s, self.timeout_s)
-                elif not is_write and (len(nodes) > 1 or node.has_old_connection(CONFIRMED_FOR_S)):
+                elif not is_write and (has_others or node.has_old_connection(CONFIRMED_FOR_S)):
                     # That leaves time for another node, or for a new connection.
                     limit_s = min(limit_s, timeout_s * ATTEMPT_SHARE * growth)
                 # Another refusal would come too late, and "not applied" would become "outcome unknown".
                 is_late = refusal_took_s > 0 and began + refusal_took_s >= deadline
-                may_leave = len(nodes) > 1 if is_repeated else has_choice and effect is not Effect.WRITE
+                may_leave = has_others if is_repeated else has_choice and effect is not Effect.WRITE
                 plan = Plan(
                     node,
                     min(step_s, limit_s),
@@ -214,12 +245,12 @@ class Transport:
                     lane=lane,
                 )
                 slot_due = deadline if attempt_s is None else None
-                singly = functools.partial(self._attempt, plan, method, body, slot_due, limit_s, receive, sendings)
                 try:
                     if combiner is None or text is None or (sendings is not None and sendings.ticket):
-                        result = await singly()
+                        result = await self._attempt(plan, call, slot_due, limit_s)
                     else:
-                        result = await combiner.attempt(plan, text, deadline, limit_s, singly)
+                        singly = functools.partial(self._attempt, plan, call, slot_due, limit_s)
+                        result = await combiner.attempt(plan, text, is_item, deadline, limit_s, singly)
                 except Error as error:
                     if is_optional and is_not_routed(error):
                         raise
@@ -248,17 +279,9 @@ class Transport:
             await self.runtime.sleep(pause_s)
             rounds += 1
 
-    async def _attempt(
-        self,
-        plan: Plan,
-        method: str,
-        body: bytes,
-        deadline: float | None,
-        limit_s: float,
-        receive: Callable[[Attempt], Work[T]],
-        sendings: Sendings | None,
-    ) -> T:
+    async def _attempt(self, plan: Plan, call: _Call[T], deadline: float | None, limit_s: float) -> T:
         """Sends a call on its own. One without a deadline does not wait for a slot."""
+        sendings = call.sendings
         while True:
             with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
                 if deadline is not None:
@@ -268,7 +291,7 @@ class Transport:
                         limit_s = plan.limit(limit_s, deadline - time.monotonic())
                 await attempt.prepare(plan)
                 if sendings is None or not sendings.lacks_ticket_for(attempt.connection):
-                    return await attempt.exchange(method, body, limit_s, receive, sendings)
+                    return await call.send(attempt, limit_s)
                 attempt.put_back()
             await sendings.get_ticket(limit_s)
 

@@ -1,34 +1,25 @@
-"""The JSON form of `kvnode.v1`: messages, values and errors.
+"""The JSON form of `kvnode.v1`: messages and errors.
 
-Invariants:
-1. A value that is accepted for writing reads back equal, except that tuples become lists.
-2. A request has no null outside its values. A node would take it for an omitted field, such as the empty key.
+Invariant: a request has no null outside its values. A node would take it for an omitted field, such as the empty key.
 """
 
-import base64
-import json
 import math
 import re
 from collections.abc import Iterable, Mapping
-from decimal import Decimal
+from json.encoder import encode_basestring as quoted
 from typing import Any
 
 from . import _advice, errors
+from ._values import Value, parse
 
 Message = dict[str, Any]
 
-DEPTH_MAX = 128
-# Python refuses to convert much larger integers to decimal text.
-DECIMAL_BITS_MAX = 2000
-# An object whose only member has one of these names and holds a string stands for another type.
-BYTES, HEX = "$bytes", "$hex"
-# A node's JSON parser takes an object that starts with this name for a number.
-NUMBER = "$serde_json::private::Number"
 UNKNOWN_FIELD = re.compile(r"unknown field; [\w.]+ has ")
 
 NO_QUORUM = "KV-OP-001"
 MALFORMED = "KV-REQ-001"
 PATH_UNKNOWN = "KV-REQ-004"
+CALL_UNKNOWN = "KV-BAK-013"
 NO_MEMORY_FOR_REQUEST = "KV-REQ-007"
 UNAUTHENTICATED = "KV-ACC-002"
 PERMISSION_DENIED = "KV-ACC-003"
@@ -56,81 +47,29 @@ class SecondCollectionError(errors.RejectedError, ValueError):
         return SecondCollectionError("KV-REQ-001", "a transaction or a write can use only one collection", cause, fix)
 
 
-class Value:
-    """A checked copy of a Python value, for use in a request."""
-
-    __slots__ = ("json",)
-
-    def __init__(self, value: object) -> None:
-        self.json = _to_json(value, 0)
-
-    def decode(self) -> Any:
-        """Returns what a read of this value would."""
-        return loads(dumps({"value": self}))["value"]
-
-
-def _to_json(value: object, depth: int) -> object:
-    if depth > DEPTH_MAX:
-        raise ValueError(f"the value contains itself, or is nested deeper than {DEPTH_MAX} levels")
-    if value is None or isinstance(value, str):
-        return value
-    if isinstance(value, int):
-        return value if value.bit_length() <= DECIMAL_BITS_MAX else {HEX: f"{value:x}"}
-    if isinstance(value, float):
-        if not math.isfinite(value):
-            raise ValueError(f"JSON has no {value}; store None or a string instead")
-        return value
-    if isinstance(value, (bytes, bytearray, memoryview)):
-        return {BYTES: base64.b64encode(bytes(value)).decode()}
-    if isinstance(value, (list, tuple)):
-        return [_to_json(element, depth + 1) for element in value]
-    if isinstance(value, Mapping):
-        if not all(isinstance(name, str) for name in value):
-            raise TypeError("the keys of a stored dict must be strings")
-        if _is_tagged(value) or next(iter(value), None) == NUMBER:
-            raise ValueError(f"a dict with the key {next(iter(value))!r} would be stored as another type")
-        return {name: _to_json(member, depth + 1) for name, member in value.items()}
-    raise TypeError(f"cannot store a {type(value).__name__}; use None, bool, int, float, str, bytes, list or dict")
-
-
-def _is_tagged(members: Mapping[str, object]) -> bool:
-    return len(members) == 1 and isinstance(members.get(BYTES, members.get(HEX)), str)
-
-
-def _from_json(members: Message) -> object:
-    if not _is_tagged(members):
-        return members
-    try:
-        return base64.b64decode(members[BYTES], validate=True) if BYTES in members else int(members[HEX], 16)
-    except ValueError:
-        # A gRPC client can store such an object.
-        return members
-
-
-def _unwrap(field: object) -> object:
-    if isinstance(field, Value):
-        return field.json
+def _text(field: object) -> str:
+    if isinstance(field, str):
+        return quoted(field)
     if isinstance(field, dict):
-        return {name: _unwrap(member) for name, member in field.items()}
+        members = ",".join([f"{quoted(name)}:{_text(member)}" for name, member in field.items()])
+        return f"{{{members}}}"
+    if isinstance(field, Value):
+        return field.text()
     if isinstance(field, list):
-        return [_unwrap(element) for element in field]
-    if isinstance(field, (str, int)):
-        return field
+        return f"[{','.join(map(_text, field))}]"
+    if isinstance(field, int):
+        return "true" if field is True else "false" if field is False else int.__repr__(field)
     raise TypeError(f"keys and prefixes must be str, and versions int, not {type(field).__name__}")
 
 
 def dumps(request: Message) -> bytes:
-    """Encodes a request."""
-    return json.dumps(_unwrap(request), ensure_ascii=False, separators=(",", ":")).encode()
+    """Encodes a request around the texts of its values."""
+    return _text(request).encode()
 
 
 def loads(body: bytes) -> Message:
     """Decodes a response, or raises ValueError."""
-    try:
-        message = json.loads(body, object_hook=_from_json)
-    except ValueError:
-        # Decimal is exempt from the limit on the digits of an integer, but slower.
-        message = json.loads(body, object_hook=_from_json, parse_int=lambda digits: int(Decimal(digits)))
+    message = parse(body.decode())
     if isinstance(message, dict):
         return message
     raise ValueError("the response is not a JSON object")
@@ -141,7 +80,7 @@ def error_of(report: Message) -> errors.Error:
     code = report["code"]
     if code == PATH_UNKNOWN or (code == MALFORMED and UNKNOWN_FIELD.search(report["cause"])):
         message, cause = "the node does not know this call", f"it is older than this client: {report['cause']}"
-        return errors.RejectedError("KV-BAK-013", message, cause, "upgrade all nodes before their clients")
+        return errors.RejectedError(CALL_UNKNOWN, message, cause, "upgrade all nodes before their clients")
     kind: type[errors.Error] = errors.OutcomeUnknownError
     if report["outcome"] == "not_done":
         kind = next((kind for kind, prefixes in CLASSES if code.startswith(prefixes)), errors.RejectedError)

@@ -55,7 +55,7 @@ class Client(_client.Client):
     Leases and locks are renewed by a task, so they are lost if the program blocks the event loop for most of their TTL.
 
     Args:
-        combine_calls: Whether concurrent small reads and writes of single plain keys may share a request.
+        combine_calls: Whether concurrent small reads and writes of single keys may share a request.
             Each keeps its own result, timeout and cancellation.
     """
 

@@ -7,14 +7,14 @@ or a lock that a background thread needs.
 import contextvars
 import functools
 import operator
-import selectors
+import select
 import socket
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-from .._runtime import Lane, Work
+from .._runtime import Work
 from .._single_use import Misuse
 from ..errors import Error
 
@@ -136,16 +136,6 @@ class _Mutex:
         self._inner.release()
 
 
-class _Unlimited:
-    """The number of the program's threads already limits its calls."""
-
-    async def take(self, lane: Lane, timeout_s: float) -> Callable[[], None]:
-        return lambda: None
-
-    def dismiss_waiters(self) -> None:
-        pass
-
-
 class Threads:
     """Implements `Runtime` by blocking."""
 
@@ -155,17 +145,21 @@ class Threads:
     def mutex(self) -> _Mutex:
         return _Mutex()
 
-    def slots(self, count: int) -> _Unlimited:
-        return _Unlimited()
+    def slots(self, count: int) -> None:
+        """The number of the program's threads already limits its calls."""
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - this runtime blocks
 
     async def wait_ready(self, sock: socket.socket, to_write: bool, timeout_s: float) -> bool:
         # Windows lacks poll, and elsewhere select fails for descriptors above 1023.
-        with getattr(selectors, "PollSelector", selectors.SelectSelector)() as selector:
-            selector.register(sock.fileno(), selectors.EVENT_WRITE if to_write else selectors.EVENT_READ)
-            return bool(selector.select(timeout_s))
+        if not hasattr(select, "poll"):
+            # Windows reports a failed connection only as an exceptional condition.
+            readers, writers = ([], [sock]) if to_write else ([sock], [])
+            return any(select.select(readers, writers, writers, max(timeout_s, 0)))
+        poll = select.poll()
+        poll.register(sock, select.POLLOUT if to_write else select.POLLIN)
+        return bool(poll.poll(timeout_s * 1000 if timeout_s > 0 else 0))
 
     async def offload(self, function: Callable[[], T]) -> T:
         return function()
