@@ -7,6 +7,7 @@ pub mod closed_loop;
 pub mod consul_cluster;
 pub mod costs;
 pub mod dns_query;
+pub mod driver;
 pub mod echo;
 pub mod erlang_rpc;
 pub mod etcd_calls;

@@ -16,6 +16,7 @@ mod commands {
     pub(crate) mod history_writes;
     pub(crate) mod memory;
     pub(crate) mod network;
+    pub(crate) mod peers;
     pub(crate) mod regressions;
     pub(crate) mod ring_sizes;
     pub(crate) mod scale;
@@ -32,7 +33,7 @@ mod commands {
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
-    history_writes, memory, network, regressions, ring_sizes, scale, scheduled_backup, size, standby,
+    history_writes, memory, network, peers, regressions, ring_sizes, scale, scheduled_backup, size, standby,
     threads, transactions, watches, width,
 };
 use std::process::ExitCode;
@@ -42,6 +43,8 @@ use std::process::ExitCode;
 enum Command {
     /// Writes and reads with combined calls, with single calls and on etcd, and the latency of a lone call
     Calls(calls::Settings),
+    /// The Go client beside etcd, ZooKeeper and PostgreSQL: calls, transfers and watchers; needs Go, Java and those servers
+    Peers(peers::Settings),
     /// CPU time of each kind of operation through each interface, compared with etcd and Consul; needs Python, Go and etcdctl
     Width(width::Settings),
     /// Writes and transfers of 3, 6 and 12 containers with a small share of a core each, compared with etcd; needs Docker
@@ -94,6 +97,7 @@ enum Command {
 fn main() -> ExitCode {
     let ended = match Command::parse() {
         Command::Calls(settings) => calls::run(&settings),
+        Command::Peers(settings) => peers::run(&settings),
         Command::Width(settings) => width::run(&settings),
         Command::Scale(settings) => scale::run(&settings),
         Command::Compare(settings) => compare::run(&settings),

@@ -81,6 +81,19 @@ impl ThreadTimes {
     }
 }
 
+/// These processes, and all that they have started.
+pub fn with_descendants(pids: &[u32]) -> Vec<u32> {
+    let parent_of = |pid: u32| {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        Some((pid, stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse::<u32>().ok()?))
+    };
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let parents: BTreeMap<u32, u32> =
+        entries.filter_map(|entry| parent_of(entry.file_name().to_str()?.parse().ok()?)).collect();
+    let line_of = |pid: u32| std::iter::successors(Some(pid), |pid| parents.get(pid).copied());
+    parents.keys().copied().filter(|pid| line_of(*pid).any(|ancestor| pids.contains(&ancestor))).collect()
+}
+
 /// Resident memory of these processes in bytes.
 pub fn resident_bytes(pids: &[u32]) -> Result<u64, String> {
     status_bytes(pids, "VmRSS:")

@@ -26,6 +26,7 @@ pub mod machines;
 pub mod network;
 pub mod place;
 pub mod poll;
+pub mod postgres;
 pub mod process;
 pub mod python;
 pub mod release;

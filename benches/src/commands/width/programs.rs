@@ -2,17 +2,14 @@
 
 use super::leases::LEASE_MARK;
 use super::rows::{self, COLLECTION, Call, Interface, MARK, Operation};
+use benches::driver::{self, build_go};
 use harness::Res;
 use harness::binary::{scratch, workspace};
 use harness::daemon::output;
 use harness::process::bare_command;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
-use std::process::{Child, ChildStdout, Command, Stdio};
-
-/// Where Debian installs the sources of Go's libraries.
-const GO_LIBRARIES: &str = "/usr/share/gocode";
+use std::process::Command;
 
 /// A line of a file to import.
 fn record(key: String) -> String {
@@ -84,49 +81,25 @@ pub(super) fn run(via: Interface, server: SocketAddr, call: &Call, key: &str) ->
     Ok(mark.map_or(items, |mark| printed.matches(mark).count()))
 }
 
-/// A program in `benches/drivers`. It reads an operation, a key and N from each line, and prints how many items it has handled.
-pub(super) struct Driver {
-    child: Child,
-    answers: BufReader<ChildStdout>,
-}
-
-fn build_go() -> Res<Command> {
-    let (folder, program) = (scratch("width/go/src")?, scratch("width")?.join("driver"));
-    // Without modules, Go finds a package by its place in GOPATH. The link may be of another checkout.
-    let _ = std::fs::remove_file(folder.join("kvnode"));
-    std::os::unix::fs::symlink(workspace().join("client/go"), folder.join("kvnode"))
-        .map_err(|e| e.to_string())?;
-    let mut go = Command::new("go");
-    go.env("GO111MODULE", "off").env("GOPATH", format!("{}:{GO_LIBRARIES}", scratch("width/go")?.display()));
-    output(go.args(["build", "-o"]).arg(&program).arg(workspace().join("benches/drivers/width.go")))
-        .map_err(|e| format!("{e}; .ci/go installs Go and its libraries, and --through leaves it out"))?;
-    Ok(Command::new(program))
-}
+/// The driver of a client. It reads an operation, a key and N from each line, and prints how many items it has handled.
+pub(super) struct Driver(driver::Driver);
 
 impl Driver {
     pub(super) fn start(via: Interface, endpoints: &str) -> Res<Driver> {
-        let mut command = if via == Interface::Go { build_go()? } else { Command::new("python3") };
+        let mut command = if via == Interface::Go {
+            Command::new(build_go("width.go").map_err(|e| format!("{e}, and --through leaves it out"))?)
+        } else {
+            Command::new("python3")
+        };
         if via == Interface::Python {
             command.env("PYTHONPATH", workspace().join("client/python/src"));
             command.arg("-B").arg(workspace().join("benches/drivers/width.py"));
         }
-        let started = command.arg(endpoints).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut child = started.map_err(|e| format!("cannot start the driver for {}: {e}", via.name()))?;
-        let answers = BufReader::new(child.stdout.take().ok_or("the driver has no output")?);
-        Ok(Driver { child, answers })
+        driver::Driver::start(command.arg(endpoints)).map(Driver)
     }
 
     pub(super) fn call(&mut self, call: &Call, key: &str) -> Res<usize> {
-        let (line, mut answer) = (format!("{:?} {key} {}\n", call.operation, call.items), String::new());
-        let written = self.child.stdin.as_mut().ok_or("the driver has no input")?.write_all(line.as_bytes());
-        written.and_then(|()| self.answers.read_line(&mut answer)).map_err(|e| e.to_string())?;
-        answer.trim().parse().map_err(|_| format!("the driver has answered {answer:?}"))
-    }
-}
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        // Waiting closes its input, at whose end it exits.
-        let _ = self.child.wait();
+        let answer = self.0.ask(&format!("{:?} {key} {}", call.operation, call.items))?;
+        answer.parse().map_err(|_| format!("the driver has answered {answer:?}"))
     }
 }

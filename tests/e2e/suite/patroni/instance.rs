@@ -1,14 +1,14 @@
 //! One Patroni with its PostgreSQL.
 //!
-//! Patroni comes from PyPI. PostgreSQL's programs are taken from `PATH`, or from Debian's `/usr/lib/postgresql`.
+//! Patroni comes from PyPI.
 
 use harness::daemon::{Daemon, output};
 use harness::network::HOST;
 use harness::poll::{ensure, until};
 use harness::python::{Packages, interpreter};
-use harness::{Res, http, network};
+use harness::{Res, http, network, postgres};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -19,26 +19,13 @@ const PATRONI: Packages = Packages {
 /// The shortest TTL of the leader lock that Patroni accepts.
 pub(crate) const TTL_SECONDS: u64 = 20;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-/// PostgreSQL refuses to run as root, so an instance is an ordinary user in its own user namespace. Its PID and IPC
-/// namespaces make it a machine of its own: killing `unshare` kills Patroni and PostgreSQL, and leaves nothing behind.
-const UNSHARE: [&str; 7] =
-    ["--map-user=65534", "--map-group=65534", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
 pub(crate) fn missing() -> Option<String> {
-    postgres_dir()
+    postgres::programs()
         .err()
         .or_else(network::missing)
-        .or_else(|| output(Command::new("unshare").args(UNSHARE).arg("true")).err())
+        .or_else(|| output(postgres::unshared().arg("true")).err())
         .or_else(|| interpreter(PATRONI).err())
-}
-
-fn postgres_dir() -> Res<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let debian = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    std::env::split_paths(&path)
-        .chain(debian.map(|version| version.path().join("bin")))
-        .find(|dir| ["postgres", "initdb", "psql"].iter().all(|program| dir.join(program).is_file()))
-        .ok_or_else(|| "PostgreSQL is neither on PATH nor in /usr/lib/postgresql".to_owned())
 }
 
 /// The name and ports of one Patroni and its PostgreSQL.
@@ -71,7 +58,7 @@ impl Instance {
             },
             "postgresql": {
                 "listen": sql, "connect_address": sql,
-                "bin_dir": postgres_dir()?, "data_dir": dir.join("data"), "pgpass": dir.join("pgpass"),
+                "bin_dir": postgres::programs()?, "data_dir": dir.join("data"), "pgpass": dir.join("pgpass"),
                 "authentication": { "superuser": { "username": "postgres" }, "replication": { "username": "replicator" } },
                 "pg_hba": [format!("host all all {HOST}/32 trust"), format!("host replication all {HOST}/32 trust")],
                 "parameters": { "unix_socket_directories": "", "dynamic_shared_memory_type": "sysv" },
@@ -84,8 +71,8 @@ impl Instance {
             .and_then(|()| std::fs::write(dir.join("patroni.yml"), config.to_string()))
             .and_then(|()| std::fs::write(dir.join("store.yml"), store))
             .map_err(|e| format!("cannot write to {}: {e}", dir.display()))?;
-        let mut command = Command::new("unshare");
-        command.args(UNSHARE).arg(interpreter(PATRONI)?).args(["-m", "patroni"]).arg(&dir).current_dir(dir);
+        let mut command = postgres::unshared();
+        command.arg(interpreter(PATRONI)?).args(["-m", "patroni"]).arg(&dir).current_dir(dir);
         Daemon::start(&format!("patroni-{}", self.name), &mut command)
     }
 
@@ -101,7 +88,7 @@ impl Instance {
     pub(crate) fn sql(self, statement: &str) -> Res<String> {
         let server =
             format!("host={HOST} port={} user=postgres dbname=postgres connect_timeout=30", self.sql_port);
-        let mut psql = Command::new(postgres_dir()?.join("psql"));
+        let mut psql = Command::new(postgres::programs()?.join("psql"));
         output(psql.args(["--no-psqlrc", "--tuples-only", "--no-align", "--command", statement, &server]))
     }
 
