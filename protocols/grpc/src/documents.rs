@@ -17,9 +17,10 @@ use proto::v1;
 use proto::v1::documents_server::Documents;
 use runtime::budget::Class;
 use runtime::{offload, value_trees};
-use service::documents::{Find, FindResult, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
+use service::documents::{Find, FindResult, KeyEvents, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
 use service::error::closed;
 use service::plain_keys::milliseconds;
+use std::sync::{Arc, OnceLock};
 use store::Key;
 use store::collection::CollectionItem;
 use store::history::Event;
@@ -74,7 +75,7 @@ fn batch_to_wire(batch: KeyWatchBatch, form: ValueForm) -> v1::WatchKeysResponse
         version: state.as_ref().map_or(0, |(_, version)| *version),
     };
     v1::WatchKeysResponse {
-        events: batch.events.iter().map(event).collect(),
+        events: batch.events.states.iter().map(event).collect(),
         position: batch.position.unwrap_or_default().into(),
         is_listing: batch.is_listing,
         partitions_unreachable: u32::try_from(batch.unreachable).unwrap_or(u32::MAX),
@@ -269,12 +270,19 @@ impl GrpcApi {
     ) -> Result<!, ApiError> {
         let mut batch = watcher.first();
         loop {
-            let mut bytes: usize = batch.events.iter().map(event_bytes).sum();
+            let mut rest = &batch.events.states[..];
+            let mut bytes: usize = rest.iter().map(event_bytes).sum();
             // A page of the listing is smaller than this, so these are changes.
-            while bytes > RESPONSE_BYTES_MAX && batch.events.len() > 1 {
-                let events = Vec::from_iter(batch.events.pop());
-                bytes -= events.iter().map(event_bytes).sum::<usize>();
+            while let [first @ .., last] = rest
+                && !first.is_empty()
+                && bytes > RESPONSE_BYTES_MAX
+            {
+                (rest, bytes) = (first, bytes - event_bytes(last));
+                let events = KeyEvents::of(vec![last.clone()]);
                 self.send_batch(KeyWatchBatch { events, position: None, ..batch }, responses).await?;
+            }
+            if rest.len() < batch.events.states.len() {
+                batch.events = KeyEvents::of(rest.to_vec());
             }
             self.send_batch(batch, responses).await?;
             batch = watcher.next().await?;
@@ -288,16 +296,28 @@ impl GrpcApi {
     ) -> Result<(), ApiError> {
         let place =
             responses.reserve().await.map_err(|_| closed(runtime::handle::HandleError::NotSubmitted))?;
-        let bytes = batch.events.iter().map(event_bytes).sum();
-        let grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
+        let bytes = batch.events.states.iter().map(event_bytes).sum();
+        let mut grant = encoded_stream::wait_for_memory(self.account(), bytes).await;
+        let (form, events) = (self.value_form(), Arc::clone(&batch.events));
+        // Apart from the position, watchers that get the same events get the same message.
+        let shared = if batch.position.is_none() { events.encoding(form) } else { None };
+        if let Some(message) = shared.and_then(OnceLock::get)
+            && grant.resize(message.len()).is_ok()
+        {
+            place.send(Ok((message.clone(), grant)));
+            return Ok(());
+        }
         let tree_bytes = |batch: &KeyWatchBatch| {
-            batch.events.iter().flat_map(|(_, state)| state).map(|(value, _)| wire_tree_bytes(value)).sum()
+            let states = batch.events.states.iter().flat_map(|(_, state)| state);
+            states.map(|(value, _)| wire_tree_bytes(value)).sum()
         };
-        let form = self.value_form();
         let to_wire = move |batch| batch_to_wire(batch, form);
-        place.send(Ok(
-            encoded_stream::encode(self.account(), grant, bytes, batch, tree_bytes, to_wire).await?
-        ));
+        let (message, grant) =
+            encoded_stream::encode(self.account(), grant, bytes, batch, tree_bytes, to_wire).await?;
+        if let Some(shared) = shared {
+            _ = shared.set(message.clone());
+        }
+        place.send(Ok((message, grant)));
         Ok(())
     }
 }

@@ -71,7 +71,7 @@ pub struct Api {
     administration: Arc<Administration>,
     /// The collections that have reached their quotas, for `status`.
     full_quotas: Arc<memory::FullQuotas>,
-    shared_reads: Arc<documents::SharedReads>,
+    key_cursors: Arc<documents::KeyCursors>,
 }
 
 /// The state of the administrative calls.
@@ -109,7 +109,7 @@ impl Api {
             info,
             administration: Arc::default(),
             full_quotas: Arc::default(),
-            shared_reads: Arc::default(),
+            key_cursors: Arc::default(),
         }
     }
 
@@ -146,7 +146,7 @@ impl Api {
             catalog: Arc::clone(&self.catalog),
             ring_collection: Arc::clone(&self.ring_collection),
             full_quotas: Arc::clone(&self.full_quotas),
-            shared_reads: Arc::clone(&self.shared_reads),
+            key_cursors: Arc::clone(&self.key_cursors),
         }
     }
 

@@ -78,6 +78,78 @@ async fn a_document_that_stops_matching_is_reported_as_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_filtered_watch_reports_as_gone_only_the_keys_that_its_client_may_hold() {
+    let node = launch::node();
+    let (kv, filter) = (Client::connect([node.endpoint()]).await.unwrap(), Filter::new("owner == `me`"));
+    let put = async |key: &str, owner: &str| kv.put(key, document(json!({"owner": owner}))).await.unwrap();
+    let event = |key: &str, exists| [(key.to_owned(), exists)];
+    put("listed", "me").await;
+    let mut listing = kv.watch_keys("", Some(filter.clone()), Start::WithValues).await.unwrap();
+    assert_eq!(next(&mut listing).await, event("listed", true));
+    // The client of this one may have listed the keys by itself.
+    let mut other = kv.watch_keys("", Some(filter), Start::Now).await.unwrap();
+    for (key, owner, is_reported) in [
+        ("never", "you", false),
+        ("listed", "you", true),
+        ("listed", "them", false),
+        ("new", "me", true),
+        ("new", "you", true),
+    ] {
+        put(key, owner).await;
+        assert_eq!(next(&mut other).await, event(key, owner == "me"));
+        if is_reported {
+            assert_eq!(next(&mut listing).await, event(key, owner == "me"));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crowd_of_watchers_shares_its_reads_and_none_goes_back_in_time() {
+    const WATCHERS: usize = 20;
+    let node = launch::node();
+    let kv = Client::connect([node.endpoint()]).await.unwrap();
+    let reads = || {
+        let page = node.http("GET", "/metrics", &[], "").body;
+        let lines =
+            page.lines().filter(|l| l.starts_with("kvnode_operations_total") && l.contains("\"get\""));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum::<usize>()
+    };
+    let mut watches = Vec::new();
+    for _ in 0..WATCHERS {
+        watches.push(kv.watch_keys("k", None, Start::Now).await.unwrap());
+        // Each watcher starts at another position.
+        kv.put("other", Value::int(0)).await.unwrap();
+    }
+    let before = reads();
+    for n in 0..30 {
+        kv.put("k", Value::int(n)).await.unwrap();
+        for watch in &mut watches {
+            assert_eq!(next(watch).await, [("k".to_owned(), true)]);
+        }
+    }
+    let spent = reads() - before;
+    assert!((30..30 * WATCHERS / 4).contains(&spent), "{spent} reads");
+
+    // Under a stream of writes, watchers fall behind the crowd and join it again.
+    let mut following = tokio::task::JoinSet::new();
+    for mut watch in watches {
+        following.spawn(async move {
+            let (mut version, mut is_last) = (0, false);
+            while !is_last {
+                for entry in watch.next().await.unwrap().events.into_iter().filter_map(|(_, entry)| entry) {
+                    assert!(entry.version >= version);
+                    (version, is_last) = (entry.version, entry.value == Value::int(299));
+                }
+            }
+        });
+    }
+    for n in 100..300 {
+        kv.put("k", Value::int(n)).await.unwrap();
+    }
+    timeout(TIMEOUT, following.join_all()).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_outlasts_its_node() {
     let nodes = launch::ring::<3>();
     let builder = Client::builder(nodes.each_ref().map(Node::endpoint));

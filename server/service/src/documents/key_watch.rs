@@ -1,38 +1,27 @@
-//! A watch of plain keys: it asks the core which keys have changed, and reads them.
+//! A watch of plain keys: it lists them, follows a cursor, applies its filter, and hands out positions.
 //!
 //! Invariants:
 //! 1. A position is handed out only after the keys that changed up to it have been read, and it covers all events before it.
-//! 2. The reads of one key never overlap, and each is linearizable. So no key goes back in time, not even behind the listing.
-//! 3. A partition that cannot be read keeps its position, and does not end the watch for the others.
-//! 4. Every watch has asked the leaders before it first says how many partitions are unreachable.
+//! 2. No key goes back in time, not even behind the listing.
+//! 3. Every watch has asked the leaders before it first says how many partitions are unreachable.
 
-use super::shared_reads::{Change, SharedRead};
+use super::given_keys::GivenKeys;
+use super::key_cursor::{Advance, Cursor, KeyEvents, Step};
 use super::{DocumentFilter, Find};
 use crate::Api;
 use crate::error::{closed, failure, unexpected};
 use crate::watcher_count::CountedWatcher;
-use core::sync::atomic::{AtomicUsize, Ordering};
 use core::time::Duration;
 use errors::Diagnostic;
-use futures_util::future::join_all;
-use messages::key_watch::{KeyChanges, KeyWatch, PositionLoss, WatchPosition, WatchSource};
-use messages::{Failure, Reply, Request};
+use messages::key_watch::{KeyChanges, KeyWatch, PositionLoss, WatchSource};
+use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::tokens::{decode_position, encode_position};
-use ring::PartitionId;
 use runtime::budget::{Class, Grant};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use store::{Key, Value};
+use store::Key;
 use tokio::time::{Instant, sleep};
 
-/// The most keys that are read at once. The number starts low, and grows while the values are small.
-const READS_MAX: usize = 256;
-const READS_FIRST: usize = 4;
-/// The size of a batch at which it stops growing.
-const BATCH_BYTES: usize = 512 << 10;
-/// Values that arrive after a batch has reached this size are dropped, and read again for a later one.
-const BATCH_BYTES_MAX: usize = 2 << 20;
 /// A position is large, so a busy watch sends it only this often, after a burst of so many.
 const POSITION_INTERVAL: Duration = Duration::from_secs(1);
 const POSITION_BURST: u32 = 16;
@@ -51,14 +40,11 @@ pub enum WatchStart<'a> {
     Position(&'a [u8]),
 }
 
-/// A key, with its value and version unless it is gone.
-pub type KeyState = (Key, Option<(Value, u64)>);
-
 /// What a watcher gets at once.
 #[derive(Debug, Default)]
 pub struct KeyWatchBatch {
     /// The new states of some keys.
-    pub events: Vec<KeyState>,
+    pub events: Arc<KeyEvents>,
     /// The token from which the watch can resume after these events.
     pub position: Option<Vec<u8>>,
     /// Whether more of the initial values follow.
@@ -74,24 +60,20 @@ pub struct KeyWatcher {
     /// The watched keys, and how far they have been listed.
     find: Find,
     is_listing: bool,
-    /// The prefixes that the caller could read when the watch began.
-    prefixes: Arc<[Key]>,
-    /// Everything up to here has been delivered.
-    position: WatchPosition,
-    /// The changes that have yet to be read, and the position after them.
-    unread: VecDeque<(PartitionId, Change)>,
-    next_position: Option<WatchPosition>,
-    unreachable: BTreeSet<PartitionId>,
-    reads_max: usize,
-    last_read_at: Instant,
+    /// Its prefixes are those that the caller could read when the watch began.
+    cursor: Arc<Cursor>,
+    /// When its last read has ended, by the cursors' clock.
+    last_read: u64,
+    given: GivenKeys,
     /// Each position that is sent moves this on by one interval.
     positions_paid_until: Instant,
     /// Whether the client has had events or the position has moved, since the client last got one.
     is_position_new: bool,
     busy_pauses: u32,
-    /// The memory of the last batch, which its client may take long to read.
-    delivered_reads: Vec<Arc<SharedRead>>,
+    /// What the last batch has come from. Its client may take long to read it.
+    delivered_step: Option<Arc<Step>>,
     delivered_page: Option<Grant>,
+    /// For the copies of its position during a poll.
     memory: Grant,
     _counted: CountedWatcher,
 }
@@ -138,6 +120,14 @@ impl Api {
             ..KeyWatch::new(WatchSource::Latest, Arc::clone(&prefixes))
         };
         let current = self.poll_keys(request).await?;
+        let position = resumed.unwrap_or(current.position);
+        let (is_listing, bytes) =
+            (matches!(start, WatchStart::WithValues), 3 * size_of_val(&position.indexes[..]));
+        let given = if is_listing && filter.is_some() {
+            GivenKeys::none(self.account().grant(Class::Events))
+        } else {
+            GivenKeys::unknown()
+        };
         let mut watcher = KeyWatcher {
             api: self.clone(),
             find: Find {
@@ -147,23 +137,18 @@ impl Api {
                 include_values: true,
                 ..Find::default()
             },
-            is_listing: matches!(start, WatchStart::WithValues),
-            prefixes,
-            position: resumed.unwrap_or(current.position),
-            unread: VecDeque::new(),
-            next_position: None,
-            unreachable: current.unreachable.into_iter().collect(),
-            reads_max: READS_FIRST,
-            last_read_at: Instant::now(),
+            is_listing,
+            cursor: Cursor::at(self, prefixes, position, current.unreachable.into_iter().collect()),
+            last_read: self.key_cursors.now(),
+            given,
             positions_paid_until: Instant::now(),
             is_position_new: true,
             busy_pauses: 0,
-            delivered_reads: Vec::new(),
+            delivered_step: None,
             delivered_page: None,
             memory: self.account().grant(Class::Events),
             _counted: self.info.plain_watchers.add(),
         };
-        let bytes = watcher.size_bytes();
         self.account().with_room(|| watcher.memory.resize(bytes)).await?;
         Ok(watcher)
     }
@@ -172,7 +157,7 @@ impl Api {
         Ok(self.readable_prefixes(prefix)?.iter().map(|prefix| Key::new(prefix.as_bytes())).collect())
     }
 
-    async fn poll_keys(&self, watch: KeyWatch) -> Result<KeyChanges, ApiError> {
+    pub(super) async fn poll_keys(&self, watch: KeyWatch) -> Result<KeyChanges, ApiError> {
         let cause = "its position is older than what the replicas remember, or the ring was recreated, restored or salvaged";
         self.poll_watch(watch).await?.map_err(|_| position_lost(cause))
     }
@@ -195,28 +180,20 @@ impl Api {
 }
 
 impl KeyWatcher {
-    /// Its positions, of which the core has a copy while it waits, and its unread changes.
-    fn size_bytes(&self) -> usize {
-        3 * size_of_val(&self.position.indexes[..])
-            + self.unread.capacity() * size_of::<(PartitionId, Change)>()
-    }
-
     /// The batch that tells a client that the watch has started.
     pub fn first(&mut self) -> KeyWatchBatch {
-        self.batch(Vec::new())
+        self.batch(Arc::default())
     }
 
     /// The next batch. It takes a few seconds at most, and may have no events. Its memory is held until the next call.
     pub async fn next(&mut self) -> Result<KeyWatchBatch, ApiError> {
-        (self.delivered_reads, self.delivered_page) = (Vec::new(), None);
-        if self.api.watched_prefixes(&self.find.prefix)? != self.prefixes {
-            return Err(position_lost("the user's permissions for its keys have changed"));
-        }
+        (self.delivered_step, self.delivered_page) = (None, None);
+        self.check_permissions()?;
         let events = match if self.is_listing { self.list().await } else { self.follow().await } {
             Err(error) if is_busy(&error) && self.busy_pauses < BUSY_PAUSES_MAX => {
                 self.busy_pauses += 1;
                 sleep(BUSY_PAUSE).await;
-                return Ok(self.batch(Vec::new()));
+                return Ok(self.batch(Arc::default()));
             }
             events => events?,
         };
@@ -224,125 +201,80 @@ impl KeyWatcher {
         Ok(self.batch(events))
     }
 
-    fn batch(&mut self, events: Vec<KeyState>) -> KeyWatchBatch {
-        let now = Instant::now();
-        self.is_position_new |= !events.is_empty();
-        let is_due = self.positions_paid_until <= now + POSITION_INTERVAL * POSITION_BURST;
-        let has_read_all = !self.is_listing && self.next_position.is_none();
-        let position = (has_read_all && self.is_position_new && is_due).then(|| {
-            self.positions_paid_until = self.positions_paid_until.max(now) + POSITION_INTERVAL;
-            self.is_position_new = false;
-            encode_position(&self.position, &self.prefixes)
-        });
-        KeyWatchBatch { events, position, is_listing: self.is_listing, unreachable: self.unreachable.len() }
-    }
-
-    async fn list(&mut self) -> Result<Vec<KeyState>, ApiError> {
-        let page = self.api.find(&self.find).await?;
-        (self.is_listing, self.find.from, self.last_read_at) =
-            (page.next.is_some(), page.next, Instant::now());
-        self.delivered_page = Some(page.memory);
-        let items = page.found.into_iter().map(|found| found.item);
-        Ok(items.map(|item| (item.key, item.value.zip(Some(item.mod_revision)))).collect())
-    }
-
-    async fn follow(&mut self) -> Result<Vec<KeyState>, ApiError> {
-        if self.next_position.is_none() {
-            self.wait_for_changes().await?;
+    fn check_permissions(&self) -> Result<(), ApiError> {
+        if self.api.watched_prefixes(&self.find.prefix)? != self.cursor.progress.prefixes {
+            return Err(position_lost("the user's permissions for its keys have changed"));
         }
-        let events = self.read_changed().await?;
-        if let Some(position) = self.next_position.take_if(|_| self.unread.is_empty()) {
-            self.is_position_new |= position != self.position;
-            (self.position, self.unread) = (position, VecDeque::new());
-            self.memory.force(self.size_bytes());
-        }
-        Ok(events)
-    }
-
-    async fn wait_for_changes(&mut self) -> Result<(), ApiError> {
-        let watch = KeyWatch {
-            position: Some(self.position.clone()),
-            ..KeyWatch::new(WatchSource::Latest, Arc::clone(&self.prefixes))
-        };
-        if self.unreachable.len() * 2 > self.position.indexes.len() {
-            // The client has been told. This node is probably cut off, and another would serve it better.
-            return Err(failure(
-                &Failure::Unavailable { waited: self.api.info().settings.core.operation_deadline },
-                "",
-            ));
-        }
-        let changes = self.api.poll_keys(watch).await?;
-        let named =
-            changes.events.into_iter().filter(|(_, event)| str::from_utf8(event.name.as_bytes()).is_ok());
-        // A key can be in several reports, and its reads must not overlap. The last change decides which read is new enough.
-        let last: BTreeMap<Key, _> =
-            named.map(|(partition, event)| (event.name, (partition, event.index))).collect();
-        self.unread = last.into_iter().map(|(key, (partition, index))| (partition, (index, key))).collect();
-        if let Err(refused) = self.memory.resize(self.size_bytes()) {
-            self.unread = VecDeque::new();
-            return Err(refused.into());
-        }
-        self.unreachable = changes.unreachable.iter().copied().collect();
-        self.next_position = Some(changes.position);
         Ok(())
     }
 
-    /// Reads the first of the changed keys.
-    async fn read_changed(&mut self) -> Result<Vec<KeyState>, ApiError> {
-        let (api, not_before, read_bytes) = (&self.api, self.last_read_at, &AtomicUsize::new(0));
-        let read = async |(_, change): &(PartitionId, Change)| {
-            let (shared, key) =
-                (api.shared_reads.join(change, not_before), String::from_utf8_lossy(change.1.as_bytes()));
-            let read = async || {
-                let state = api.read_value(&key, None).await?.value.map(|e| (e.value, e.version));
-                let bytes = key.len() + state.as_ref().map_or(0, |(value, _)| value.as_bytes().len());
-                Ok::<_, ApiError>((state, api.account().reserve(Class::Events, bytes)?))
-            };
-            let (state, memory) = shared.state.get_or_try_init(read).await?;
-            let fits = read_bytes.fetch_add(memory.bytes(), Ordering::Relaxed) < BATCH_BYTES_MAX;
-            Ok::<_, ApiError>(fits.then(|| (state.clone(), Arc::clone(&shared))))
-        };
-        let states = join_all(self.unread.iter().take(self.reads_max).map(read).collect::<Vec<_>>()).await;
-        self.last_read_at = Instant::now();
-        let (mut events, bytes, mut busy) = (Vec::new(), read_bytes.load(Ordering::Relaxed), None);
-        for (state, (partition, change)) in states
-            .into_iter()
-            .zip(self.unread.drain(..self.reads_max.min(self.unread.len())).collect::<Vec<_>>())
-        {
-            match state {
-                Ok(None) => self.unread.push_back((partition, change)),
-                Ok(Some((mut state, read))) => {
-                    self.delivered_reads.push(read);
-                    if let (Some(filter), Some((value, _))) = (&self.find.filter, &state)
-                        && !filter.matches(self.api.account(), &change.1, value).await?
-                    {
-                        state = None;
-                    }
-                    events.push((change.1, state));
-                }
-                Err(error) if error.diagnostic().code == errors::NO_QUORUM => self.postpone(partition),
-                Err(error) if is_busy(&error) => {
-                    self.unread.push_back((partition, change));
-                    busy = Some(error);
-                }
-                Err(error) => return Err(error),
-            }
+    fn batch(&mut self, events: Arc<KeyEvents>) -> KeyWatchBatch {
+        let (now, progress) = (Instant::now(), &self.cursor.progress);
+        self.is_position_new |= !events.states.is_empty();
+        let is_due = self.positions_paid_until <= now + POSITION_INTERVAL * POSITION_BURST;
+        let has_read_all = !self.is_listing && progress.has_read_all();
+        let position = (has_read_all && self.is_position_new && is_due).then(|| {
+            self.positions_paid_until = self.positions_paid_until.max(now) + POSITION_INTERVAL;
+            self.is_position_new = false;
+            encode_position(&progress.position, &progress.prefixes)
+        });
+        KeyWatchBatch {
+            events,
+            position,
+            is_listing: self.is_listing,
+            unreachable: progress.unreachable.len(),
         }
-        self.reads_max = match bytes {
-            _ if busy.is_some() => 1,
-            ..BATCH_BYTES if events.len() == self.reads_max => (self.reads_max * 2).min(READS_MAX),
-            ..BATCH_BYTES => self.reads_max,
-            _ => (self.reads_max * BATCH_BYTES / bytes).max(1),
-        };
-        busy.filter(|_| events.is_empty()).map_or(Ok(events), Err)
     }
 
-    /// Leaves the changes of a partition without a quorum for a later poll.
-    fn postpone(&mut self, partition: PartitionId) {
-        self.unread.retain(|(other, _)| *other != partition);
-        self.unreachable.insert(partition);
-        if let Some(next) = &mut self.next_position {
-            next.indexes[partition.index()] = self.position.indexes[partition.index()];
+    async fn list(&mut self) -> Result<Arc<KeyEvents>, ApiError> {
+        let page = self.api.find(&self.find).await?;
+        (self.is_listing, self.find.from) = (page.next.is_some(), page.next);
+        (self.last_read, self.delivered_page) = (self.api.key_cursors.now(), Some(page.memory));
+        let items = page.found.into_iter().map(|found| found.item);
+        let states: Vec<_> = items.map(|item| (item.key, item.value.zip(Some(item.mod_revision)))).collect();
+        states.iter().for_each(|(key, _)| self.given.add(key));
+        Ok(KeyEvents::of(states))
+    }
+
+    /// Takes the next step. It passes over those of which the filter leaves nothing, until a position is due.
+    async fn follow(&mut self) -> Result<Arc<KeyEvents>, ApiError> {
+        let (began, is_position_owed) = (Instant::now(), self.is_position_new);
+        let unreachable = self.cursor.progress.unreachable.len();
+        loop {
+            self.delivered_step = None;
+            let Advance { outcome, step, busy } = self.cursor.advance(&self.api, self.last_read).await?;
+            // Another watcher may have made the reads.
+            self.check_permissions()?;
+            self.is_position_new =
+                self.is_position_new || outcome.cursor.progress.position != self.cursor.progress.position;
+            (self.cursor, self.last_read, self.delivered_step) =
+                (outcome.cursor, outcome.reads_ended, Some(step));
+            if let Some(error) = busy {
+                return Err(error);
+            }
+            let is_idle = outcome.events.states.is_empty();
+            let events = self.select(outcome.events).await?;
+            let has_news = !events.states.is_empty() || self.cursor.progress.unreachable.len() != unreachable;
+            if has_news || is_idle || is_position_owed || began.elapsed() >= POSITION_INTERVAL {
+                return Ok(events);
+            }
         }
+    }
+
+    /// Applies the filter. A key that does not match is reported as gone, if the client may hold it.
+    async fn select(&mut self, events: Arc<KeyEvents>) -> Result<Arc<KeyEvents>, ApiError> {
+        let Some(filter) = &self.find.filter else { return Ok(events) };
+        let mut selected = Vec::new();
+        for (key, state) in &events.states {
+            if let Some((value, _)) = state
+                && filter.matches(self.api.account(), key, value).await?
+            {
+                self.given.add(key);
+                selected.push((key.clone(), state.clone()));
+            } else if self.given.remove(key) {
+                selected.push((key.clone(), None));
+            }
+        }
+        Ok(if selected == events.states { events } else { KeyEvents::of(selected) })
     }
 }
