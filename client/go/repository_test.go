@@ -42,11 +42,7 @@ func TestTheGeneratedCodeIsCurrent(t *testing.T) {
 	}
 }
 
-func TestItsMethodsAndErrorCodesExist(t *testing.T) {
-	for method := range effects {
-		name := protoreflect.FullName("kvnode.v1." + strings.Replace(method, "/", ".", 1))
-		must(protoregistry.GlobalFiles.FindDescriptorByName(name))
-	}
+func TestItsErrorCodesExist(t *testing.T) {
 	reference := readText("../../docs/reference/errors.md")
 	for _, code := range regexp.MustCompile(`KV-[A-Z]+-\d+`).FindAllString(readText("errors.go"), -1) {
 		if !strings.Contains(reference, code) {
@@ -71,8 +67,8 @@ func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
 		}
 	}
 	ok(json.Unmarshal([]byte(readText("../../proto/grpc-service-config.json")), &config))
-	// A node runs a repeated commit only if it has an ID, a repeated Lock keeps its place, and a stream is repeated only before its first message.
-	exceptions := " Transactions/Execute Collections/Lock Collections/Watch Documents/WatchKeys Documents/WatchChanges "
+	// A node runs a repeated commit only if it has an ID.
+	const exception = "Transactions/Execute"
 	retried := 0
 	for _, entry := range config.MethodConfig {
 		for _, name := range entry.Name {
@@ -85,7 +81,7 @@ func TestTheServiceConfigurationRetriesNoWrite(t *testing.T) {
 			if method == "Collections/Grant" || method == "Collections/Revoke" {
 				t.Errorf("%s is retried", method)
 			}
-			if retried++; effects[method] == write && !strings.Contains(exceptions, " "+method+" ") {
+			if retried++; methods["/kvnode.v1."+method].effect == write && method != exception {
 				t.Errorf("%s is retried", method)
 			}
 		}

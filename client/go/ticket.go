@@ -29,7 +29,7 @@ type sendings struct {
 // callSingly makes an attempt in a request of its own.
 func (t *transport) callSingly(ctx context.Context, n *node, a attempt, r *retries) (*exchange, *Error) {
 	// The administrative calls must work without a quorum, which a ticket needs.
-	if !r.isWrite() || !isCombinable(r.method) {
+	if !r.isWrite() || !methods[r.method].sharesStream {
 		return n.call(ctx, a, r.response)
 	}
 	if r.effect == write && r.ticket == "" {

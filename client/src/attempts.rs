@@ -11,6 +11,7 @@ use crate::error::{Error, FailedAttempt, Outcome};
 use crate::pool::Node;
 use core::time::Duration;
 use http::HeaderValue;
+use proto::methods;
 use ring::backoff::Backoff;
 use tonic::Code;
 
@@ -25,6 +26,17 @@ pub(crate) enum Effect {
     Idempotent,
     /// It must not be applied twice.
     Write,
+}
+
+impl Effect {
+    /// That of a usual request of the method at `path`.
+    pub(crate) fn of(path: &str) -> Effect {
+        match methods::properties(path).effect {
+            methods::Effect::Read => Effect::Read,
+            methods::Effect::Expiring | methods::Effect::Idempotent => Effect::Idempotent,
+            methods::Effect::Deduplicated | methods::Effect::Write => Effect::Write,
+        }
+    }
 }
 
 /// What follows a failed attempt.

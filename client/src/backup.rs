@@ -1,19 +1,18 @@
 //! Backup and restore. `kvnode backup` and `kvnode restore` add files, verification and retries to these calls.
 
-use crate::attempts::Effect;
-use crate::channel::Channel;
+use crate::call_stream::Encode;
 use crate::pool::Node;
 use crate::route::Target;
-use crate::unary::{Write, decoded};
+use crate::unary::Write;
 use crate::{Client, Error};
+use prost::Message;
+use proto::methods::backups;
 use proto::v1;
 use proto::v1::backups_client::BackupsClient;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
-use tonic::{Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
-const FINISH_COLLECTION_RESTORE: &str = "/kvnode.v1.Backups/FinishCollectionRestore";
 /// A node ends a backup that makes no progress for a minute, so a longer silence means that it is stuck.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
@@ -85,7 +84,7 @@ impl Client {
     /// Tells a node that a backup is verified and stored, for its metric of the last successful backup.
     pub async fn acknowledge_backup(&self) -> Result<(), Error> {
         let request = v1::AcknowledgeBackupRequest {};
-        self.repeatable(request, |mut c, r| async move { c.acknowledge(r).await }).await.map(drop)
+        self.call::<v1::AcknowledgeBackupResponse>(backups::ACKNOWLEDGE, &request).await.map(drop)
     }
 
     /// Closes an empty ring to clients, or takes over from an interrupted restore.
@@ -93,17 +92,17 @@ impl Client {
         &self,
         request: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, Error> {
-        self.repeatable(request, |mut c, r| async move { c.begin_restore(r).await }).await
+        self.call(backups::BEGIN_RESTORE, &request).await
     }
 
     /// Loads one block of a backup file.
     pub async fn load_block(&self, request: v1::LoadBlockRequest) -> Result<(), Error> {
-        self.repeatable(request, |mut c, r| async move { c.load_block(r).await }).await.map(drop)
+        self.call::<v1::LoadBlockResponse>(backups::LOAD_BLOCK, &request).await.map(drop)
     }
 
     /// Opens the ring, once every block is loaded.
     pub async fn finish_restore(&self, request: v1::FinishRestoreRequest) -> Result<(), Error> {
-        self.repeatable(request, |mut c, r| async move { c.finish_restore(r).await }).await.map(drop)
+        self.call::<v1::FinishRestoreResponse>(backups::FINISH_RESTORE, &request).await.map(drop)
     }
 
     /// Opens a standby at the newest point that it can load. Nothing stops its source.
@@ -113,25 +112,22 @@ impl Client {
 
     /// Like [`Client::promote`], with a choice of the point. The deadline does not apply to loading that point.
     pub async fn promote_with(&self, request: v1::PromoteRequest) -> Result<v1::PromoteResponse, Error> {
-        self.change_role(request, |mut c, r| async move { c.promote(r).await }).await
+        self.change_role(backups::PROMOTE, &request).await
     }
 
     /// Closes the ring to clients and saves its last writes, or undoes that. The deadline does not apply to saving them.
     pub async fn demote(&self, request: v1::DemoteRequest) -> Result<v1::DemoteResponse, Error> {
-        self.change_role(request, |mut c, r| async move { c.demote(r).await }).await
+        self.change_role(backups::DEMOTE, &request).await
     }
 
     /// Repeats a call for as long as the node answers that it is still working on it.
-    async fn change_role<R: Clone, T, A>(
+    async fn change_role<T: Message + Default>(
         &self,
-        request: R,
-        call: impl Fn(BackupsClient<Channel>, R) -> A,
-    ) -> Result<T, Error>
-    where
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
+        path: &'static str,
+        request: &dyn Encode,
+    ) -> Result<T, Error> {
         loop {
-            match self.repeatable(request.clone(), &call).await {
+            match self.call(path, request).await {
                 Err(error) if error.detail().is_some_and(|d| d.code == errors::ROLE_CHANGE_PENDING.code) => {}
                 result => return result,
             }
@@ -144,14 +140,14 @@ impl Client {
         request: v1::BeginCollectionRestoreRequest,
     ) -> Result<u64, Error> {
         Ok(self
-            .repeatable(request, |mut c, r| async move { c.begin_collection_restore(r).await })
+            .call::<v1::BeginCollectionRestoreResponse>(backups::BEGIN_COLLECTION_RESTORE, &request)
             .await?
             .restore)
     }
 
     /// Loads one block of a backup file into the staged copy, which is discarded after a minute without this call.
     pub async fn load_collection_block(&self, request: v1::LoadCollectionBlockRequest) -> Result<(), Error> {
-        self.repeatable(request, |mut c, r| async move { c.load_collection_block(r).await }).await.map(drop)
+        self.call::<v1::LoadCollectionBlockResponse>(backups::LOAD_COLLECTION_BLOCK, &request).await.map(drop)
     }
 
     /// Replaces the collection with the staged copy, and returns its new revision.
@@ -159,12 +155,10 @@ impl Client {
         &self,
         request: v1::FinishCollectionRestoreRequest,
     ) -> Result<u64, Error> {
-        // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned. A stream of calls
-        // does not carry this method, so it takes a ticket.
-        let write = self.collection_write(&request.collection, FINISH_COLLECTION_RESTORE, &request);
+        // A repeated call would find the copy gone, and report a restore that has succeeded as abandoned.
+        let write = self.collection_write(&request.collection, backups::FINISH_COLLECTION_RESTORE, &request);
         let write = Write { target: Target::Endpoint, ..write };
-        let (response, node) = self.write_singly(write, Instant::now()).await?;
-        Ok(decoded::<v1::FinishCollectionRestoreResponse>(response, &node)?.revision)
+        Ok(self.write::<v1::FinishCollectionRestoreResponse>(write).await?.0.revision)
     }
 
     /// Discards the staged copy, if it still exists.
@@ -172,7 +166,7 @@ impl Client {
         &self,
         request: v1::CancelCollectionRestoreRequest,
     ) -> Result<(), Error> {
-        self.repeatable(request, |mut c, r| async move { c.cancel_collection_restore(r).await })
+        self.call::<v1::CancelCollectionRestoreResponse>(backups::CANCEL_COLLECTION_RESTORE, &request)
             .await
             .map(drop)
     }
@@ -180,19 +174,6 @@ impl Client {
     /// Moves a collection to a revision above `above`, which it returns, and compacts it there.
     pub async fn raise_revision(&self, collection: &str, above: u64) -> Result<u64, Error> {
         let request = v1::RaiseRevisionRequest { collection: collection.to_owned(), above };
-        Ok(self.repeatable(request, |mut c, r| async move { c.raise_revision(r).await }).await?.revision)
-    }
-
-    /// Makes a call that is safe to retry even if its outcome is unknown.
-    async fn repeatable<R: Clone, T, A>(
-        &self,
-        request: R,
-        call: impl Fn(BackupsClient<Channel>, R) -> A,
-    ) -> Result<T, Error>
-    where
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let call = |c| call(BackupsClient::new(c), request.clone());
-        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner())
+        Ok(self.call::<v1::RaiseRevisionResponse>(backups::RAISE_REVISION, &request).await?.revision)
     }
 }

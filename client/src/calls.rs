@@ -3,9 +3,9 @@
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::link::timeout_moving;
-use crate::route::Target;
 use crate::{Client, Condition, Patch};
 use proto::client_api::{condition_to_wire, value_for_request};
+use proto::methods::cluster;
 use proto::v1;
 use proto::v1::cluster_client::ClusterClient;
 use proto::v1::kv_client::KvClient;
@@ -66,18 +66,12 @@ impl Client {
     /// Returns the location of the replicas of `key`, whether or not the key exists.
     pub async fn locate(&self, key: &str) -> Result<v1::LocateResponse, Error> {
         let request = v1::LocateRequest { key: key.to_owned() };
-        let call = |c| {
-            let request = request.clone();
-            async move { ClusterClient::new(c).locate(request).await }
-        };
-        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
+        self.call(cluster::LOCATE, &request).await
     }
 
     /// Returns a node's recent activity after a Unix time in milliseconds.
     pub async fn history(&self, after_milliseconds: u64) -> Result<v1::HistoryResponse, Error> {
-        let request = v1::HistoryRequest { after_milliseconds };
-        let call = |c| async move { ClusterClient::new(c).history(request).await };
-        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
+        self.call(cluster::HISTORY, &v1::HistoryRequest { after_milliseconds }).await
     }
 
     /// Lists the keys in the local replicas of the node at the first endpoint. Never fails over.

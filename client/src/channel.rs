@@ -9,6 +9,7 @@ use http::uri::PathAndQuery;
 use http::{Request, Response};
 use prost::Message;
 use proto::codec::{Codec, Encoded};
+use proto::methods;
 use std::sync::Arc;
 use tonic::Status;
 use tonic::body::Body;
@@ -55,10 +56,12 @@ impl Channel {
         path: &'static str,
         request: &dyn Encode,
     ) -> Result<Bytes, Status> {
-        match self.streams.call(path, request, false).await? {
-            Some(response) => Ok(response),
-            None => self.call_singly(path, request, MetadataMap::new()).await,
+        if methods::properties(path).shares_stream
+            && let Some(response) = self.streams.call(path, request, false).await?
+        {
+            return Ok(response);
         }
+        self.call_singly(path, request, MetadataMap::new()).await
     }
 
     /// Makes a unary call in a request of its own. Its state is large, and calls on the stream never need it.

@@ -27,9 +27,10 @@ use crate::lease_ref::LeaseRef;
 use crate::pool::Node;
 use crate::route::Target;
 use crate::stale::{self, Stale};
-use crate::unary::{GRANT, decoded};
+use crate::unary::decoded;
 use crate::{Client, Condition, Operation, Patch, Value};
 use prost::Message;
+use proto::methods::collections;
 use proto::v1;
 use proto::v1::collections_client::CollectionsClient;
 use std::sync::Arc;
@@ -176,8 +177,7 @@ impl Collection {
 
     async fn read_page(&self, range: Range, stale: Option<v1::StaleRead>) -> Result<Stale<Page>, Error> {
         let request = v1::RangeRequest { collection: self.name.to_string(), stale, ..range.0 };
-        let call =
-            |channel: Channel| channel.unary::<v1::RangeResponse>("/kvnode.v1.Collections/Range", &request);
+        let call = |channel: Channel| channel.unary::<v1::RangeResponse>(collections::RANGE, &request);
         let (answer, node) = match stale {
             Some(_) => {
                 self.client
@@ -219,7 +219,7 @@ impl Collection {
 
     async fn edit_as(&self, edit: Edit, effect: Effect) -> Result<Edited, Error> {
         let request = &v1::EditRequest { collection: self.name.to_string(), ..edit.0 };
-        let (answer, node) = self.call("/kvnode.v1.Collections/Edit", request, effect).await?;
+        let (answer, node) = self.call_as(collections::EDIT, request, effect).await?;
         Edited::of(answer, &node.address)
     }
 
@@ -248,9 +248,7 @@ impl Collection {
     /// Discards the history before `revision`.
     pub async fn compact(&self, revision: u64) -> Result<(), Error> {
         let request = v1::CompactRequest { collection: self.name.to_string(), revision };
-        self.call::<v1::CompactResponse>("/kvnode.v1.Collections/Compact", &request, Effect::Write)
-            .await
-            .map(drop)
+        self.call::<v1::CompactResponse>(collections::COMPACT, &request).await.map(drop)
     }
 
     /// Grants a lease that is not renewed, and returns its ID. Its keys are deleted after `ttl` (at least one
@@ -274,12 +272,20 @@ impl Collection {
         let ttl_seconds = edit::ttl_seconds(ttl);
         let request =
             v1::GrantRequest { collection: self.name.to_string(), ttl_seconds, lease: 0, ends_with_keys };
-        // Safe to retry: a surplus lease expires.
-        Ok(self.call::<v1::GrantResponse>(GRANT, &request, Effect::Idempotent).await?.0.lease)
+        Ok(self.call::<v1::GrantResponse>(collections::GRANT, &request).await?.0.lease)
     }
 
-    /// Makes a unary call that may share a stream.
+    /// Makes a unary call at the collection's leader.
     pub(crate) async fn call<T: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &dyn Encode,
+    ) -> Result<(T, Arc<Node>), Error> {
+        self.call_as(path, request, Effect::of(path)).await
+    }
+
+    /// Like [`Collection::call`], for a request that has another effect than is usual for its method.
+    async fn call_as<T: Message + Default>(
         &self,
         path: &'static str,
         request: &dyn Encode,
@@ -291,14 +297,6 @@ impl Collection {
         let (response, node) =
             self.run_as(effect, |channel: Channel| channel.unary_encoded(path, request)).await?;
         Ok((decoded(response, &node)?, node))
-    }
-
-    async fn run<T, F, A>(&self, is_idempotent: bool, call: F) -> Result<(T, Arc<Node>), Error>
-    where
-        F: Fn(Channel) -> A,
-        A: Future<Output = Result<T, Status>>,
-    {
-        self.run_as(if is_idempotent { Effect::Idempotent } else { Effect::Write }, call).await
     }
 
     async fn run_as<T, F, A>(&self, effect: Effect, call: F) -> Result<(T, Arc<Node>), Error>
@@ -314,10 +312,7 @@ impl Collection {
 
     async fn revoke(&self, lease: i64) -> Result<(), Error> {
         let request = v1::RevokeRequest { collection: self.name.to_string(), lease };
-        match self
-            .call::<v1::RevokeResponse>("/kvnode.v1.Collections/Revoke", &request, Effect::Idempotent)
-            .await
-        {
+        match self.call::<v1::RevokeResponse>(collections::REVOKE, &request).await {
             // A lease that has already ended counts as revoked.
             Ok(_) | Err(Error::NotFound(_)) => Ok(()),
             Err(e) => Err(e),

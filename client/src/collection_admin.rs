@@ -1,20 +1,16 @@
 //! Calls on whole collections or prefixes: sizes, quotas, moves and deletion.
 
-use crate::attempts::Effect;
 use crate::route::Target;
 use crate::unary::Write;
 use crate::{Client, Collection, Error};
+use proto::methods::collections;
 use proto::v1;
-use proto::v1::collections_client::CollectionsClient;
 use proto::v1::set_quota_request::{KeyQuota, Quota};
 
 impl Client {
     /// Like [`Client::collections`], with the quota, rate and leader of each.
     pub async fn list_collections(&self) -> Result<v1::ListResponse, Error> {
-        let call = |c| async move {
-            CollectionsClient::new(c).max_decoding_message_size(usize::MAX).list(v1::ListRequest {}).await
-        };
-        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
+        self.call(collections::LIST, &v1::ListRequest {}).await
     }
 
     /// Describes one collection, without its rate. Fails with [`Error::NotFound`] if it does not exist.
@@ -27,12 +23,8 @@ impl Client {
         &self,
         collection: &str,
     ) -> Result<v1::DescribeCollectionResponse, Error> {
-        let call = |c| async move {
-            CollectionsClient::new(c)
-                .describe_collection(v1::DescribeCollectionRequest { collection: collection.to_owned() })
-                .await
-        };
-        Ok(self.run(Target::Endpoint, true, call).await?.0.into_inner())
+        let request = v1::DescribeCollectionRequest { collection: collection.to_owned() };
+        self.call(collections::DESCRIBE_COLLECTION, &request).await
     }
 
     /// Sets or removes the limit on the size of a collection's keys and leases. Setting one creates the collection.
@@ -51,8 +43,7 @@ impl Client {
     }
 
     async fn send_quota(&self, request: &v1::SetQuotaRequest) -> Result<(), Error> {
-        let call = |c| async move { CollectionsClient::new(c).set_quota(request.clone()).await };
-        self.run_as(Target::Endpoint, Effect::Idempotent, call).await.map(drop)
+        self.call::<v1::SetQuotaResponse>(collections::SET_QUOTA, request).await.map(drop)
     }
 
     /// Deletes a collection with its keys, leases, history and quota, and returns the revision of the deletion. Fails with
@@ -60,7 +51,7 @@ impl Client {
     pub async fn delete_collection(&self, collection: &str) -> Result<u64, Error> {
         let request = &v1::DeleteCollectionRequest { collection: collection.to_owned() };
         // A repeated call would delete what clients have written since the first.
-        let write = self.collection_write(collection, "/kvnode.v1.Collections/DeleteCollection", request);
+        let write = self.collection_write(collection, collections::DELETE_COLLECTION, request);
         Ok(self
             .write::<v1::DeleteCollectionResponse>(Write { target: Target::Endpoint, ..write })
             .await?
@@ -91,6 +82,6 @@ impl Collection {
             to: to.to_owned(),
             in_parts,
         };
-        Ok(self.call("/kvnode.v1.Collections/MovePrefix", request, Effect::Write).await?.0)
+        Ok(self.call(collections::MOVE_PREFIX, request).await?.0)
     }
 }

@@ -1,10 +1,10 @@
 //! Finds documents by their fields, and manages the indexes that make it fast.
 
-use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::route::Target;
 use crate::{Client, Error, ListedKey, Ttl, Value};
 use proto::client_api::{value_for_request, value_from_wire};
+use proto::methods::documents::{ADD_INDEX, REMOVE_INDEX};
 use proto::v1;
 use proto::v1::documents_client::DocumentsClient;
 
@@ -171,18 +171,14 @@ impl Client {
 
     /// Defines an index, which the replicas then build in the background. Returns whether it existed already.
     pub async fn add_index(&self, index: &v1::Index) -> Result<bool, Error> {
-        let call = |c| async move {
-            documents(c).add_index(v1::AddIndexRequest { index: Some(index.clone()) }).await
-        };
-        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner().existed)
+        let request = v1::AddIndexRequest { index: Some(index.clone()) };
+        Ok(self.call::<v1::AddIndexResponse>(ADD_INDEX, &request).await?.existed)
     }
 
     /// Removes an index. Returns whether it existed.
     pub async fn remove_index(&self, index: &v1::Index) -> Result<bool, Error> {
-        let call = |c| async move {
-            documents(c).remove_index(v1::RemoveIndexRequest { index: Some(index.clone()) }).await
-        };
-        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner().existed)
+        let request = v1::RemoveIndexRequest { index: Some(index.clone()) };
+        Ok(self.call::<v1::RemoveIndexResponse>(REMOVE_INDEX, &request).await?.existed)
     }
 
     /// Lists the ring's indexes.

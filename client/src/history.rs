@@ -1,9 +1,9 @@
 //! The rules that keep a history, and the history of a plain key.
 
-use crate::attempts::Effect;
-use crate::find::{documents, optional_value};
+use crate::find::optional_value;
 use crate::route::Target;
 use crate::{Client, Error, Value};
+use proto::methods::documents;
 use proto::v1;
 use std::time::Duration;
 
@@ -58,21 +58,18 @@ impl Client {
     /// When it returns, every later change is kept.
     pub async fn keep_history(&self, rule: &v1::HistoryRule) -> Result<v1::SetHistoryRuleResponse, Error> {
         let request = &v1::SetHistoryRuleRequest { rule: Some(rule.clone()) };
-        let call = |c| async move { documents(c).set_history_rule(request.clone()).await };
-        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner())
+        self.call(documents::SET_HISTORY_RULE, request).await
     }
 
     /// Removes the rule for the plain keys or the `collections` with this prefix, and discards its history. Returns whether it existed.
     pub async fn remove_history_rule(&self, prefix: &str, collections: bool) -> Result<bool, Error> {
         let request = &v1::RemoveHistoryRuleRequest { prefix: prefix.to_owned(), collections };
-        let call = |c| async move { documents(c).remove_history_rule(request.clone()).await };
-        Ok(self.run_as(Target::Endpoint, Effect::Idempotent, call).await?.0.into_inner().existed)
+        Ok(self.call::<v1::RemoveHistoryRuleResponse>(documents::REMOVE_HISTORY_RULE, request).await?.existed)
     }
 
     /// Lists the ring's rules, with the sizes and ages of their histories.
     pub async fn history_rules(&self) -> Result<v1::ListHistoryRulesResponse, Error> {
-        let call = |c| async move { documents(c).list_history_rules(v1::ListHistoryRulesRequest {}).await };
-        Ok(self.run_as(Target::Endpoint, Effect::Read, call).await?.0.into_inner())
+        self.call(documents::LIST_HISTORY_RULES, &v1::ListHistoryRulesRequest {}).await
     }
 
     /// Returns the retained changes of a plain key that a rule covers. To paginate, pass the `version` of the last change as `before`.
@@ -84,9 +81,9 @@ impl Client {
         limit: u32,
     ) -> Result<PlainHistory, Error> {
         let request = &v1::PlainHistoryRequest { key: key.to_owned(), before: before.unwrap_or(0), limit };
-        let call = |c| async move { documents(c).plain_history(request.clone()).await };
-        let (answer, node) = self.run_as(Target::Endpoint, Effect::Read, call).await?;
-        let answer = answer.into_inner();
+        let (answer, node) = self
+            .call_at::<v1::PlainHistoryResponse>(Target::Endpoint, documents::PLAIN_HISTORY, request)
+            .await?;
         let start = answer.start();
         let changes = answer.changes.into_iter().map(|change| PlainChange::from_wire(change, &node.address));
         Ok(PlainHistory {

@@ -6,9 +6,9 @@ use crate::channel::Channel;
 use crate::hedge::Retry;
 use crate::route::Target;
 use crate::stale::{self, Stale};
-use crate::unary::DESCRIBE;
 use crate::{Client, Error, Value};
 use proto::client_api::value_from_wire;
+use proto::methods::kv::DESCRIBE;
 use proto::v1;
 use std::time::Duration;
 

@@ -6,17 +6,17 @@
 use crate::attempts::Effect;
 use crate::error::Error;
 use crate::route::Target;
-use crate::unary::{GRANT, Write};
+use crate::unary::Write;
 use crate::{Channel, Client};
 use proto::etcd::etcdserverpb as etcd;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::lease_client::LeaseClient;
+use proto::methods::collections::{GRANT, LEASES, RENEW, REVOKE};
 use proto::v1;
-use proto::v1::collections_client::CollectionsClient;
 use std::time::Duration;
 use tonic::Status;
 
-/// Defines a method that sends one request, and retries it as its [`Effect`] allows.
+/// Defines a method that sends one request of etcd's API, and retries it as its [`Effect`] allows.
 macro_rules! unary {
     ($(#[$doc:meta])* $name:ident, $service:ident::$method:ident, $request:ty => $response:ty, $effect:ident) => {
         $(#[$doc])*
@@ -29,7 +29,6 @@ macro_rules! unary {
         }
     };
 }
-pub(crate) use unary;
 
 impl Client {
     /// Makes any gRPC call that is safe to repeat, with this client's TLS, failover and deadline. An attempt is abandoned after
@@ -43,9 +42,9 @@ impl Client {
         Ok(self.run_within(attempt_max, Target::Endpoint, Effect::Idempotent, call).await?.0)
     }
 
-    unary! {
-        /// Lists the leases of a collection, or describes one.
-        leases, CollectionsClient::leases, v1::LeasesRequest => v1::LeasesResponse, Read
+    /// Lists the leases of a collection, or describes one.
+    pub async fn leases(&self, request: v1::LeasesRequest) -> Result<v1::LeasesResponse, Error> {
+        self.call(LEASES, &request).await
     }
 
     /// Grants a lease that is not renewed automatically. [`Error::Conflict`] if its id is taken.
@@ -54,14 +53,16 @@ impl Client {
         Ok(self.write(Write { target: Target::Endpoint, ..write }).await?.0)
     }
 
-    unary! {
-        /// Renews a lease once.
-        renew_lease, CollectionsClient::renew, v1::RenewRequest => v1::RenewResponse, Idempotent
+    /// Renews a lease once.
+    pub async fn renew_lease(&self, request: v1::RenewRequest) -> Result<v1::RenewResponse, Error> {
+        self.call(RENEW, &request).await
     }
-    unary! {
-        /// Revokes a lease, which deletes its keys.
-        revoke_lease, CollectionsClient::revoke, v1::RevokeRequest => v1::RevokeResponse, Idempotent
+
+    /// Revokes a lease, which deletes its keys.
+    pub async fn revoke_lease(&self, request: v1::RevokeRequest) -> Result<v1::RevokeResponse, Error> {
+        self.call(REVOKE, &request).await
     }
+
     unary! {
         /// etcd's `KV.Range`.
         etcd_range, KvClient::range, etcd::RangeRequest => etcd::RangeResponse, Read

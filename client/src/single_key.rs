@@ -5,11 +5,11 @@ use crate::call_stream::Encode;
 use crate::calls::ttl_milliseconds;
 use crate::channel::{Channel, decode};
 use crate::route::Target;
-use crate::unary::GET;
 use crate::{Client, Condition, Deleted, Entry, Error, Patch, Value};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::client_api::{value_for_request, value_from_wire};
+use proto::methods::{collections, kv};
 use proto::operations::OperationKind as Op;
 use proto::v1;
 use proto::v1::operation_result::Kind as Done;
@@ -93,7 +93,7 @@ impl Client {
     ) -> Result<(u64, Option<Value>), Error> {
         let (by, ttl_milliseconds) = (Some(value_for_request(&by)), ttl_milliseconds(ttl));
         let request = &v1::AddOnNumberForRequest { key: key.to_owned(), by, ttl_milliseconds };
-        let write = self.key_write(key, "/kvnode.v1.Kv/AddOnNumberFor", request);
+        let write = self.key_write(key, kv::ADD_ON_NUMBER_FOR, request);
         let (answer, _) = self.write::<v1::AddOnNumberResponse>(write).await?;
         Ok((answer.version, answer.value.and_then(|v| value_from_wire(Some(v)).ok())))
     }
@@ -153,29 +153,25 @@ impl<'a> Method<'a> {
                 read,
             };
         match operation {
-            Op::Get(r) => method(GET, r, |b| decode(b).map(Done::Get)),
-            Op::Put(r) => method("/kvnode.v1.Kv/Put", r, |b| decode(b).map(Done::Put)),
-            Op::Delete(r) => method("/kvnode.v1.Kv/Delete", r, |b| decode(b).map(Done::Delete)),
-            Op::TestAndSet(r) => method("/kvnode.v1.Kv/TestAndSet", r, |b| decode(b).map(Done::TestAndSet)),
-            Op::AddOnNumber(r) => {
-                method("/kvnode.v1.Kv/AddOnNumber", r, |b| decode(b).map(Done::AddOnNumber))
-            }
-            Op::AddDelOnList(r) => {
-                method("/kvnode.v1.Kv/AddDelOnList", r, |b| decode(b).map(Done::AddDelOnList))
-            }
-            Op::SetTtl(r) => method("/kvnode.v1.Kv/SetTtl", r, |b| decode(b).map(Done::Put)),
-            Op::Patch(r) => method("/kvnode.v1.Kv/Patch", r, |b| {
+            Op::Get(r) => method(kv::GET, r, |b| decode(b).map(Done::Get)),
+            Op::Put(r) => method(kv::PUT, r, |b| decode(b).map(Done::Put)),
+            Op::Delete(r) => method(kv::DELETE, r, |b| decode(b).map(Done::Delete)),
+            Op::TestAndSet(r) => method(kv::TEST_AND_SET, r, |b| decode(b).map(Done::TestAndSet)),
+            Op::AddOnNumber(r) => method(kv::ADD_ON_NUMBER, r, |b| decode(b).map(Done::AddOnNumber)),
+            Op::AddDelOnList(r) => method(kv::ADD_DEL_ON_LIST, r, |b| decode(b).map(Done::AddDelOnList)),
+            Op::SetTtl(r) => method(kv::SET_TTL, r, |b| decode(b).map(Done::Put)),
+            Op::Patch(r) => method(kv::PATCH, r, |b| {
                 Ok(Done::Put(v1::PutResponse { version: decode::<v1::PatchResponse>(b)?.version }))
             }),
             Op::PutFor(r) => {
                 let request = v1::PutForRequest { put: r.put.clone(), ttl_milliseconds: r.ttl_milliseconds };
                 let request: &'a (dyn Encode + Send) = &**wrapped.insert(Box::new(request));
-                method("/kvnode.v1.Collections/PutFor", request, |b| decode(b).map(Done::Put))
+                method(collections::PUT_FOR, request, |b| decode(b).map(Done::Put))
             }
             Op::KeepTtl(write) => {
                 let request = v1::KeepTtlRequest { write: Some(write.clone()) };
                 let request: &'a (dyn Encode + Send) = &**wrapped.insert(Box::new(request));
-                method("/kvnode.v1.Kv/KeepTtl", request, |b| {
+                method(kv::KEEP_TTL, request, |b| {
                     let v1::KeepTtlResponse { version, value } = decode(b)?;
                     Ok(Done::AddOnNumber(v1::AddOnNumberResponse { version, value }))
                 })

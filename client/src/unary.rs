@@ -1,4 +1,4 @@
-//! The unary calls that can share a stream, with their retries.
+//! Unary calls, which are sent and retried as the options of their methods say.
 
 use crate::attempts::Effect;
 use crate::call_stream::Encode;
@@ -9,16 +9,10 @@ use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
+use proto::methods;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-
-pub(crate) const GET: &str = "/kvnode.v1.Kv/Get";
-pub(crate) const DESCRIBE: &str = "/kvnode.v1.Kv/Describe";
-pub(crate) const BATCH: &str = "/kvnode.v1.Kv/Batch";
-pub(crate) const GRANT: &str = "/kvnode.v1.Collections/Grant";
-pub(crate) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
-pub(crate) const COMMIT: &str = "/kvnode.v1.Transactions/Commit";
 
 /// The plain key or the collection that a write changes.
 #[derive(Clone, Copy)]
@@ -44,6 +38,38 @@ pub(crate) fn decoded<T: Message + Default>(response: Bytes, node: &Node) -> Res
 }
 
 impl Client {
+    /// Calls a method that is safe to repeat, at the configured endpoints.
+    pub(crate) async fn call<T: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &dyn Encode,
+    ) -> Result<T, Error> {
+        Ok(self.call_at(Target::Endpoint, path, request).await?.0)
+    }
+
+    /// Like [`Client::call`], at any target. It also returns the node that has answered.
+    pub(crate) async fn call_at<T: Message + Default>(
+        &self,
+        target: Target<'_>,
+        path: &'static str,
+        request: &dyn Encode,
+    ) -> Result<(T, Arc<Node>), Error> {
+        let (response, node) = self.call_encoded(target, path, request).await?;
+        Ok((decoded(response, &node)?, node))
+    }
+
+    /// The retries are compiled once for all types.
+    fn call_encoded<'a>(
+        &'a self,
+        target: Target<'a>,
+        path: &'static str,
+        request: &'a dyn Encode,
+    ) -> BoxFuture<'a, Result<(Bytes, Arc<Node>), Error>> {
+        let effect = Effect::of(path);
+        assert_ne!(effect, Effect::Write, "{path} needs a ticket");
+        Box::pin(self.run_as(target, effect, move |channel: Channel| channel.unary_encoded(path, request)))
+    }
+
     /// A write at the leader of this plain key.
     pub(crate) fn key_write<'a>(
         &'a self,
@@ -80,7 +106,7 @@ impl Client {
     pub(crate) async fn write_encoded(&self, write: Write<'_>) -> Result<(Bytes, Arc<Node>), Error> {
         let Write { path, request, target, attempt_max, .. } = write;
         let begin = Instant::now();
-        if self.0.config.combines_calls {
+        if self.0.config.combines_calls && methods::properties(path).shares_stream {
             let call = |channel: Channel| async move { channel.streams().call(path, request, true).await };
             if let (Some(response), node) =
                 self.run_since(begin, attempt_max, target, Effect::Write, call).await?

@@ -9,6 +9,7 @@ pub mod error;
 pub mod framing;
 pub mod history;
 pub mod item_log;
+pub mod methods;
 pub mod operations;
 pub mod packed;
 pub mod peer;

@@ -12,7 +12,7 @@ use ring::to_u64;
 use tonic::Status;
 
 /// The path of the stream.
-pub const EXCHANGE: &str = "/kvnode.v1.Calls/Exchange";
+pub const EXCHANGE: &str = crate::methods::calls::EXCHANGE;
 /// A longer request has only one call, and is the last of its stream.
 pub const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The most calls of a stream whose results have not been sent.

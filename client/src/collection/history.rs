@@ -3,7 +3,7 @@
 use super::{Collection, Item};
 use crate::attempts::Effect;
 use crate::error::Error;
-use crate::find::documents;
+use proto::methods::documents;
 use proto::v1;
 use std::ops::RangeInclusive;
 
@@ -53,9 +53,8 @@ impl Collection {
     pub async fn history(&self, key: &str, before: Option<u64>, limit: u32) -> Result<History, Error> {
         let (collection, key, before) = (self.name.to_string(), key.to_owned(), before.unwrap_or(0));
         let request = &v1::KeyHistoryRequest { collection, key, before, limit };
-        let call = |channel| async move { documents(channel).history(request.clone()).await };
-        let (answer, node) = self.run_as(Effect::Read, call).await?;
-        let v1::KeyHistoryResponse { versions, is_more, compacted, .. } = answer.into_inner();
+        let (answer, node) = self.call(documents::HISTORY, request).await?;
+        let v1::KeyHistoryResponse { versions, is_more, compacted, .. } = answer;
         Ok(History { versions: Item::all(versions, &node.address)?, is_more, compacted })
     }
 
@@ -107,6 +106,6 @@ impl Collection {
         let request =
             &v1::UndoRequest { collection: self.name.to_string(), dry_run, skip_changed, partial, ..request };
         let effect = if dry_run { Effect::Read } else { Effect::Write };
-        Ok(self.call("/kvnode.v1.Documents/Undo", request, effect).await?.0)
+        Ok(self.call_as(documents::UNDO, request, effect).await?.0)
     }
 }

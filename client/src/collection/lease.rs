@@ -6,8 +6,10 @@
 //! 2. A lease that is lost stays lost.
 
 use super::{Collection, CollectionsClient};
+use crate::attempts::Effect;
 use crate::error::Error;
 use crate::lease_ref::LeaseRef;
+use proto::methods::collections::{GRANT, RENEW};
 use proto::v1;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -57,7 +59,7 @@ impl Lease {
             };
             async move { Ok((Instant::now(), CollectionsClient::new(channel).grant(request).await?)) }
         };
-        let ((sent, granted), _) = collection.run(true, call).await?;
+        let ((sent, granted), _) = collection.run_as(Effect::of(GRANT), call).await?;
         let id = granted.into_inner().lease;
         let state = watch::Sender::new(State { expires_at: sent + ttl, is_lost: false });
         let renewing = tokio::spawn(keep_alive(collection.clone(), id, ttl, state.clone())).abort_handle();
@@ -147,7 +149,7 @@ async fn keep_alive(collection: Collection, lease: i64, ttl: Duration, state: wa
     loop {
         let expires_at = state.borrow().expires_at;
         sleep_until(expires_at - (ttl - ttl / RENEWALS_PER_TTL)).await;
-        match timeout_at(expires_at, collection.run(true, &renew)).await {
+        match timeout_at(expires_at, collection.run_as(Effect::of(RENEW), &renew)).await {
             _ if Instant::now() >= expires_at => break,
             Ok(Ok((sent, _))) => state.send_modify(|state| state.expires_at = sent + ttl),
             Ok(Err(Error::NotFound(_))) | Err(_) => break,

@@ -4,8 +4,8 @@ use super::Collection;
 use crate::attempts::Effect;
 use crate::batch::{Answers, decode_results};
 use crate::calls::ttl_milliseconds;
-use crate::unary::EXECUTE;
 use crate::{Answer, Error, Operation, Value};
+use proto::methods::transactions::EXECUTE;
 use proto::v1;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl Collection {
         effect: Effect,
     ) -> Result<(Answers, v1::ExecuteResponse), Error> {
         let request = &v1::ExecuteRequest { collection: self.name.to_string(), ..request };
-        let (mut response, node) = self.call::<v1::ExecuteResponse>(EXECUTE, request, effect).await?;
+        let (mut response, node) = self.call_as::<v1::ExecuteResponse>(EXECUTE, request, effect).await?;
         Ok((decode_results(core::mem::take(&mut response.results), results, &node.address)?, response))
     }
 }

@@ -10,9 +10,9 @@ use crate::attempts::Effect;
 use crate::channel::Channel;
 use crate::error::Error;
 use crate::route::Target;
-use crate::unary::COMMIT;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use proto::methods::transactions;
 use proto::v1;
 use proto::v1::point_request::Decider as WireDecider;
 use ring::PartitionId;
@@ -134,7 +134,7 @@ impl<'a> Decider<'a> {
     pub(super) async fn release(self, reservation: Reservation) {
         let request =
             &v1::CommitRequest { commit_id: new_commit_id(), point: reservation.point, ..Default::default() };
-        let call = |channel: Channel| channel.unary_encoded(COMMIT, request);
+        let call = |channel: Channel| channel.unary_encoded(transactions::COMMIT, request);
         // As a write, it is not repeated after a lost response.
         _ = timeout(RELEASE_TIMEOUT, self.client.run_as(self.target(), Effect::Write, call)).await;
     }
@@ -147,8 +147,7 @@ impl<'a> Decider<'a> {
 
     async fn read(self, request: v1::PointRequest, begin: Instant) -> Result<v1::CommitPoint, Error> {
         let request = &request;
-        let call =
-            |channel: Channel| channel.unary::<v1::CommitPoint>("/kvnode.v1.Transactions/Point", request);
+        let call = |channel: Channel| channel.unary::<v1::CommitPoint>(transactions::POINT, request);
         let attempt_max = self.client.attempt_timeout();
         Ok(self.client.run_since(begin, attempt_max, self.target(), Effect::Read, call).await?.0)
     }

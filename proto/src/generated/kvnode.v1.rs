@@ -2459,10 +2459,8 @@ pub struct CallsRequest {
 /// A unary call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Call {
-    /// The gRPC path, such as "/kvnode.v1.Kv/Get", of a unary method of Kv,
-    /// Transactions, Collections, Documents or Snapshots, or of Users.Apply.
-    /// Collections.Lock is excluded, because a call on a stream cannot be cancelled.
-    /// Any other method gets the result UNIMPLEMENTED.
+    /// The gRPC path, such as "/kvnode.v1.Kv/Get", of a method whose option has
+    /// "shares_stream". Any other method gets the result UNIMPLEMENTED.
     #[prost(string, tag = "1")]
     pub method: ::prost::alloc::string::String,
     /// As the header "grpc-timeout"; 0 for none.
@@ -10596,6 +10594,7 @@ pub struct WatchKeysRequest {
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// If set, a key that changes and does not match is reported without a value.
+    /// With "with_values", that is left out for keys that the stream has not sent.
     #[prost(message, optional, tag = "2")]
     pub filter: ::core::option::Option<Filter>,
     /// The position to resume from. If empty, the watch starts now.

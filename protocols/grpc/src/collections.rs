@@ -5,7 +5,7 @@
 
 use super::kv::{finish_existing, malformed, no_ttl};
 use crate::encoded_stream::{self, Encoded};
-use crate::limits::{EDIT, check_operations};
+use crate::limits::check_operations;
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use errors::Diagnostic;
@@ -16,6 +16,7 @@ use proto::collections::{
 };
 use proto::error::ApiError;
 use proto::framing::framed;
+use proto::methods::collections::EDIT;
 use proto::v1;
 use proto::v1::collections_server::Collections as Service;
 use proto::v1::set_item_ttl_request::Ttl;

@@ -9,7 +9,7 @@
 
 use crate::encoded_stream::{self, Encoded};
 use crate::kv::Finisher;
-use crate::limits::{COMBINE, check_operations};
+use crate::limits::check_operations;
 use crate::{GrpcApi, RpcResult};
 use bytes::{BufMut, BytesMut};
 use core::time::Duration;
@@ -21,6 +21,7 @@ use prost::Message;
 use prost::encoding::{message, uint32};
 use proto::error::ApiError;
 use proto::framing::{PREFIX_BYTES, put_prefix};
+use proto::methods::kv::COMBINE;
 use proto::operations::COMBINED_CALLS_MAX;
 use proto::v1::operation_result::Kind as Done;
 use proto::v1::{CombineRequest, CombineResponse, CombinedCall, CombinedResult, OperationResult};

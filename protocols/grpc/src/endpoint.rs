@@ -5,7 +5,7 @@ use crate::channel_retries::has_previous_attempts;
 use crate::fast_path;
 use crate::json::response::report_response;
 use crate::json::{self, JsonMethods, raw_values};
-use crate::limits::{only_reads, request_check};
+use crate::limits::request_check;
 use auth::Caller;
 use bytes::Bytes;
 use errors::Diagnostic;
@@ -19,6 +19,7 @@ use http_server::protocol::{
 use http_server::unary::FastCall;
 use proto::client_api::ValueForm;
 use proto::error::ApiError;
+use proto::methods::{self, Effect};
 use proto::packed::EXCHANGE;
 use proto::scan::Schema;
 use proto::v1::backups_server::BackupsServer;
@@ -166,7 +167,7 @@ impl GrpcEndpoint {
     fn grpc_route(&self, path: &str) -> Option<Route> {
         let route = self.service(path)?.route;
         // Its client repeats the call on the same connection until the handover is complete.
-        let draining = if path == "/kvnode.v1.Cluster/Leave" { Draining::Keep } else { route.draining };
+        let draining = if path == methods::cluster::LEAVE { Draining::Keep } else { route.draining };
         Some(Route { draining, ..route })
     }
 
@@ -205,7 +206,8 @@ impl Protocol for GrpcEndpoint {
         }
         request.extensions_mut().insert(request_check(&api));
         let path = request.uri().path();
-        if only_reads(self.json.get(path).map_or(path, |method| method.grpc_uri.path())) {
+        let grpc_path = self.json.get(path).map_or(path, |method| method.grpc_uri.path());
+        if methods::properties(grpc_path).effect == Effect::Read {
             api.account().expect_read();
         }
         // A JSON call builds no trees, but its text takes over the memory that is held for them.
@@ -250,7 +252,7 @@ impl Protocol for GrpcEndpoint {
         if fast_path::method(path).is_some() && message.is_some_and(|m| !fast_path::declines(path, false, m))
         {
             Packing::Fast
-        } else if may_share_stream(path) {
+        } else if methods::properties(path).shares_stream {
             Packing::Slow
         } else {
             Packing::Unsupported
@@ -260,18 +262,6 @@ impl Protocol for GrpcEndpoint {
     fn serve_packed(&self, call: PackedCall<'_>) {
         self.api_for(call.headers).serve_fast_path(call);
     }
-}
-
-/// Whether a method is unary, ends by itself, and could be answered by any node.
-fn may_share_stream(path: &str) -> bool {
-    let names = path.strip_prefix("/kvnode.v1.").and_then(|names| names.split_once('/'));
-    names.is_some_and(|(service, method)| {
-        if service == "Users" {
-            return method == "Apply";
-        }
-        matches!(service, "Kv" | "Transactions" | "Collections" | "Documents" | "Snapshots")
-            && !matches!(method, "Combine" | "Lock" | "Watch" | "WatchKeys" | "WatchChanges")
-    })
 }
 
 /// Keeps the gRPC health status of each service current. The empty name stands for the whole server, and says whether
@@ -304,24 +294,4 @@ fn explain_size_error(response: Response<Body>, limit: usize) -> Response<Body> 
         "split it, or raise --value-bytes-max (KVNODE_VALUE_BYTES_MAX) on all nodes",
     );
     Status::from(ApiError::from(report)).into_http()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn no_streaming_method_shares_a_stream() {
-        let descriptors = prost_reflect::DescriptorPool::decode(proto::v1::FILE_DESCRIPTOR_SET).unwrap();
-        let mut shared = 0;
-        for service in descriptors.services() {
-            for method in service.methods() {
-                let path = format!("/{}/{}", service.full_name(), method.name());
-                let is_streaming = method.is_client_streaming() || method.is_server_streaming();
-                assert!(!is_streaming || !may_share_stream(&path), "{path}");
-                shared += usize::from(may_share_stream(&path));
-            }
-        }
-        assert!(shared > 40, "{shared}");
-    }
 }

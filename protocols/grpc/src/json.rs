@@ -5,7 +5,7 @@
 pub(crate) mod raw_values;
 pub(crate) mod response;
 
-use crate::limits::{EXECUTE, refusal_of_unread};
+use crate::limits::refusal_of_unread;
 use bytes::{Bytes, BytesMut};
 use errors::{Diagnostic, abbreviate};
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -15,6 +15,7 @@ use http_server::protocol::ResponseFuture;
 use http_server::transcoder::{Options, Parsed, StreamFormat, Transcoder};
 use prost_reflect::MethodDescriptor;
 use proto::error::ApiError;
+use proto::methods::transactions::EXECUTE;
 use response::{JSON, JSON_LINES, method_not_allowed, respond};
 use runtime::budget::Account;
 use runtime::json_scan;

@@ -3,7 +3,7 @@
 //! Each operation has a `prepare` step that builds the core's request, and a `finish` step that builds the
 //! response. The unary methods and `Batch` share both.
 
-use crate::limits::{BATCH, check_operations};
+use crate::limits::check_operations;
 use crate::plain_keys::missing_key;
 use crate::{GrpcApi, RpcResult};
 use errors::{Diagnostic, size_text};
@@ -11,6 +11,7 @@ use messages::stale::{StaleTarget, Staleness};
 use messages::{Reply, Request as CoreRequest};
 use proto::client_api::{self, ValueForm, WireError, condition_from_wire, value_from_wire, value_to_wire};
 use proto::error::ApiError;
+use proto::methods::kv::BATCH;
 use proto::operations::OperationKind as Op;
 use proto::v1::kv_server::Kv;
 use proto::v1::operation_result::Kind as Done;

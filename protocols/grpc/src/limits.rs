@@ -8,6 +8,9 @@ use messages::Failure;
 use prost::Message;
 use proto::codec::malformed;
 use proto::error::ApiError;
+use proto::methods::collections::EDIT;
+use proto::methods::kv::COMBINE;
+use proto::methods::transactions::{COMMIT, EXECUTE};
 use proto::scan::{SCANNED_BYTES_MIN, Schema};
 use proto::unary::RequestCheck;
 use runtime::budget::{Account, Class};
@@ -16,21 +19,8 @@ use service::error::failure;
 use store::REMOVED_ITEMS_MAX;
 use tonic::Status;
 
-pub(crate) const BATCH: &str = "/kvnode.v1.Kv/Batch";
-pub(crate) const COMBINE: &str = "/kvnode.v1.Kv/Combine";
-pub(crate) const EXECUTE: &str = "/kvnode.v1.Transactions/Execute";
-pub(crate) const COMMIT: &str = "/kvnode.v1.Transactions/Commit";
-pub(crate) const EDIT: &str = "/kvnode.v1.Collections/Edit";
-
 /// The state of one operation of a batch, here and in the core.
 pub(crate) const OPERATION_BYTES: usize = 512;
-
-/// Whether the method at `path` only reads keys, whatever its request has.
-pub(crate) fn only_reads(path: &str) -> bool {
-    const READS: [&str; 7] = ["Get", "Describe", "List", "Range", "Find", "Page", "Watch"];
-    let name = path.rsplit('/').next().unwrap_or(path);
-    READS.iter().any(|start| name.starts_with(start)) || name.ends_with("History")
-}
 
 /// Refuses more than `limit` operations in a request of the method at `path`.
 pub(crate) fn check_operations(path: &str, n: usize, limit: usize) -> Result<(), ApiError> {
