@@ -285,3 +285,33 @@ async fn random_calls_get_the_same_response_on_and_off_the_fast_path() {
     }
     assert!(!seen.contains(&0), "errors, successes and failed operations: {seen:?}");
 }
+
+#[tokio::test]
+async fn a_collection_answers_the_same_on_and_off_the_fast_path() {
+    let node = launch::node();
+    let mut at = (service(&node).await, bytes::Bytes::new());
+    let kv = Client::connect([node.endpoint()]).await.unwrap();
+    // The last value is converted on another thread.
+    let values = [Value::int(1), Value::string("text"), Value::string(&"x".repeat(300_000))];
+    let by = Some(proto::client_api::value_to_wire(&Value::int(1)));
+    let add: v1::Operation = Op::AddOnNumber(v1::AddOnNumberRequest { key: "k".into(), by }).into();
+    let operations = [get("k"), get("missing"), add, put("k", 5), v1::Operation::default()];
+    for (value, operation) in values.iter().flat_map(|v| operations.iter().map(move |o| (v, o))) {
+        let item = v1::ItemOperation { operation: Some(Box::new(operation.clone())), ..Default::default() };
+        let operations = vec![v1::Operation { item: Some(Box::new(item)), ..Default::default() }];
+        for commit in [false, true] {
+            let mut seen = Vec::new();
+            for is_fast in [true, false] {
+                kv.collection("c").put("k", value).await.unwrap();
+                let (collection, operations) = ("c".to_owned(), operations.clone());
+                let request = v1::ExecuteRequest { collection, operations, commit, ..Default::default() };
+                let response = execute(&mut at, &request, is_fast).await;
+                // The revisions differ.
+                let outcome =
+                    response.map(|r| (r.committed, r.failed_key, r.results.len(), r.item_log.len()));
+                seen.push((outcome, kv.collection("c").get("k").await.unwrap().unwrap().value));
+            }
+            assert!(seen[0] == seen[1], "{operation:?}, {commit}: {:?} and {:?}", seen[0].0, seen[1].0);
+        }
+    }
+}

@@ -1,12 +1,13 @@
-//! The fast path for `kvnode.v1.Kv` and small transactions: calls are decoded, submitted and answered on the connection's thread.
+//! The fast path for `kvnode.v1.Kv`, small transactions and small calls in a collection: calls are decoded, submitted and answered on the connection's thread.
 //!
 //! [`super::kv`] and [`super::transactions`] define their semantics. Nothing here blocks: large responses are built on another runtime.
+//! A call in a collection may need several requests, so it runs its usual handler, as a task of this thread.
 
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};
-use crate::GrpcApi;
-use crate::limits::{BATCH, COMMIT, EXECUTE, OPERATION_BYTES, check_counts, check_operations};
+use crate::limits::{OPERATION_BYTES, check_counts, check_operations};
 use crate::transactions;
+use crate::{GrpcApi, RpcResult};
 use auth::Caller;
 use bytes::Bytes;
 use core::cell::RefCell;
@@ -18,17 +19,25 @@ use prost::Message;
 use proto::client_api::ValueForm;
 use proto::codec;
 use proto::error::ApiError;
+use proto::methods::collections::{EDIT, RANGE};
+use proto::methods::kv::BATCH;
+use proto::methods::transactions::{COMMIT, EXECUTE};
 use proto::scan::SCANNED_BYTES_MIN;
+use proto::v1::collections_server::Collections;
+use proto::v1::span::Kind;
 use proto::v1::{
-    BatchRequest, BatchResponse, CommitRequest, ExecuteRequest, GetResponse, Operation, Staleness,
+    BatchRequest, BatchResponse, CommitRequest, ExecuteRequest, GetResponse, Operation, RangeRequest,
+    Staleness,
 };
 use runtime::budget::{Account, Class, Grant};
 use runtime::event_loop::{CoreHandle, DeadlineExpired, ReplyCallback};
 use runtime::offload::{self, value_bytes};
 use runtime::value_trees;
+use service::collections::needs_admission;
 use service::error::{deadline_exceeded, explain};
 use service::limits::VALUES_BYTES_MAX;
 use std::rc::Rc;
+use store::Key;
 use tonic::Status;
 
 /// What serves the method at a path, if it has a fast path.
@@ -37,6 +46,13 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
         return Some(|call| call.execute());
     } else if path == COMMIT {
         return Some(|call| call.commit());
+    } else if path == RANGE {
+        return Some(|call| {
+            call.responder.account().expect_read();
+            call.handle(|api, request| async move { api.range(request).await });
+        });
+    } else if path == EDIT {
+        return Some(|call| call.handle(|api, request| async move { api.edit(request).await }));
     }
     Some(match path.strip_prefix("/kvnode.v1.Kv/")? {
         "Get" => |call| call.unary(GrpcApi::prepare_get),
@@ -53,16 +69,20 @@ pub(crate) fn method(path: &str) -> Option<fn(KvCall<'_>)> {
     })
 }
 
-/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, or of
-/// operations in a collection, which may need reads before they are submitted.
+/// Whether a message needs the general path: that of a large transaction, of a repeated commit, whose errors differ, of a range,
+/// which ends when its client leaves, or of the registry, whose edits start tasks.
 pub(crate) fn declines(path: &str, is_repeated: bool, message: &[u8]) -> bool {
+    let is_registry = |name: &str| !name.is_empty() && needs_admission(&Key::new(name.as_bytes()));
     match path {
-        EXECUTE | COMMIT if is_repeated || message.len() >= SCANNED_BYTES_MIN => true,
-        EXECUTE => {
-            ExecuteFields::decode(message).is_ok_and(|r| r.repeated_commit || !r.collection.is_empty())
-        }
-        COMMIT => CommitFields::decode(message)
-            .is_ok_and(|r| r.edit.is_some() || r.operations.iter().any(|operation| operation.item.is_some())),
+        EXECUTE | COMMIT | RANGE | EDIT if is_repeated || message.len() >= SCANNED_BYTES_MIN => true,
+        EXECUTE => ExecuteFields::decode(message).is_ok_and(|r| {
+            let mut items = r.operations.iter().flat_map(|operation| &operation.item);
+            r.repeated_commit || is_registry(&r.collection) || items.any(|item| item.range.is_some())
+        }),
+        COMMIT => CommitFields::decode(message).is_ok_and(|r| is_registry(&r.collection)),
+        EDIT => EditFields::decode(message).is_ok_and(|r| is_registry(&r.collection)),
+        RANGE => RangeRequest::decode(message)
+            .is_ok_and(|r| !matches!(r.span.and_then(|span| span.kind), Some(Kind::Key(_)))),
         _ => false,
     }
 }
@@ -70,6 +90,8 @@ pub(crate) fn declines(path: &str, is_repeated: bool, message: &[u8]) -> bool {
 /// The fields of an `ExecuteRequest` that decide its path.
 #[derive(Message)]
 struct ExecuteFields {
+    #[prost(message, repeated, tag = "2")]
+    operations: Vec<OperationFields>,
     #[prost(bool, tag = "6")]
     repeated_commit: bool,
     #[prost(string, tag = "8")]
@@ -79,16 +101,27 @@ struct ExecuteFields {
 /// The same for a `CommitRequest`.
 #[derive(Message)]
 struct CommitFields {
-    #[prost(message, repeated, tag = "4")]
-    operations: Vec<OperationFields>,
-    #[prost(bytes = "vec", optional, tag = "7")]
-    edit: Option<Vec<u8>>,
+    #[prost(string, tag = "5")]
+    collection: String,
+}
+
+/// The same for an `EditRequest`.
+#[derive(Message)]
+struct EditFields {
+    #[prost(string, tag = "1")]
+    collection: String,
 }
 
 #[derive(Message)]
 struct OperationFields {
-    #[prost(bytes = "vec", optional, tag = "11")]
-    item: Option<Vec<u8>>,
+    #[prost(message, optional, tag = "11")]
+    item: Option<ItemFields>,
+}
+
+#[derive(Message)]
+struct ItemFields {
+    #[prost(bytes = "vec", optional, tag = "5")]
+    range: Option<Vec<u8>>,
 }
 
 /// The state that every method needs to handle one call.
@@ -129,6 +162,12 @@ impl GrpcApi {
             }
         }
         serve(KvCall { api: self, core, caller, message, responder });
+    }
+
+    /// The API as a handler gets it on the general path.
+    fn for_handler(&self, responder: &Responder, caller: Caller) -> GrpcApi {
+        responder.account().expect_value_trees();
+        GrpcApi(self.for_call(responder.account().clone(), caller), self.value_form())
     }
 
     /// Decodes a batch, and holds the memory for its operations.
@@ -185,10 +224,29 @@ impl KvCall<'_> {
         });
     }
 
+    /// Passes the call to the handler of its method.
+    fn handle<R: Message + Default, T: Message, F: Future<Output = RpcResult<T>> + Send + 'static>(
+        self,
+        handler: fn(GrpcApi, tonic::Request<R>) -> F,
+    ) {
+        let KvCall { api, caller, message, responder, .. } = self;
+        match R::decode(message) {
+            Ok(request) => {
+                let response = handler(api.for_handler(&responder, caller), tonic::Request::new(request));
+                responder.run_here(async { Ok(response.await?.into_inner()) });
+            }
+            Err(e) => responder.send_status(codec::malformed(&e)),
+        }
+    }
+
     fn commit(self) {
         let KvCall { api, core, caller, message, responder } = self;
         responder.account().charge_to_plain_keys();
         let prepared = match CommitRequest::decode(message) {
+            Ok(request) if request.edit.is_some() || request.operations.iter().any(|o| o.item.is_some()) => {
+                let (api, parent) = (api.for_handler(&responder, caller), responder.parent);
+                return responder.run_here(async move { Ok(api.commit_request(parent, request).await?) });
+            }
             Ok(request) => api.prepare_commit(responder.account(), request),
             Err(e) => return responder.send_status(codec::malformed(&e)),
         };
@@ -204,6 +262,10 @@ impl KvCall<'_> {
         let KvCall { api, core, caller, message, responder } = self;
         responder.account().charge_to_plain_keys();
         let prepared = match ExecuteRequest::decode(message) {
+            Ok(request) if !request.collection.is_empty() => {
+                let api = api.for_handler(&responder, caller);
+                return responder.run_here(async move { Ok(api.execute_items(request).await?) });
+            }
             Ok(request) => api.prepare_execute(responder.account(), request),
             Err(e) => return responder.send_status(codec::malformed(&e)),
         };

@@ -4,13 +4,14 @@
 
 use super::kv::{BatchResults, Finisher};
 use super::transaction_fields::{commit_id_bytes, decode_log};
-use crate::limits::{EXECUTE, check_operations, refusal_of_unread};
+use crate::limits::{check_operations, refusal_of_unread};
 use crate::{GrpcApi, RpcResult, channel_retries, commits};
 use http_server::protocol::OverConnectionLimit;
 use messages::Reply;
 use messages::api::{TxOutcome, TxRequest, TxResponse};
 use messages::tx::Pace;
 use proto::error::ApiError;
+use proto::methods::transactions::EXECUTE;
 use proto::transaction_log;
 use proto::v1::transactions_server::Transactions;
 use proto::v1::{self, ExecuteRequest, ExecuteResponse};
@@ -20,6 +21,7 @@ use service::error::transaction_conflict;
 use service::limits::VALUES_BYTES_MAX;
 use sha2::{Digest, Sha256};
 use store::{CommitId, CommitSessionId, EditResult};
+use telemetry::traces::TraceParent;
 use tokio::time::Instant;
 use tonic::{Request, Response, async_trait};
 
@@ -138,11 +140,18 @@ impl GrpcApi {
         if let Some(over_limit) = r.extensions().get::<OverConnectionLimit>() {
             return Err(ApiError::from(over_limit.diagnostic()).into());
         }
-        let parent = self.parent(&r);
-        let (request, finisher) = self.prepare_commit_with_items(r.into_inner()).await?;
+        Ok(Response::new(self.commit_request(self.parent(&r), r.into_inner()).await?))
+    }
+
+    pub(crate) async fn commit_request(
+        &self,
+        parent: Option<TraceParent>,
+        r: v1::CommitRequest,
+    ) -> Result<v1::CommitResponse, ApiError> {
+        let (request, finisher) = self.prepare_commit_with_items(r).await?;
         let reply = self.0.commit(parent, request).await?;
         self.hold_response(response_bytes(&reply))?;
-        Ok(Response::new(finisher.finish(reply)?))
+        finisher.finish(reply)
     }
 }
 

@@ -1,6 +1,7 @@
 //! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream or in the outbox of a shared one.
 
 use crate::BoxError;
+use crate::deadline::with_deadline;
 use crate::outbox::ResultSlot;
 use bytes::Bytes;
 use core::future::poll_fn;
@@ -207,6 +208,26 @@ impl Responder {
                     Destination::Stream(respond) => respond.poll_reset(context).map(drop),
                     Destination::Packed(_) => Poll::Pending,
                 }) => {}
+            }
+        });
+    }
+
+    /// Runs the handler of a call on this thread, until it has much to convert. It must start no task, and end by itself.
+    pub fn run_here<T: Message>(self, handler: impl Future<Output = Result<T, Status>> + Send + 'static) {
+        let account = self.account.clone();
+        account.set_deadline(self.timeout.unwrap_or_default());
+        let call = Box::pin(async move {
+            let response = handler.await?;
+            account.trim_before_copying();
+            Ok(framed(&response))
+        });
+        let (account, runtime) = (self.account.clone(), self.runtime.clone());
+        let call = offload::run_call(account, runtime, offload::INLINE_PARSE_BYTES_MAX, call);
+        task::spawn_local(async move {
+            match with_deadline(self.timeout, async { Ok(call.await) }).await {
+                Ok(Ok(message)) => self.send_parts([message]),
+                Ok(Err(status)) => self.send_status(status),
+                Err(late) => self.send_status(late.into()),
             }
         });
     }
