@@ -37,6 +37,9 @@ const (
 	unansweredMax = 2 * time.Second
 	// A node ends a stream after ten seconds, unless it is silent.
 	streamLifetimeMax = 12 * time.Second
+	// One timer serves all calls of a stream. A caller begins its own health checks after so many of its periods.
+	patrolInterval     = checkInterval / patrolsBeforeCheck
+	patrolsBeforeCheck = 4
 )
 
 // streamedCall is one attempt of a call on one stream.
@@ -45,13 +48,33 @@ type streamedCall struct {
 	method, traceparent string
 	request             []byte
 
-	// The stream's mutex guards the rest, until done is closed.
+	// It gets one signal: when the call has ended, or when its caller should begin to check the node.
+	signal chan struct{}
+
+	// The stream's mutex guards the rest, until the call has ended.
+	// How many patrols have met it.
+	patrols          int
 	isSent, hasEnded bool
 	response         []byte
 	failure          *Error
 	// The node has not taken it, and never will.
 	isReturned bool
-	done       chan struct{}
+	// It is made together with the signal for a call that has not ended, and closed at its end.
+	done chan struct{}
+}
+
+var signals = sync.Pool{New: func() any { return make(chan struct{}, 1) }}
+
+// alert makes its caller wait for done from now on. The stream's mutex must be held.
+func (call *streamedCall) alert() {
+	if call.done == nil && !call.hasEnded {
+		call.done = make(chan struct{})
+		call.signal <- struct{}{}
+	}
+}
+
+func (call *streamedCall) sizeBytes() int {
+	return len(call.method) + len(call.request) + len(call.traceparent) + callOverheadBytes
 }
 
 func (call *streamedCall) decode(response proto.Message) *Error {
@@ -83,17 +106,24 @@ type callStream struct {
 	hasWork chan struct{}
 	// Whether it takes no more calls.
 	isEnding atomic.Bool
+	// Held from numbering the calls of a request until gRPC has it.
+	sending sync.Mutex
 
-	mutex  sync.Mutex
-	isOpen bool
+	mutex sync.Mutex
+	// It is nil unless it has opened.
+	wire grpc.ClientStream
+	// Whether the last request had several calls.
+	wasBusy bool
+	// Whether a patrol is scheduled.
+	isPatrolled bool
 	// How much more it may send.
 	bytesLeft int64
 	queue     []*streamedCall
 	// The calls without a result by their numbers, and the next number.
 	sent map[uint64]*streamedCall
 	next uint64
-	// When the first call after the last response was sent, if one was.
-	askedAt time.Time
+	// Its age when the first call after the last response was sent, or 0.
+	askedAt time.Duration
 	// The callers that have neither got a result nor left.
 	waiting int
 	// It cancels an ending stream that the node leaves open.
@@ -114,13 +144,14 @@ func openCallStream(c *combiner, l *link, a attempt, headers metadata.MD) *callS
 		defer cancel()
 		stream := s.open(ctx)
 		s.mutex.Lock()
-		if s.isOpen = stream != nil; !s.isOpen {
+		if s.wire = stream; stream == nil {
 			s.isEnding.Store(true)
 		}
 		s.mutex.Unlock()
 		close(s.opened)
 		if stream != nil {
-			go s.send(ctx, stream)
+			go s.send(ctx)
+			go s.endWithClient(ctx)
 			s.fail(s.receive(stream))
 		}
 	}()
@@ -134,7 +165,7 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 	if address := s.link.localAddress.Load(); address != nil {
 		ctx = metadata.AppendToOutgoingContext(ctx, directHeader, *address)
 	}
-	stream, err := n.newStream(ctx, s.cancel, s.link, streams, exchangeMethod, s.attempt.connectTimeout)
+	stream, err := n.newStream(ctx, s.cancel, s.link, streams, exchangeMethod, s.attempt.connectTimeout, grpc.ForceCodec(encodedCodec{}))
 	if err != nil {
 		s.refusal = n.cannotOpen(s.link, err)
 		return nil
@@ -147,9 +178,9 @@ func (s *callStream) open(ctx context.Context) grpc.ClientStream {
 	}()
 	unanswered := time.AfterFunc(openingTimeout, s.cancel)
 	// If this fails, the response has the reason.
-	_ = stream.SendMsg(&pb.CallsRequest{})
-	first := &pb.CallsResponse{}
-	if err = stream.RecvMsg(first); err == nil && (first.Taken != nil || len(first.Results) > 0) {
+	_ = stream.SendMsg([]byte{})
+	results, taken, err := receiveResults(stream, nil)
+	if err == nil && (taken != nil || len(results) > 0) {
 		err = errors.New("the stream has ended at once")
 	}
 	isUnanswered := !unanswered.Stop()
@@ -204,24 +235,74 @@ func (s *callStream) awaitOpening(ctx context.Context) {
 func (s *callStream) isUsable() bool {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	now := time.Now()
-	isOverdue := !s.askedAt.IsZero() && now.Sub(s.askedAt) > unansweredMax
-	return !s.isEnding.Load() && !isOverdue && !(s.isOpen && now.Sub(s.began) > streamLifetimeMax)
+	age := time.Since(s.began)
+	isOverdue := s.askedAt != 0 && age-s.askedAt > unansweredMax
+	return !s.isEnding.Load() && !isOverdue && !(s.wire != nil && age > streamLifetimeMax)
 }
 
-// add queues a call, unless the stream takes none.
+// add queues or sends a call, unless the stream takes none.
 func (s *callStream) add(call *streamedCall) bool {
 	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	if !s.isOpen || s.isEnding.Load() {
-		call.isReturned = s.isOpen
+	if s.wire == nil || s.isEnding.Load() {
+		call.isReturned = s.wire != nil
+		s.mutex.Unlock()
 		return false
 	}
+	call.signal = signals.Get().(chan struct{})
 	s.waiting++
-	if s.queue = append(s.queue, call); len(s.queue) == 1 {
+	s.queue = append(s.queue, call)
+	if !s.isPatrolled {
+		s.isPatrolled = true
+		time.AfterFunc(patrolInterval, s.patrol)
+	}
+	// A lone call saves the switch to the sender. gRPC has written all earlier ones, so it takes this one without blocking.
+	if len(s.queue) == 1 && len(s.sent) == 0 && !s.wasBusy && s.sending.TryLock() {
+		s.flush()
+		return true
+	}
+	if len(s.queue) == 1 {
 		s.wake()
 	}
+	s.mutex.Unlock()
 	return true
+}
+
+// await waits for a call that was added. If that takes long, or its context ends, it returns the channel of the call's end.
+func (s *callStream) await(call *streamedCall) (done <-chan struct{}) {
+	if ends := doneWithin(call.ctx, 2*checkInterval); ends == nil {
+		<-call.signal
+	} else {
+		select {
+		case <-call.signal:
+		case <-ends:
+			s.mutex.Lock()
+			call.alert()
+			s.mutex.Unlock()
+			<-call.signal
+		}
+	}
+	signals.Put(call.signal)
+	return call.done
+}
+
+// patrol alerts the calls that have waited for about one checkInterval.
+func (s *callStream) patrol() {
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
+	visit := func(call *streamedCall) {
+		if call.patrols++; call.patrols > patrolsBeforeCheck {
+			call.alert()
+		}
+	}
+	for _, call := range s.queue {
+		visit(call)
+	}
+	for _, call := range s.sent {
+		visit(call)
+	}
+	if s.isPatrolled = s.waiting > 0; s.isPatrolled {
+		time.AfterFunc(patrolInterval, s.patrol)
+	}
 }
 
 func (s *callStream) wake() {
@@ -251,7 +332,11 @@ func (s *callStream) reapIfUnused() {
 func (s *callStream) end(call *streamedCall, failure *Error, isReturned bool) {
 	if !call.hasEnded {
 		call.hasEnded, call.failure, call.isReturned = true, failure, isReturned
-		close(call.done)
+		if call.done != nil {
+			close(call.done)
+		} else {
+			call.signal <- struct{}{}
+		}
 		s.waiting--
 		s.reapIfUnused()
 	}
@@ -261,7 +346,7 @@ func (s *callStream) end(call *streamedCall, failure *Error, isReturned bool) {
 func (s *callStream) leave(call *streamedCall, reason string) {
 	n, err := s.combiner.node, status.FromContextError(context.Canceled).Err()
 	if reason == "" {
-		err = status.FromContextError(call.ctx.Err()).Err()
+		err = status.FromContextError(ended(call.ctx)).Err()
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
@@ -275,35 +360,56 @@ func (s *callStream) leave(call *streamedCall, reason string) {
 	s.end(call, failure, false)
 }
 
+// endWithClient ends the calls when their client is closed.
+func (s *callStream) endWithClient(ctx context.Context) {
+	select {
+	case <-ctx.Done():
+	case <-s.combiner.node.closed:
+		s.cancel()
+	}
+}
+
 // send sends the queued calls until the stream ends.
-func (s *callStream) send(ctx context.Context, stream grpc.ClientStream) {
+func (s *callStream) send(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.combiner.node.closed:
-			s.cancel()
-			return
 		case <-s.hasWork:
 		}
 		(*s.combiner.yield.Load())()
-		request, isLast := s.take()
-		// After an error, the receiver learns the reason.
-		if len(request.Calls) > 0 && stream.SendMsg(request) != nil {
-			return
-		}
-		if isLast {
-			_ = stream.CloseSend()
+		s.sending.Lock()
+		s.mutex.Lock()
+		if !s.flush() {
 			return
 		}
 	}
 }
 
-// take numbers the calls that fit into one request.
-func (s *callStream) take() (request *pb.CallsRequest, isLast bool) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	request = &pb.CallsRequest{Calls: make([]*pb.Call, 0, len(s.queue))}
+// flush sends one request, and returns whether others may follow. It releases sending and the mutex, which must be held.
+func (s *callStream) flush() (mayContinue bool) {
+	defer s.sending.Unlock()
+	first := s.next
+	request, isLast := s.take()
+	s.wasBusy = s.next-first > 1
+	s.mutex.Unlock()
+	// After an error, the receiver learns the reason.
+	if len(request) > 0 && s.wire.SendMsg(request) != nil {
+		return false
+	}
+	if isLast {
+		_ = s.wire.CloseSend()
+	}
+	return !isLast
+}
+
+// take numbers the calls that fit into one request. The mutex must be held.
+func (s *callStream) take() (request []byte, isLast bool) {
+	capacity := 0
+	for i := 0; i < len(s.queue) && capacity < requestBytesMax; i++ {
+		capacity += s.queue[i].sizeBytes()
+	}
+	request = make([]byte, 0, capacity)
 	for bytes, now := 0, time.Now(); len(s.queue) > 0; s.queue = s.queue[1:] {
 		call := s.queue[0]
 		// Its caller may not have noticed yet.
@@ -313,8 +419,8 @@ func (s *callStream) take() (request *pb.CallsRequest, isLast bool) {
 		if call.hasEnded {
 			continue
 		}
-		callBytes := len(call.method) + len(call.request) + len(call.traceparent) + callOverheadBytes
-		if bytes += callBytes; bytes > requestBytesMax && len(request.Calls) > 0 {
+		callBytes := call.sizeBytes()
+		if bytes += callBytes; bytes > requestBytesMax && len(request) > 0 {
 			s.wake()
 			return request, false
 		}
@@ -322,16 +428,16 @@ func (s *callStream) take() (request *pb.CallsRequest, isLast bool) {
 			s.stopSending()
 			break
 		}
-		wire := &pb.Call{Method: call.method, Request: call.request, Traceparent: call.traceparent}
 		deadline, hasDeadline := call.ctx.Deadline()
-		if timeout := roundUp(deadline.Sub(now), time.Millisecond); hasDeadline && timeout <= math.MaxUint32 {
-			wire.TimeoutMilliseconds = uint32(timeout)
+		timeout := roundUp(deadline.Sub(now), time.Millisecond)
+		if !hasDeadline || timeout > math.MaxUint32 {
+			timeout = 0
 		}
-		request.Calls = append(request.Calls, wire)
+		request = appendCall(request, call, uint32(timeout))
 		call.isSent, s.sent[s.next] = true, call
 		s.next++
-		if s.askedAt.IsZero() {
-			s.askedAt = now
+		if s.askedAt == 0 {
+			s.askedAt = now.Sub(s.began) + 1
 		}
 	}
 	s.queue = nil
@@ -340,41 +446,50 @@ func (s *callStream) take() (request *pb.CallsRequest, isLast bool) {
 
 // receive delivers results until the stream ends, and returns why it has.
 func (s *callStream) receive(stream grpc.ClientStream) error {
+	var buffer []callResult
 	for {
-		response := &pb.CallsResponse{}
-		if err := stream.RecvMsg(response); err == io.EOF {
+		results, taken, err := receiveResults(stream, buffer[:0])
+		if buffer = results; err == io.EOF {
 			return errors.New("the stream has ended")
 		} else if err != nil {
 			return err
 		}
-		if !s.deliver(response.Results) {
+		if !s.deliver(results) {
 			return errors.New("a response names a call that was not sent, or already has its result")
 		}
-		if response.Taken != nil && s.giveBack(*response.Taken) {
+		if taken != nil && s.giveBack(*taken) {
 			s.combiner.renew(s)
 		}
 	}
 }
 
-func (s *callStream) deliver(results []*pb.CallResult) (isValid bool) {
+func receiveResults(stream grpc.ClientStream, buffer []callResult) (results []callResult, taken *uint64, err error) {
+	var message []byte
+	if err := stream.RecvMsg(&message); err != nil {
+		return nil, nil, err
+	}
+	return parseResults(buffer, message)
+}
+
+func (s *callStream) deliver(results []callResult) (isValid bool) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	s.askedAt = time.Time{}
+	s.askedAt = 0
 	for _, result := range results {
-		call := s.sent[result.Call]
+		call := s.sent[result.call]
 		if call == nil {
 			return false
 		}
 		switch {
 		case call.hasEnded:
 		case call.response == nil:
-			call.response = result.Response
+			call.response = result.response
 		default:
-			call.response = append(call.response, result.Response...)
+			call.response = append(call.response, result.response...)
 		}
-		if result.Error != nil || !result.HasMore {
-			delete(s.sent, result.Call)
-			s.end(call, s.failureOf(result.Error), false)
+		if result.err != nil || !result.hasMore {
+			delete(s.sent, result.call)
+			s.end(call, s.failureOf(result.err), false)
 		}
 	}
 	return true

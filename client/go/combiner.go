@@ -3,10 +3,10 @@ package kvnode
 import (
 	"context"
 	"runtime"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
@@ -25,17 +25,6 @@ const (
 	// A call is sent singly after so many streams have not taken it.
 	streamsPerCallMax = 2
 )
-
-// isCombinable returns whether a stream of calls can carry a unary method.
-func isCombinable(method string) bool {
-	service, name, _ := strings.Cut(strings.TrimPrefix(method, "/kvnode.v1."), "/")
-	switch service {
-	case "Kv", "Transactions", "Documents", "Snapshots":
-		return true
-	}
-	// A call on a stream cannot be cancelled.
-	return service == "Collections" && name != "Lock"
-}
 
 // combiner sends the attempts at one node on a stream of calls, and replaces that stream when it ends.
 //
@@ -68,7 +57,7 @@ func (c *combiner) call(ctx context.Context, a attempt, response proto.Message) 
 	}
 	headers, _ := metadata.FromOutgoingContext(ctx)
 	traceparent := ""
-	if parents := headers.Get("traceparent"); len(parents) == 1 {
+	if parents := headers.Get("traceparent"); len(parents) == 1 && utf8.ValidString(parents[0]) {
 		traceparent = parents[0]
 	}
 	// Other metadata would apply to all calls of a stream.
@@ -77,7 +66,7 @@ func (c *combiner) call(ctx context.Context, a attempt, response proto.Message) 
 		return nil, false
 	}
 	for i := 0; i < streamsPerCallMax; i++ {
-		call := &streamedCall{ctx: ctx, method: a.method, request: request, traceparent: traceparent, done: make(chan struct{})}
+		call := &streamedCall{ctx: ctx, method: a.method, request: request, traceparent: traceparent}
 		if failure, isDone = c.try(ctx, a, call, isShared); isDone && failure == nil {
 			failure = call.decode(response)
 		}
@@ -111,6 +100,7 @@ func (c *combiner) try(ctx context.Context, a attempt, call *streamedCall, isSha
 	if isClosed(s.opened) && s.refusal != nil && a.isWrite {
 		return s.refusal.clone(), true
 	}
+	wasUnready := l.wasUnready.Load()
 	if !s.add(call) {
 		return nil, false
 	}
@@ -118,8 +108,10 @@ func (c *combiner) try(ctx context.Context, a attempt, call *streamedCall, isSha
 		// A node takes a large call only as the last of its stream.
 		s.retire()
 	}
-	if reason := c.node.monitor(ctx, call.done, l, a.mayLeave); !isClosed(call.done) {
-		s.leave(call, reason)
+	if done := s.await(call); done != nil {
+		if reason := c.node.monitor(ctx, done, l, a.mayLeave, wasUnready, 0); !isClosed(done) {
+			s.leave(call, reason)
+		}
 	}
 	return call.failure, !call.isReturned
 }

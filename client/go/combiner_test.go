@@ -73,6 +73,10 @@ func inBackground(call func() error) outcome {
 func (g *gatherer) gather(calls ...func() error) (outcomes []outcome) {
 	s := g.stream()
 	g.gate.Lock()
+	// The first call must not pass the gate as a lone one.
+	s.mutex.Lock()
+	s.wasBusy = true
+	s.mutex.Unlock()
 	queued := func() int {
 		s.mutex.Lock()
 		defer s.mutex.Unlock()

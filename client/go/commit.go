@@ -27,6 +27,8 @@ const (
 type commit struct {
 	log      *txLog
 	plainOps []Op
+	// A transaction's function has no use for the results of its writes.
+	dropsResults bool
 
 	collection  string
 	itemReads   [][]byte
@@ -79,6 +81,9 @@ func (c *commit) send(ctx context.Context) (results []Result, err error) {
 	}
 	if !response.Committed {
 		return nil, denial(response)
+	}
+	if c.dropsResults {
+		return nil, nil
 	}
 	return append(results, plainResults(append(ops[:len(ops):len(ops)], c.itemOps...), response.Results)...), nil
 }

@@ -25,6 +25,9 @@ const (
 	bytesPerSecondMin = 250_000
 	drainMax          = 5 * time.Second
 	uploadBytesMin    = 16 << 10
+	// The windows of HTTP/2's flow control. gRPC widens that of a stream for a larger message.
+	streamWindowBytes     = 2 << 20
+	connectionWindowBytes = 16 << 20
 )
 
 // gRPC also uses this timeout as TCP_USER_TIMEOUT. The kernel then cannot deliver an abandoned commit
@@ -60,6 +63,8 @@ type link struct {
 	users sync.WaitGroup
 	// The client's own end of the latest socket.
 	localAddress atomic.Pointer[string]
+	// Whether the last health check has found the node unready.
+	wasUnready atomic.Bool
 
 	mutex sync.Mutex
 	// When bytes last arrived, or until when an upload may delay them.
@@ -67,7 +72,6 @@ type link struct {
 	handshakeErr error
 	latest       *check
 	wasChecked   bool
-	wasUnready   bool
 }
 
 func dial(to target, id *identity) (*link, error) {
@@ -81,15 +85,17 @@ func dial(to target, id *identity) (*link, error) {
 		}),
 		grpc.WithTransportCredentials(handshaker{credentials.NewTLS(nil), l, to, id}),
 		grpc.WithKeepaliveParams(pings),
+		// To size its windows by itself, gRPC would answer each lone response with a ping.
+		grpc.WithInitialWindowSize(streamWindowBytes), grpc.WithInitialConnWindowSize(connectionWindowBytes),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	return l, err
 }
 
-// state returns whether the node was last found to be unready, and whether a write may skip the health check.
-func (l *link) state() (isUnready, isConfirmed bool) {
+// isConfirmed returns whether a write may skip the health check.
+func (l *link) isConfirmed() bool {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
-	return l.wasUnready, l.wasChecked && !l.wasUnready && time.Since(l.activeUntil) < confirmedFor
+	return l.wasChecked && !l.wasUnready.Load() && time.Since(l.activeUntil) < confirmedFor
 }
 
 func (l *link) lastActive() time.Time {
@@ -133,7 +139,8 @@ func (l *link) run(c *check) {
 	case response.GetStatus() == healthpb.HealthCheckResponse_NOT_SERVING:
 		c.health = unready
 	}
-	l.wasChecked, l.wasUnready = c.err == nil, c.health == unready
+	l.wasChecked = c.err == nil
+	l.wasUnready.Store(c.health == unready)
 	close(c.done)
 }
 

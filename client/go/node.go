@@ -81,7 +81,7 @@ func (n *node) avoid() {
 func (n *node) isAvoided() bool {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	return time.Since(n.failedAt) < avoidFor
+	return !n.failedAt.IsZero() && time.Since(n.failedAt) < avoidFor
 }
 
 // acquire returns the current link, and counts the caller as one of its users.
@@ -157,7 +157,7 @@ func (n *node) begin(ctx context.Context, a attempt) (*exchange, *Error) {
 	e := &exchange{node: n, close: cancel}
 	go func() {
 		defer l.users.Done()
-		if reason := n.monitor(ctx, nil, l, a.mayLeave); reason != "" {
+		if reason := n.monitor(ctx, nil, l, a.mayLeave, l.wasUnready.Load(), checkInterval); reason != "" {
 			e.leftBecause.Store(&reason)
 			cancel()
 		}
@@ -189,7 +189,7 @@ func (n *node) withHeaders(ctx context.Context, a attempt) context.Context {
 
 // confirm checks the node's health, if the attempt needs that.
 func (n *node) confirm(ctx context.Context, l *link, a attempt) error {
-	if _, isConfirmed := l.state(); !a.needsNewCheck && (isConfirmed || !a.needsConfirmation) {
+	if !a.needsNewCheck && (!a.needsConfirmation || l.isConfirmed()) {
 		return nil
 	}
 	c := l.check(0)
@@ -203,9 +203,10 @@ func (n *node) confirm(ctx context.Context, l *link, a attempt) error {
 // newStream starts a call without sending its request. Unlike with Invoke, a failure then proves that nothing was applied.
 func (n *node) newStream(
 	ctx context.Context, cancel context.CancelFunc, l *link, kind *grpc.StreamDesc, method string, timeout time.Duration,
+	options ...grpc.CallOption,
 ) (grpc.ClientStream, error) {
 	connecting := time.AfterFunc(timeout, cancel)
-	stream, err := l.conn.NewStream(ctx, kind, method)
+	stream, err := l.conn.NewStream(ctx, kind, method, options...)
 	if !connecting.Stop() {
 		return nil, errors.New("no connection within " + timeout.String())
 	}
@@ -236,11 +237,13 @@ func (n *node) await(ctx context.Context, done <-chan struct{}, l *link, c *chec
 }
 
 // monitor checks the node's health until ctx ends or done is closed. It returns earlier with a reason to abandon the call.
-func (n *node) monitor(ctx context.Context, done <-chan struct{}, l *link, mayLeave bool) (reason string) {
-	// Only the change counts, because a node that is not ready may still serve some keys.
-	wasUnready, _ := l.state()
-	ticker := time.NewTicker(checkInterval)
-	defer ticker.Stop()
+//
+// wasUnready is the node's state when the call began. Only a change counts, because a node that is not ready may still serve some keys.
+func (n *node) monitor(
+	ctx context.Context, done <-chan struct{}, l *link, mayLeave, wasUnready bool, firstPause time.Duration,
+) (reason string) {
+	pause := time.NewTimer(firstPause)
+	defer pause.Stop()
 	for {
 		select {
 		case <-ctx.Done():
@@ -249,7 +252,8 @@ func (n *node) monitor(ctx context.Context, done <-chan struct{}, l *link, mayLe
 			return ""
 		case <-n.closed:
 			return "the client was closed"
-		case <-ticker.C:
+		case <-pause.C:
+			pause.Reset(checkInterval)
 		}
 		c := l.check(checkInterval)
 		switch err := n.await(ctx, done, l, c); {

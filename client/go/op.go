@@ -120,6 +120,16 @@ func (op Op) refuse(option string) error {
 func newOp(kind opKind, key string, value any, options []Option) Op {
 	op := Op{kind: kind, key: key}
 	op.value, op.err = encode(value)
+	if len(options) > 0 {
+		return op.with(options)
+	}
+	return op
+}
+
+// with is apart from newOp, because passing an operation to an option moves it to the heap.
+//
+//go:noinline
+func (op Op) with(options []Option) Op {
 	for _, option := range options {
 		option(&op)
 	}
@@ -127,7 +137,7 @@ func newOp(kind opKind, key string, value any, options []Option) Op {
 }
 
 // OpGet reads a key.
-func OpGet(key string) Op { return newOp(opGet, key, nil, nil) }
+func OpGet(key string) Op { return Op{kind: opGet, key: key} }
 
 // OpPut writes a key.
 func OpPut(key string, value any, options ...Option) Op { return newOp(opPut, key, value, options) }

@@ -71,7 +71,12 @@ type versioned interface{ GetVersion() uint64 }
 func plainResult(key string, response versioned) Result {
 	result := Result{Entry: Entry{Key: key, Version: response.GetVersion()}}
 	if r, ok := response.(interface{ GetValue() *pb.Value }); ok {
-		result.Value = decode(r.GetValue())
+		// Nothing else uses the response, so its bytes need no copy.
+		if bytes := r.GetValue().GetBytesValue(); len(bytes) > 0 {
+			result.Value = bytes
+		} else {
+			result.Value = decode(r.GetValue())
+		}
 	}
 	switch r := response.(type) {
 	case *pb.DescribeResponse:

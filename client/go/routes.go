@@ -3,6 +3,7 @@ package kvnode
 import (
 	"context"
 	"crypto/sha256"
+	"encoding/binary"
 	"math/big"
 	"math/bits"
 	"sort"
@@ -21,6 +22,8 @@ const (
 	readsPerTurn = 128
 	// The default of --replication-factor, on which a key's partition depends.
 	usualReplicationFactor = 3
+	// No ring has a higher one.
+	replicationFactorMax = 255
 )
 
 // routes maps keys to the leaders of their partitions. An outdated route only costs a hop, since any node of the ring
@@ -33,8 +36,24 @@ type routes struct {
 	// The nodes that take turns at reads while one of them leads all partitions, and the number of those reads.
 	readers []*node
 	reads   atomic.Uint32
-	// The numbers of hashes in a slot and in a partition, as in ring/src/partition.rs.
-	slotLength, partitionLength *big.Int
+	// The highest offset in a slot, and the lowest in each partition, as in ring/src/partition.rs.
+	slotEnd uint128
+	starts  []uint128
+}
+
+type uint128 struct{ high, low uint64 }
+
+func uint128Of(bigEndian []byte) uint128 {
+	return uint128{binary.BigEndian.Uint64(bigEndian), binary.BigEndian.Uint64(bigEndian[8:])}
+}
+
+func narrowed(n *big.Int) uint128 { return uint128Of(n.FillBytes(make([]byte, 16))) }
+
+func (a uint128) isBelow(b uint128) bool { return a.high < b.high || a.high == b.high && a.low < b.low }
+
+func slotEndFor(replicationFactor uint32) *big.Int {
+	length := new(big.Int).Div(powerOfTwo(128), big.NewInt(int64(replicationFactor)))
+	return length.Sub(length, big.NewInt(1))
 }
 
 func newRoutes(view *pb.LeadersResponse, members map[string]*node) *routes {
@@ -46,16 +65,17 @@ func newRoutes(view *pb.LeadersResponse, members map[string]*node) *routes {
 	}
 	// Clients with few calls must not all choose the same node.
 	r.reads.Store(uint32(time.Now().UnixMicro()))
-	partitions := uint(len(view.GetLeaders()))
-	if view.GetReplicationFactor() == 0 || bits.OnesCount(partitions) != 1 {
+	partitions, factor := uint(len(view.GetLeaders())), view.GetReplicationFactor()
+	if factor == 0 || factor > replicationFactorMax || bits.OnesCount(partitions) != 1 {
 		return r
 	}
-	one := big.NewInt(1)
-	r.slotLength = new(big.Int).Div(powerOfTwo(128), big.NewInt(int64(view.ReplicationFactor)))
-	r.partitionLength = new(big.Int).Sub(r.slotLength, one)
-	r.partitionLength.Rsh(r.partitionLength, uint(bits.TrailingZeros(partitions))).Add(r.partitionLength, one)
-	r.leaders = make([]*node, partitions)
+	slotEnd, start := slotEndFor(factor), new(big.Int)
+	length := new(big.Int).Rsh(slotEnd, uint(bits.TrailingZeros(partitions)))
+	length.Add(length, big.NewInt(1))
+	r.slotEnd, r.starts, r.leaders = narrowed(slotEnd), make([]uint128, partitions), make([]*node, partitions)
 	for partition, index := range view.Leaders {
+		r.starts[partition] = narrowed(start)
+		start.Add(start, length)
 		if uint(index) < uint(len(view.Nodes)) {
 			r.leaders[partition] = members[view.Nodes[index]]
 		}
@@ -64,25 +84,30 @@ func newRoutes(view *pb.LeadersResponse, members map[string]*node) *routes {
 }
 
 // offsetOf returns a key's place in its slot, which is divided into the partitions.
-func offsetOf(key string, slotLength *big.Int) *big.Int {
-	digest := sha256.Sum256([]byte(key))
-	n := new(big.Int).SetBytes(digest[:16])
-	return n.Mod(n, slotLength)
+func offsetOf(key string, slotEnd uint128) uint128 {
+	var buffer [128]byte
+	digest := sha256.Sum256(append(buffer[:0], key...))
+	offset := uint128Of(digest[:])
+	for slotEnd.isBelow(offset) {
+		// A slot's length is one more than its end.
+		low, borrow := bits.Sub64(offset.low, slotEnd.low, 1)
+		offset = uint128{offset.high - slotEnd.high - borrow, low}
+	}
+	return offset
 }
 
 func (r *routes) partitionOf(key string) int {
-	offset := offsetOf(key, r.slotLength)
-	return int(offset.Div(offset, r.partitionLength).Int64())
+	offset := offsetOf(key, r.slotEnd)
+	return sort.Search(len(r.starts), func(i int) bool { return offset.isBelow(r.starts[i]) }) - 1
 }
 
 // sortByPartition needs no routes. If the ring has another replication factor, each partition's keys form a few runs.
 func sortByPartition(keys []string) {
-	slotLength := new(big.Int).Div(powerOfTwo(128), big.NewInt(usualReplicationFactor))
-	offsets := make(map[string]*big.Int, len(keys))
+	slotEnd, offsets := narrowed(slotEndFor(usualReplicationFactor)), make(map[string]uint128, len(keys))
 	for _, key := range keys {
-		offsets[key] = offsetOf(key, slotLength)
+		offsets[key] = offsetOf(key, slotEnd)
 	}
-	sort.Slice(keys, func(i, j int) bool { return offsets[keys[i]].Cmp(offsets[keys[j]]) < 0 })
+	sort.Slice(keys, func(i, j int) bool { return offsets[keys[i]].isBelow(offsets[keys[j]]) })
 }
 
 func (r *routes) leaderOf(key string) *node {

@@ -91,8 +91,8 @@ func turnMilliseconds(d time.Duration) uint32 {
 func retryConflicts(ctx context.Context, attempt func(turn) (isConflict bool, err error)) error {
 	// Without a deadline, a call has too little time for a long wait.
 	deadline, _ := ctx.Deadline()
-	ctx, cancel := withDefaultTimeout(ctx, conflictsTimeout)
-	defer cancel()
+	ctx, limit := withDefaultTimeout(ctx, conflictsTimeout)
+	defer limit.release()
 	for next := (turn{}); ; {
 		isConflict, err := attempt(next)
 		if !isConflict {
@@ -233,7 +233,7 @@ func (r *txRun) reserve() (err error) {
 
 // commit returns what the attempt asks of the ring. After a failure of the function, that is only a check of its reads.
 func (r *txRun) commit(hasFailed bool) *commit {
-	c := &commit{log: &r.log, reservation: r.reservation}
+	c := &commit{log: &r.log, reservation: r.reservation, dropsResults: true}
 	if !hasFailed {
 		c.plainOps, c.holding = r.plain.writes(), r.holding
 	}

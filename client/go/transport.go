@@ -3,7 +3,6 @@ package kvnode
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -31,29 +30,28 @@ const (
 	repetition
 	// It changes something, and is safe to repeat.
 	idempotent
-	// It changes nothing, or only creates something that expires.
+	// It changes no data.
 	read
 )
 
-// The methods that are not listed are writes.
-var effects = map[string]effect{
-	"Cluster/Leaders": read, "Cluster/Locate": read, "Cluster/Members": read, "Cluster/Status": read,
+// A surplus call of such a method does no harm, so it is repeated and reported like a read.
+const expiring = read
 
-	"Collections/DescribeCollection": read, "Collections/DescribeItem": read, "Collections/Grant": read,
-	"Collections/Leases": read, "Collections/List": read, "Collections/Range": read, "Collections/Renew": read,
-	"Collections/Revoke": idempotent, "Collections/Unlock": idempotent,
+// method has the options of a method in the .proto files.
+type method struct {
+	path   string
+	effect effect
+	// Whether a stream of calls can carry it.
+	sharesStream bool
+}
 
-	"Documents/Find": read, "Documents/History": read, "Documents/ListIndexes": read, "Documents/Page": read,
-	"Documents/ListHistoryRules": read, "Documents/PlainHistory": read,
-	"Documents/SetHistoryRule": idempotent, "Documents/RemoveHistoryRule": idempotent,
-	"Documents/AddIndex": idempotent, "Documents/RemoveIndex": idempotent,
-
-	"Kv/Describe": read, "Kv/Get": read, "Kv/ListKeys": read,
-
-	"Snapshots/Find": read, "Snapshots/Get": read, "Snapshots/ListCollections": read, "Snapshots/ListKeys": read,
-	"Snapshots/Open": read, "Snapshots/Release": idempotent,
-
-	"Transactions/Commit": deduplicated, "Transactions/Point": read,
+// tableOf indexes methods by their paths. One that is missing is a write that needs a request of its own.
+func tableOf(list []method) map[string]method {
+	table := make(map[string]method, len(list))
+	for _, m := range list {
+		table[m.path] = m
+	}
+	return table
 }
 
 // transport sends a call to one node after another, for as long as that is safe.
@@ -92,7 +90,7 @@ type call struct {
 
 // Invoke implements [grpc.ClientConnInterface].
 func (t *transport) Invoke(ctx context.Context, method string, request, response any, _ ...grpc.CallOption) error {
-	effect := effects[strings.TrimPrefix(method, "/kvnode.v1.")]
+	effect := methods[method].effect
 	// A repetition would find the lease of the first attempt, and report that nothing was applied.
 	if grant, isGrant := request.(*pb.GrantRequest); isGrant && grant.Lease != 0 {
 		effect = write
@@ -120,8 +118,8 @@ func (t *transport) complete(ctx context.Context, c call) error {
 }
 
 func (t *transport) runWithin(ctx context.Context, defaultTimeout time.Duration, c call) error {
-	ctx, cancel := withDefaultTimeout(ctx, defaultTimeout)
-	defer cancel()
+	ctx, deadline := withDefaultTimeout(ctx, defaultTimeout)
+	defer deadline.release()
 	_, err := t.run(ctx, c)
 	return err
 }
@@ -175,7 +173,7 @@ func (t *transport) run(ctx context.Context, c call) (*exchange, error) {
 
 // try makes one attempt, and another one if the token was refused and its file has a new one.
 func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, failure *Error) {
-	began := time.Now()
+	began := time.Since(t.createdAt)
 	deadline, _ := ctx.Deadline()
 	a := attempt{
 		method:         r.method,
@@ -188,14 +186,14 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 		needsConfirmation: r.isWrite() && r.round == 0,
 		mayLeave:          r.effect != write && r.round == 0 || r.lifetime != nil,
 		// Another refusal would come too late, and "not applied" would become "outcome unknown".
-		needsNewCheck: r.isWrite() && r.refusalTook > 0 && deadline.Sub(began) < 2*r.refusalTook+checkTimeout,
+		needsNewCheck: r.isWrite() && r.refusalTook > 0 && time.Until(deadline) < 2*r.refusalTook+checkTimeout,
 	}
 	if r.lifetime != nil {
 		ctx = r.lifetime
 	}
 	isDone := false
 	// A write that a proxy may have repeated must keep its ticket, and a stream carries none.
-	if t.isCombining && r.lifetime == nil && r.sendings == (sendings{}) && isCombinable(r.method) {
+	if t.isCombining && r.lifetime == nil && r.sendings == (sendings{}) && methods[r.method].sharesStream {
 		failure, isDone = n.combiner.call(ctx, a, r.response)
 	}
 	if !isDone {
@@ -204,7 +202,7 @@ func (t *transport) try(ctx context.Context, n *node, r *retries) (e *exchange, 
 	switch {
 	case failure == nil:
 	case failure.Code == codeNoQuorum:
-		r.refusalTook = time.Since(began)
+		r.refusalTook = time.Since(t.createdAt) - began
 	case failure.Code == codeUnauthenticated && t.pool.identity.current(0).token != a.token:
 		return t.try(ctx, n, r)
 	}
@@ -253,7 +251,14 @@ func leastWrittenKey(operations []*pb.Operation) (least string) {
 }
 
 // keyInside returns the key of the request that a message wraps.
-func keyInside(wrapper proto.Message) (key string) {
+func keyInside(wrapper proto.Message) string {
+	// Reflection would be a large part of a transaction's cost.
+	if op, isOperation := wrapper.(*pb.Operation); isOperation {
+		if key := op.GetGet().GetKey() + op.GetPut().GetKey() + op.GetAddOnNumber().GetKey(); key != "" {
+			return key
+		}
+	}
+	var key string
 	wrapper.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
 		if field.Message() != nil {
 			key = routingKey(value.Message().Interface())
@@ -330,21 +335,6 @@ func (r *retries) failure(ctx context.Context) error {
 	r.reported = r.outcome(r.reported)
 	r.reported.wrapped = ended(ctx)
 	return r.reported
-}
-
-// ended is like ctx.Err, but does not wait for the context's timer. A node's answer at the deadline may precede that.
-func ended(ctx context.Context) error {
-	if deadline, ok := ctx.Deadline(); ok && ctx.Err() == nil && !time.Now().Before(deadline) {
-		return context.DeadlineExceeded
-	}
-	return ctx.Err()
-}
-
-func withDefaultTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	if _, ok := ctx.Deadline(); ok {
-		return ctx, func() {}
-	}
-	return context.WithTimeout(ctx, timeout)
 }
 
 // sleep returns false if ctx ends first.

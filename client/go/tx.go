@@ -36,10 +36,12 @@ type keyWrites struct {
 }
 
 func newTx(run *txRun, keys KeySpace, expected []string) *Tx {
-	return &Tx{
-		run: run, keys: keys, expected: expected,
-		fetched: map[string]*pb.Value{}, used: map[string]bool{}, prefixes: map[string]bool{}, written: map[string]keyWrites{},
+	tx := &Tx{run: run, keys: keys, expected: expected}
+	tx.fetched, tx.used, tx.written = map[string]*pb.Value{}, map[string]bool{}, map[string]keyWrites{}
+	if keys.isCollection {
+		tx.prefixes = map[string]bool{}
 	}
+	return tx
 }
 
 // Collection returns a collection's part of the same transaction, so that both commit together or not at all.
@@ -186,7 +188,8 @@ func (tx *Tx) write(op Op, value *pb.Value) {
 	tx.written[op.key] = keyWrites{append(earlier.ops, op), value}
 }
 
-func (tx *Tx) writes() (ops []Op) {
+func (tx *Tx) writes() []Op {
+	ops := make([]Op, 0, len(tx.order))
 	for _, key := range tx.order {
 		ops = append(ops, tx.written[key].ops...)
 	}
@@ -259,6 +262,9 @@ func (tx *Tx) unknown(keys []string) (unknown []string) {
 
 // withExpected adds the expected keys to the attempt's first read.
 func (tx *Tx) withExpected(keys []string) (all []string) {
+	if len(tx.expected) == 0 {
+		return keys
+	}
 	isListed := map[string]bool{}
 	for _, key := range append(keys[:len(keys):len(keys)], tx.expected...) {
 		if !isListed[key] {

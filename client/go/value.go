@@ -56,6 +56,7 @@ func (e Entry) Decode(target any) error {
 		to.Set(from)
 	case isText(from.Type()) && isText(to.Type()) && to.Addr().NumMethod() == 0:
 		to.Set(from.Convert(to.Type()))
+	case to.Addr().NumMethod() == 0 && setInteger(to, e.Value):
 	default:
 		text, err := json.Marshal(e.Value)
 		if err == nil {
@@ -67,6 +68,19 @@ func (e Entry) Decode(target any) error {
 		}
 	}
 	return nil
+}
+
+// setInteger stores an integer in a variable of an integer type, if it fits.
+func setInteger(to reflect.Value, value any) bool {
+	switch n, isInteger := value.(int64); {
+	case isInteger && to.CanInt() && !to.OverflowInt(n):
+		to.SetInt(n)
+	case isInteger && to.CanUint() && n >= 0 && !to.OverflowUint(uint64(n)):
+		to.SetUint(uint64(n))
+	default:
+		return false
+	}
+	return true
 }
 
 func isText(t reflect.Type) bool {
@@ -103,9 +117,13 @@ func explained(value any, err error) (*pb.Value, error) {
 
 // generic converts the top level of a value to one of the types of [Entry.Value].
 func generic(value any) (any, error) {
-	switch value.(type) {
+	switch v := value.(type) {
 	case nil, bool, int64, float64, string, []any, map[string]any:
 		return value, nil
+	case int, int8, int16, int32:
+		return reflect.ValueOf(v).Int(), nil
+	case uint8, uint16, uint32:
+		return int64(reflect.ValueOf(v).Uint()), nil
 	}
 	switch v := underlying(value).(type) {
 	case int:
