@@ -6,8 +6,8 @@
 //! 3. Each request is checked against the caller's current permissions. If they cover other keys, the watch ends.
 
 use super::DocumentFilter;
-use super::key_watch::{BUSY_PAUSE, BUSY_PAUSES_MAX, is_busy};
-use super::watch_errors;
+use super::key_watch::{BUSY_PAUSE, BUSY_PAUSES_MAX};
+use super::watch_errors::{self, is_busy};
 use crate::Api;
 use crate::error::failure;
 use crate::watch_stats::OpenWatch;

@@ -10,7 +10,7 @@
 //! 3. A partition that cannot be read keeps its position, and does not end the watch for the others.
 //! 4. Only the watcher that has taken a step gets its error.
 
-use super::key_watch::is_busy;
+use super::watch_errors::is_busy;
 use crate::Api;
 use crate::error::failure;
 use bytes::Bytes;

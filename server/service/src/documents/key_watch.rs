@@ -7,6 +7,7 @@
 
 use super::given_keys::GivenKeys;
 use super::key_cursor::{Advance, Cursor, KeyEvents, Step};
+use super::watch_errors::is_busy;
 use super::{DocumentFilter, Find};
 use crate::Api;
 use crate::error::{closed, failure, unexpected};
@@ -87,16 +88,6 @@ fn position_lost(cause: &str) -> ApiError {
         fix,
     )
     .into()
-}
-
-pub(super) fn is_busy(error: &ApiError) -> bool {
-    let busy = [
-        errors::NODE_BUSY,
-        errors::REQUEST_MEMORY_EXHAUSTED,
-        errors::RESPONSE_MEMORY_EXHAUSTED,
-        errors::KEY_LOCKED,
-    ];
-    busy.contains(&error.diagnostic().code)
 }
 
 impl Api {

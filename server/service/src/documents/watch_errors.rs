@@ -1,4 +1,4 @@
-//! Why a watch of every change cannot start or continue, and the way back.
+//! Which errors a watch outlasts. Why a watch of every change cannot start or continue, and the way back.
 
 use super::history_rules::no_history;
 use errors::Diagnostic;
@@ -8,6 +8,17 @@ use proto::error::ApiError;
 use proto::watch_token::TokenError;
 use store::Key;
 use store::history::{Loss, Scope};
+
+/// Whether a watch only pauses after this error.
+pub(super) fn is_busy(error: &ApiError) -> bool {
+    let busy = [
+        errors::NODE_BUSY,
+        errors::REQUEST_MEMORY_EXHAUSTED,
+        errors::RESPONSE_MEMORY_EXHAUSTED,
+        errors::KEY_LOCKED,
+    ];
+    busy.contains(&error.diagnostic().code)
+}
 
 fn restart_command(scope: Scope, prefix: &str) -> String {
     let flag = if scope == Scope::Collections { "--collections" } else { "--every-change" };
