@@ -21,7 +21,7 @@ fn snapshots(channel: Channel) -> SnapshotsClient<Channel> {
 
 /// The plain keys at one instant. It takes no locks, and has all or none of each transaction's writes.
 ///
-/// A snapshot is lost if a node stops, if replicas move, or if writes need its memory. A read then fails with an error for
+/// A snapshot is lost if a node stops, or if writes need its memory. A read then fails with an error for
 /// which [`Error::is_snapshot_lost`] holds. Dropping a snapshot releases it in the background.
 ///
 /// ```no_run

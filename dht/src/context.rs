@@ -154,6 +154,8 @@ pub(crate) struct Context {
     /// Identifies the latest repair of any replica that this node has heard of. A repair changes a replica's values but not
     /// their versions.
     pub(crate) last_repair: Option<u64>,
+    /// Until this time, moves that restore no replica wait for the next attempt at a cut.
+    pub(crate) moves_wait_until: Time,
     /// The last result of [`Context::next_id`].
     last_id: u64,
 }
@@ -208,6 +210,7 @@ impl Context {
             rounds: Rounds::default(),
             totals: Totals::default(),
             last_repair: None,
+            moves_wait_until: Time::default(),
             last_id: 0,
         }
     }

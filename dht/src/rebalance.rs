@@ -320,7 +320,9 @@ impl Rebalancer {
         };
         let Move { present, targets, .. } = &planned;
         let Some(p) = replicas.get_mut(id) else { return RebalanceProgress::Done };
-        if awaits_backup(ctx, p, present) {
+        if awaits_backup(ctx, p, present)
+            || (ctx.now < ctx.moves_wait_until && can_wait(ctx, present, targets))
+        {
             return RebalanceProgress::Pending;
         }
         // The placement is *provisional* while the holders compute different targets. They could then move a partition back and

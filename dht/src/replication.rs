@@ -127,7 +127,7 @@ pub(crate) struct Replicas {
     settling: Settling,
     /// When each backup's *pins* are dropped, which are the frozen views of the records that it reads.
     pin_deadlines: BTreeMap<u64, Time>,
-    /// What is kept of removed replicas for a while: records that a backup is reading, and summaries of their collections.
+    /// What is kept of removed replicas for a while: records with pins, and summaries of their collections.
     former: FormerReplicas,
     /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and wait to be sent
     /// together with another entry.
@@ -708,11 +708,11 @@ impl Replicas {
 
     /// Drops the replica once the next membership, which excludes this node, has decided an entry.
     fn on_removed(&mut self, ctx: &mut Context, id: PartitionId, members: &Membership) {
-        if let Some(mut replica) = self.remove(ctx, id) {
-            // This frees the records, apart from what `former` keeps.
-            self.retire(ctx, &mut replica);
+        if let Some(replica) = self.remove(ctx, id) {
             let removed_at = self.removed_at.entry(id).or_default();
             *removed_at = (*removed_at).max(members.index).max(replica.log.chosen());
+            // This frees the records, apart from what `former` keeps.
+            self.retire(ctx, replica);
             if let Some(journal) = &mut ctx.journal {
                 journal.write_removal(id);
             }

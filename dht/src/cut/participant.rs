@@ -25,6 +25,7 @@
 //! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
 //! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory is short.
 //! 4. If a cut fails before it is open, a link's pins are dropped too. Once it is open, only the backup releases them.
+//! 5. Failed cuts postpone moves for at most half of the time.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, send};
 use crate::context::Context;
@@ -149,6 +150,10 @@ pub(super) struct CutParticipant {
     open: Vec<OpenCut>,
     /// No hold begins before this time (invariant 2).
     paused_until: Time,
+    /// The last cut for which this node has held back writes, and the limit on that hold.
+    last_hold: Option<(u64, Duration)>,
+    /// No failed cut postpones moves before this time (invariant 5).
+    moves_run_until: Time,
 }
 
 /// The id under which the partitions know the hold of a cut. The type is shared with other backups, which can take several
@@ -213,7 +218,9 @@ impl CutParticipant {
         if let Some(abandoned) = self.current.as_ref().map(|current| current.cut) {
             self.drop_cut(ctx, replicas, abandoned);
         }
-        let until = ctx.now + hold.min(HOLD_MAX);
+        let hold = hold.min(HOLD_MAX);
+        let until = ctx.now + hold;
+        self.last_hold = Some((cut, hold));
         for partition in &led {
             let Some(p) = replicas.get_mut(partition.id) else { continue };
             p.begin_hold(hold_id(cut), until);
@@ -363,6 +370,8 @@ impl CutParticipant {
         if link.is_some() {
             resolve_pins(link_pins_id(cut));
         }
+        // A replica that has moved away during the cut may be neither confirmed nor resolved.
+        replicas.unpin_former(ctx, cut);
         // `obstacle` does not apply `CUTS_MAX` to a link, so its cut may exceed that limit. It then registers no snapshots, and
         // they cannot be read here.
         let readers_max = if self.open.len() < CUTS_MAX { READERS_MAX } else { 0 };
@@ -406,9 +415,18 @@ impl CutParticipant {
 
     /// Drops all that a failed cut has left, even if this node has confirmed its part.
     pub(super) fn abort(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
+        // A change of a partition's leader or members fails a cut, and a new placement causes those without a break. So the
+        // moves that can wait do so until the coordinator has paused and tried again.
+        if let Some((_, hold)) = self.last_hold.take_if(|(held_for, _)| *held_for == cut)
+            && self.moves_run_until <= ctx.now
+        {
+            let wait = hold * (PAUSE_FACTOR + 2) + ctx.timeout(Timing::AdminReply);
+            ctx.moves_wait_until = ctx.now + wait;
+            self.moves_run_until = ctx.moves_wait_until + wait;
+        }
         self.drop_cut(ctx, replicas, cut);
         if replicas.knows_backup(link_pins_id(cut)) {
-            replicas.release_backup(ctx, link_pins_id(cut));
+            replicas.unpin(ctx, link_pins_id(cut));
         }
     }
 
@@ -417,12 +435,12 @@ impl CutParticipant {
         if self.current.as_ref().is_some_and(|current| current.cut == cut) {
             self.end_hold(ctx, replicas);
             if self.current.take().is_some_and(|current| current.link.is_some()) {
-                replicas.release_backup(ctx, link_pins_id(cut));
+                replicas.unpin(ctx, link_pins_id(cut));
             }
-            replicas.unpin(cut);
+            replicas.unpin(ctx, cut);
         } else if let Some(position) = self.open.iter().position(|open| open.cut == cut) {
             self.open.remove(position);
-            replicas.unpin(cut);
+            replicas.unpin(ctx, cut);
         }
     }
 

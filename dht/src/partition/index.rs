@@ -362,7 +362,7 @@ impl Indexes {
         }
     }
 
-    pub(super) fn discard(self, garbage: &mut Garbage) {
+    pub(crate) fn discard(self, garbage: &mut Garbage) {
         garbage.append(self.garbage);
         self.all.into_iter().for_each(|index| index.discard(garbage));
     }

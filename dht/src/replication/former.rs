@@ -1,14 +1,14 @@
-//! What a node keeps of a replica that has moved away, so that a backup or a listing in progress misses nothing.
+//! What a node keeps of a replica that has moved away, so that a backup, a snapshot or a listing misses nothing.
 //!
 //! When a replica is removed from this node, `Replicas::retire` frees it, except for two things:
 //!
-//! - Its records, if a backup has *pinned* them. A pin is a frozen view, which the backup reads page by page from this node.
+//! - Its records, if a backup or a client's snapshot has pinned them.
 //! - A summary of its *collections* (named key spaces), if this node has just led the partition. A *listing* of all collections
 //!   asks each node for those that it leads. The new leader may answer before its election, and this node after the removal, so
 //!   neither would report them.
 //!
 //! Invariants:
-//! 1. Only the backups that had pinned a former replica read its records. Their memory counts as pinned until those backups end.
+//! 1. A former replica is read only through its pins. All of its memory counts as theirs, until the last one is dropped.
 //! 2. The collections of a partition that this node has led are reported for as long as a listing can take.
 
 use super::Replicas;
@@ -17,22 +17,14 @@ use crate::context::timing::Timing;
 use crate::partition::{Partition, ReplicaUsage, listing};
 use messages::collections::CollectionSummary;
 use ring::{PartitionId, Time};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use store::Records;
-
-/// The records of a former replica that a backup has pinned.
-#[derive(Debug)]
-struct PinnedRecords {
-    partition: PartitionId,
-    records: Records,
-    /// What these records add to the node's memory usage, so that the same amount is subtracted when they are freed.
-    counted: ReplicaUsage,
-}
 
 /// The remains of the former replicas.
 #[derive(Debug, Default)]
 pub(super) struct FormerReplicas {
-    pinned: Vec<PinnedRecords>,
+    /// The replicas with pins, without their indexes.
+    pinned: BTreeMap<PartitionId, Vec<Partition>>,
     /// The collections of each replica, with the time until which they are reported, oldest first.
     collections: VecDeque<(Time, Vec<CollectionSummary>)>,
 }
@@ -41,16 +33,16 @@ impl FormerReplicas {
     /// The pinned records of a partition. There are several if it has moved here and away again, and another backup has pinned
     /// it meanwhile.
     pub(super) fn pinned(&self, id: PartitionId) -> impl Iterator<Item = &Records> {
-        self.pinned.iter().filter(move |former| former.partition == id).map(|former| &former.records)
+        self.pinned.get(&id).into_iter().flatten().map(|former| &former.records)
     }
 
     pub(super) fn pinned_mut(&mut self, id: PartitionId) -> impl Iterator<Item = &mut Records> {
-        self.pinned.iter_mut().filter(move |former| former.partition == id).map(|former| &mut former.records)
+        self.pinned.get_mut(&id).into_iter().flatten().map(|former| &mut former.records)
     }
 
     /// The id of each backup that pins a former replica, with the bytes of that replica.
     pub(super) fn backup_pins(&self) -> impl Iterator<Item = (u64, usize)> {
-        self.pinned.iter().flat_map(|former| {
+        self.pinned.values().flatten().flat_map(|former| {
             former.records.backup_pins().map(|(backup, _)| (backup, former.counted.pinned_bytes))
         })
     }
@@ -64,39 +56,63 @@ impl FormerReplicas {
     }
 }
 
+/// What a former replica adds to the node's usage, or `None` if it has no pin left. Its records count for the backups if any
+/// has pinned them, and otherwise for the snapshots (invariant 1).
+fn usage_of_pins(former: &Partition) -> Option<ReplicaUsage> {
+    let ReplicaUsage { bytes, overhead_bytes, log_bytes, mut pinned_bytes, mut cut_bytes, .. } =
+        former.usage();
+    if former.records.has_backup_pins() {
+        pinned_bytes += bytes + overhead_bytes + log_bytes;
+    } else if cut_bytes > 0 {
+        cut_bytes += bytes + overhead_bytes + log_bytes;
+    } else {
+        return None;
+    }
+    Some(ReplicaUsage { pinned_bytes, cut_bytes, ..ReplicaUsage::default() })
+}
+
 impl Replicas {
     /// Frees the state of a replica that its partition has removed, apart from what is still being read.
-    pub(super) fn retire(&mut self, ctx: &mut Context, replica: &mut Partition) {
-        if listing::has_just_led(ctx, replica) {
-            let collections: Vec<CollectionSummary> = listing::summaries(ctx, replica).collect();
+    pub(super) fn retire(&mut self, ctx: &mut Context, mut replica: Partition) {
+        if listing::has_just_led(ctx, &replica) {
+            let collections: Vec<CollectionSummary> = listing::summaries(ctx, &replica).collect();
             if !collections.is_empty() {
                 // A listing waits for the nodes' replies for `AdminReply` at most (invariant 2).
                 self.former.collections.push_back((ctx.now + ctx.timeout(Timing::AdminReply), collections));
             }
         }
-        if replica.records.has_backup_pins() {
-            // The whole replica now exists only for the backups, so all its memory counts as pinned (invariant 1).
-            let ReplicaUsage { bytes, overhead_bytes, pinned_bytes, .. } = replica.usage();
-            let counted = ReplicaUsage {
-                pinned_bytes: bytes + overhead_bytes + pinned_bytes,
-                ..ReplicaUsage::default()
-            };
-            let counted_before = ReplicaUsage::default();
-            self.usage.replace(counted_before, counted);
-            let records = core::mem::take(&mut replica.records);
-            self.former.pinned.push(PinnedRecords { partition: replica.id, records, counted });
-        }
-        // `ctx.garbage` frees large structures in small steps. If the records were taken above, the replica has none left.
-        replica.discard_records(&mut ctx.garbage);
+        replica.log.truncate_log(0);
+        let Some(counted) = usage_of_pins(&replica) else {
+            return replica.discard_records(&mut ctx.garbage);
+        };
+        core::mem::take(&mut replica.indexes).discard(&mut ctx.garbage);
+        replica.counted = counted;
+        self.usage.replace(ReplicaUsage::default(), counted);
+        self.former.pinned.entry(replica.id).or_default().push(replica);
     }
 
-    /// Frees the former records that only this backup was reading.
-    pub(super) fn unpin_former(&mut self, ctx: &mut Context, backup: u64) {
-        self.former.pinned.iter_mut().for_each(|former| former.records.unpin(backup));
-        for former in self.former.pinned.extract_if(.., |former| !former.records.has_backup_pins()) {
-            self.usage.replace(former.counted, ReplicaUsage::default());
-            former.records.discard(&mut ctx.garbage);
-        }
+    /// Drops the pins of a backup or a cut from the former replicas, and frees those that have no other.
+    pub(crate) fn unpin_former(&mut self, ctx: &mut Context, id: u64) {
+        self.former.pinned.retain(|_, replicas| {
+            replicas.retain_mut(|former| {
+                former.records.unpin(id);
+                let usage = usage_of_pins(former);
+                let now = usage.unwrap_or_default();
+                self.usage.replace(core::mem::replace(&mut former.counted, now), now);
+                if usage.is_none() {
+                    former.discard_records(&mut ctx.garbage);
+                }
+                usage.is_some()
+            });
+            !replicas.is_empty()
+        });
+    }
+
+    /// The replica from which a partition can be searched: the one that this node leads, or with a cut the current or former
+    /// one that has its pin.
+    pub(crate) fn for_search(&self, id: PartitionId, cut: Option<u64>) -> Option<&Partition> {
+        let current = self.get(id).filter(|p| p.can_search(cut));
+        current.or_else(|| self.former.pinned.get(&id)?.iter().find(|p| cut.is_some() && p.can_search(cut)))
     }
 
     /// The collections of the partitions that this node has led until they moved away a moment ago.

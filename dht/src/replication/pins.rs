@@ -81,7 +81,7 @@ impl Replicas {
             BackupOp::Release(backup) => {
                 // The deadline stays. A request for a pin may still be waiting for a quorum to confirm its leader, and the pin
                 // that it then makes has to expire.
-                self.release_backup(ctx, *backup);
+                self.unpin(ctx, *backup);
                 BackupOpResult::Done
             }
         };
@@ -182,12 +182,12 @@ impl Replicas {
     pub(super) fn expire_pins(&mut self, ctx: &mut Context) {
         let expired: Vec<_> = self.pin_deadlines.extract_if(.., |_, at| *at <= ctx.now).collect();
         for (backup, _) in expired {
-            self.release_backup(ctx, backup);
+            self.unpin(ctx, backup);
         }
         if self.are_pins_too_large(ctx)
             && let Some(backup) = self.largest_backup()
         {
-            self.release_backup(ctx, backup);
+            self.unpin(ctx, backup);
         }
     }
 
@@ -210,19 +210,13 @@ impl Replicas {
         sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(backup, _)| backup)
     }
 
-    /// Drops the pins of a backup, also those of former replicas.
-    pub(crate) fn release_backup(&mut self, ctx: &mut Context, backup: u64) {
-        self.unpin(backup);
-        self.unpin_former(ctx, backup);
-    }
-
-    /// Drops the pins with this id from the current replicas. The id may also be that of a client's snapshot, which uses pins
-    /// too.
-    pub(crate) fn unpin(&mut self, backup: u64) {
+    /// Drops the pins of a backup or of a cut for snapshots, also those of former replicas.
+    pub(crate) fn unpin(&mut self, ctx: &mut Context, backup: u64) {
         for id in self.iter().map(|replica| replica.id).collect::<Vec<_>>() {
             let Some(replica) = self.all.get_mut(id) else { continue };
             replica.records.unpin(backup);
             self.usage.recount(replica);
         }
+        self.unpin_former(ctx, backup);
     }
 }

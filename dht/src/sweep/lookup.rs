@@ -41,7 +41,7 @@ pub(super) fn read(
         PageDraft::new(&request.query.target, share_of(ctx, request.query.budget, 1, 1), request.end.clone());
     let mut reply = SweepReply::default();
     for key in keys.iter().take(SWEEP_KEYS_MAX) {
-        let Some(p) = replicas.get(ctx.partition(key)) else { continue };
+        let Some(p) = replicas.for_search(ctx.partition(key), Some(cut)) else { continue };
         let Some(view) = p.at_cut(cut) else { continue };
         // The reply names the partitions that were read, so that the sender can tell an absent key from an unread one.
         reply.partitions.insert(p.id);

@@ -60,7 +60,7 @@ impl Unread {
         let is_wanted = |p: &Partition| request.partitions.contains(p.id);
         if cut.is_some() {
             Unread::Pinned(
-                replicas.iter().filter(|p| is_wanted(p) && p.can_search(cut)).map(|p| p.id).collect(),
+                request.partitions.iter().filter(|id| replicas.for_search(*id, cut).is_some()).collect(),
             )
         } else {
             // If the gateway follows this node in a partition, its request can count as its own confirmation. `promise_count`
@@ -198,8 +198,7 @@ impl Scan {
     /// The next partition that can be read now.
     fn next_replica<'a>(&mut self, ctx: &Context, replicas: &'a Replicas) -> Option<&'a Partition> {
         let cut = self.cut();
-        core::iter::from_fn(|| self.unread.pop(ctx, replicas))
-            .find_map(|id| replicas.get(id).filter(|p| p.can_search(cut)))
+        core::iter::from_fn(|| self.unread.pop(ctx, replicas)).find_map(|id| replicas.for_search(id, cut))
     }
 
     /// Reads partitions until the work is used up, or no further one is ready.
@@ -307,7 +306,7 @@ impl Scan {
         mut current: PartitionScan,
         work_left: &mut usize,
     ) {
-        let Some(p) = replicas.get(current.id).filter(|p| p.can_search(self.cut())) else { return };
+        let Some(p) = replicas.for_search(current.id, self.cut()) else { return };
         let work_before = *work_left;
         let Ok(next) = p.read_slice(ctx, &mut current.find, work_left) else { return };
         current.work_bytes += work_before.saturating_sub(*work_left);

@@ -95,7 +95,8 @@ pub(crate) fn listing_failure(f: &Failure, prefix: &str) -> ApiError {
 
 /// The error for a read of a snapshot that has ended.
 fn snapshot_lost() -> ApiError {
-    let cause = "it has expired or was released, or it was lost because a node stopped, a replica moved or writes needed its memory";
+    let cause =
+        "it has expired or was released, or it was lost because a node stopped or writes needed its memory";
     let fix = "start again with a new snapshot, and discard what was read from this one";
     Diagnostic::new(errors::SNAPSHOT_LOST, "the snapshot has ended", cause, fix).into()
 }

@@ -3,6 +3,7 @@
 use super::sweeps::sweep;
 use core::time::Duration;
 use dht::Config;
+use messages::api::layout::LayoutChange;
 use messages::api::{TxOutcome, TxRequest};
 use messages::cut::{
     CUTS_MAX, ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms, CutObstacle,
@@ -10,6 +11,7 @@ use messages::cut::{
 use messages::sweep::SweepTarget;
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
+use ring::layout::PlacementRule;
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
 use std::collections::{BTreeMap, BTreeSet};
@@ -361,4 +363,67 @@ fn a_snapshot_is_read_over_long_and_narrow_links() {
     let id = open(&mut h, 1);
     assert!(scan(&mut h, 1, id).expect("the snapshot is open").len() >= 100);
     assert_eq!(h.cluster.coverage().reached()["message SweepReply"], 2, "a page was sent twice");
+}
+
+const SIX: [u16; 6] = [1, 2, 3, 4, 5, 6];
+
+fn scatter(h: &mut Hosts) {
+    h.change_layout(1, LayoutChange { copies: None, rule: Some(PlacementRule::Scattered) });
+}
+
+fn misplaced(h: &mut Hosts) -> usize {
+    SIX.into_iter().map(|host| h.stats(host).partitions_misplaced).sum()
+}
+
+#[test]
+fn a_snapshot_is_read_from_replicas_that_have_moved_away_and_then_frees_them() {
+    let mut h = Hosts::ring(1, 6);
+    fill(&mut h, 1, 60, &Value::int(1));
+    h.advance_ms(5000);
+    let (id, other) = (open(&mut h, 1), open(&mut h, 2));
+    let pins = |h: &Hosts| {
+        let replicas = h.cluster.processes().flat_map(|p| p.machine.partitions());
+        replicas.filter(|p| p.records.at_cut(id.cut).is_some()).count()
+    };
+    let before = pins(&h);
+    fill(&mut h, 1, 20, &Value::int(2));
+    scatter(&mut h);
+    h.advance_ms(10_000);
+    assert!(pins(&h) < before, "no pinned replica has moved");
+    fill(&mut h, 1, 70, &Value::int(3));
+    release(&mut h, other);
+    h.advance_ms(100);
+    assert_eq!((scan(&mut h, 3, id), get(&mut h, 4, id, 70)), (all(60, 1), all(60, 1)));
+    let pinned_bytes = |h: &Hosts| {
+        let usage = SIX.map(|host| h.node(host).memory_usage());
+        usage.iter().map(|usage| usage.reclaimable_bytes - usage.history_bytes).sum::<usize>()
+    };
+    assert!(pinned_bytes(&h) > cut_bytes(&h));
+    release(&mut h, id);
+    h.advance_ms(100);
+    assert_eq!(pinned_bytes(&h), 0);
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn endless_snapshots_and_endless_moves_on_slow_links_both_make_progress() {
+    let mut h = Hosts::with(1, Config { partitions: 128, ..Config::default() }).formed(6);
+    fill(&mut h, 1, 256, &Value::bytes(&[0; 80_000]));
+    h.delay(&SIX, Duration::from_millis(40));
+    SIX.into_iter().for_each(|host| h.limit_rate(&[host], &SIX, 250_000));
+    h.advance_ms(2000);
+    scatter(&mut h);
+    h.advance_ms(3000);
+    let (began, mut left) = (h.cluster.now(), Vec::new());
+    while misplaced(&mut h) > 0 {
+        assert!(h.cluster.now().since(began) < Duration::from_mins(5), "the moves starve: {left:?}");
+        if let Reply::ClientSnapshot(ClientSnapshotReply::Opened(id)) = h.call(1, OPEN) {
+            assert_eq!(get(&mut h, 2, id, 1).map(|found| found.len()), Ok(1));
+            left.push((h.cluster.now().since(began), misplaced(&mut h)));
+            release(&mut h, id);
+        }
+        h.advance_ms(500);
+    }
+    let is_early = |(after, misplaced): &(Duration, usize)| after.as_secs() < 20 && *misplaced > 32;
+    assert!(left.first().is_some_and(is_early), "the snapshots have waited for the moves: {left:?}");
 }
