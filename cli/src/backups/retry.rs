@@ -1,4 +1,4 @@
-//! Repeats a backup, or a step of a restore, through the loss of a node.
+//! Repeats a backup, an export, or a step of a restore, through the loss of a node.
 
 use crate::output::{Format, print_stderr};
 use client::Client;
@@ -13,9 +13,10 @@ const MOVING_ATTEMPTS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(500);
 /// Each attempt briefly holds back writes and moves, so those in a changing ring are further apart.
 const MOVING_PAUSE: Duration = Duration::from_secs(5);
-const TRANSIENT: [&Code; 12] = [
-    errors::BACKUP_NO_CUT,
-    errors::BACKUP_INTERRUPTED,
+/// The errors of a backup or an export that has found no instant, or has lost it.
+const INSTANT_LOST: [&Code; 4] =
+    [errors::BACKUP_NO_CUT, errors::BACKUP_INTERRUPTED, errors::SNAPSHOT_LOST, errors::REVISION_COMPACTED];
+const TRANSIENT: [&Code; 10] = [
     errors::NO_QUORUM,
     errors::NO_RESPONSE,
     errors::OUTCOME_UNKNOWN,
@@ -30,7 +31,7 @@ const TRANSIENT: [&Code; 12] = [
 
 /// Whether another attempt may succeed.
 pub(crate) fn is_transient(report: &Diagnostic) -> bool {
-    TRANSIENT.contains(&report.code)
+    TRANSIENT.contains(&report.code) || INSTANT_LOST.contains(&report.code)
 }
 
 pub(crate) struct Retry {
@@ -60,7 +61,7 @@ impl Retry {
     }
 }
 
-/// A [`Retry`] for a backup, which outlasts a long change of the ring. Each node that leaves may cost an attempt.
+/// A [`Retry`] for a backup or an export, which outlasts a long change of the ring. Each node that leaves may cost an attempt.
 pub(crate) struct BackupRetry<'a> {
     client: &'a Client,
     retry: Retry,
@@ -76,7 +77,7 @@ impl<'a> BackupRetry<'a> {
 
     /// Like [`Retry::after`], but an interrupted attempt does not count if replicas have moved since the one before.
     pub(crate) async fn after(&mut self, report: Diagnostic) -> Result<(), Diagnostic> {
-        if ![errors::BACKUP_INTERRUPTED, errors::BACKUP_NO_CUT].contains(&report.code) {
+        if !INSTANT_LOST.contains(&report.code) {
             return self.retry.after(report).await;
         }
         let placement = self.client.ring().await.ok();

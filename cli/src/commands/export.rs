@@ -8,10 +8,13 @@
 //! 5. Unless a flag says otherwise, all keys are those of one instant, or the export fails.
 
 mod closed;
+mod collections;
 mod plain_keys;
 mod replaced;
 mod sink;
+mod spool;
 
+use crate::backups::retry::{BackupRetry, is_transient};
 use crate::backups::ttls::now_ms;
 use crate::bulk::collections::list_patiently;
 use crate::bulk::lister::check_permission;
@@ -21,12 +24,13 @@ use crate::input::usage;
 use crate::keys::snapshot;
 use crate::left_behind;
 use crate::options::ClientOptions;
+use crate::outage;
 use crate::output::{Format, Output, rows};
 use crate::partial::{self, Missing};
 use crate::transfer::{Record, RecordLayout};
 use clap::{Args, ValueEnum};
-use client::v1::LeasesRequest;
-use client::{Client, Error, Find, Listing, Range, Snapshot, Span, Ttl};
+use client::{Client, Find, Listing, Range, Snapshot, Span, Ttl};
+use collections::Collections;
 use errors::text::shell_word;
 use errors::{Diagnostic, Exit, key_text};
 use plain_keys::PlainKeys;
@@ -34,16 +38,11 @@ use replaced::Replaced;
 use runtime::signals::StopSignals;
 use serde_json::json;
 use sink::Sink;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-/// How many leases' remaining times are cached.
-const LEASES_MAX: usize = 10_000;
 const COLLECTIONS_INCOMPLETE: &str = "the list of collections is incomplete, so some may be missing: a member does not \
     answer or has too many. Check 'kvnode status', or export them one by one with --collection";
-/// How often an export begins, if it keeps losing its instant.
-const ATTEMPTS_MAX: u32 = 3;
 /// Other formats that people may expect from a name.
 const OTHER_EXTENSIONS: [&str; 20] = [
     "xlsx", "xlsm", "xlsb", "xls", "ods", "numbers", "tsv", "yaml", "yml", "toml", "xml", "sql", "db",
@@ -90,7 +89,7 @@ pub(crate) struct Export {
     #[arg(id = "snapshot", long = "snapshot", conflicts_with = "no_snapshot")]
     _snapshot: bool,
     /// Read the keys one after another, which may split transactions. Such an
-    /// export can take more than ten minutes, and outlasts the loss of a node
+    /// export can take more than ten minutes, and a pipe gets its keys at once
     #[arg(long)]
     no_snapshot: bool,
     /// Replace the file even if it is of another ring, or the export has no keys
@@ -139,7 +138,7 @@ impl Export {
         };
         let mut opened = None;
         let ended = tokio::select! {
-            written = self.write_open_or_closed(&client, target, &mut opened, &mut sink) => Ok(written),
+            written = self.write_open_or_closed(&client, target, format, &mut opened, &mut sink) => Ok(written),
             signal = stopped => Err(signal),
         };
         snapshot::release(opened).await;
@@ -198,10 +197,11 @@ impl Export {
         &self,
         client: &Client,
         target: &ClientOptions,
+        format: Format,
         opened: &mut Option<Snapshot>,
         sink: &mut Sink,
     ) -> Result<Counts, Diagnostic> {
-        let result = self.write(client, target, opened, sink).await;
+        let result = self.write(client, target, format, opened, sink).await;
         // Among several endpoints, a closed node is not the one that was meant.
         if let Err(refusal) = &result
             && refusal.message == formats::health::NODE_CLOSED
@@ -218,25 +218,36 @@ impl Export {
         &self,
         client: &Client,
         target: &ClientOptions,
+        format: Format,
         opened: &mut Option<Snapshot>,
         sink: &mut Sink,
     ) -> Result<Counts, Diagnostic> {
         if self.partial {
             return self.write_available(client, sink).await;
-        } else if self.collection.is_none() && self.no_snapshot {
+        } else if self.no_snapshot {
             return self.write_all(client, target, false, sink).await.map_err(|e| self.suggest_partial(e));
         }
-        let mut retries = 1..ATTEMPTS_MAX;
+        sink.keep_back();
+        let mut retry = BackupRetry::new(client, format);
         loop {
-            let lost = match self.write_instant(client, target, opened, sink).await {
-                Err(e) if [errors::SNAPSHOT_LOST, errors::REVISION_COMPACTED].contains(&e.code) => e,
-                result => return result,
+            let began = Instant::now();
+            let report = match self.write_instant(client, target, opened, sink).await {
+                Ok(counts) => return Ok(counts),
+                Err(report) => report,
             };
             snapshot::release(opened.take()).await;
-            if retries.next().is_none() || !sink.restart()? {
-                let fix = "run it again; if it keeps failing, take a backup, or pass --no-snapshot, which may split transactions";
-                return Err(Diagnostic { fix: fix.to_owned(), ..lost });
+            let is_closed = report.message == formats::health::NODE_CLOSED;
+            if !is_transient(&report) || is_closed || outage::is_cause_of(&report, target).await {
+                return Err(report);
+            } else if began.elapsed() >= snapshot::TTL {
+                return Err(with_fix_if_lost(report, "an export must end within ten minutes: take a backup"));
+            } else if !sink.restart()? {
+                return Err(with_fix_if_lost(report, "export to a file, set TMPDIR to a folder with room"));
             }
+            retry
+                .after(report)
+                .await
+                .map_err(|last| with_fix_if_lost(last, "run it again, take a backup"))?;
         }
     }
 
@@ -249,7 +260,7 @@ impl Export {
     ) -> Result<Counts, Diagnostic> {
         if self.collection.is_some() {
             // A revision is an instant of its collection.
-            return self.write_all(client, target, !self.no_snapshot, sink).await;
+            return self.write_all(client, target, true, sink).await;
         }
         if self.collections.is_none() {
             check_permission(client, &self.prefix).await.map_err(partial::suggest)?;
@@ -260,7 +271,11 @@ impl Export {
     }
 
     fn suggest_partial(&self, report: Diagnostic) -> Diagnostic {
-        if self.collections.is_some() { report } else { partial::suggest(report) }
+        if self.collection.is_some() || self.collections.is_some() {
+            report
+        } else {
+            partial::suggest(report)
+        }
     }
 
     /// Names what a whole ring or collection has beside its keys, as far as the user may see that.
@@ -353,11 +368,12 @@ impl Export {
                 listed.collections.into_iter().map(|summary| summary.name).filter(|name| self.covers(name)),
             );
         }
+        let mut selected = Vec::new();
         for name in names {
             let revision = if at_one_revision { self.latest_revision(client, &name).await? } else { 0 };
-            let keys = self.write_collection(client, &name, revision, sink).await?;
-            self.count_collection(&mut counts, name, keys);
+            selected.push((name, revision));
         }
+        self.write_collections(client, &selected, &mut counts, sink).await?;
         Ok(counts)
     }
 
@@ -375,19 +391,17 @@ impl Export {
         counts.missing = Missing::of_listing(&pages);
         let all = client.list_collections().await.map_err(diagnose)?;
         counts.missing.has_unlisted_collections = !all.is_whole && counts.missing.is_empty();
+        let mut selected = Vec::new();
         for collection in all.collections {
             // Waiting for each collection that has no leader would take a deadline.
             if collection.leader_id.is_empty() && pages.partitions_missing > 0 {
                 counts.missing.collections.push(collection.name);
-                continue;
-            }
-            match self.write_collection(client, &collection.name, 0, sink).await {
-                Err(report) if report.code == errors::NO_QUORUM => {
-                    counts.missing.collections.push(collection.name)
-                }
-                written => self.count_collection(&mut counts, collection.name, written?),
+            } else {
+                selected.push((collection.name, 0));
             }
         }
+        self.write_collections(client, &selected, &mut counts, sink).await?;
+        counts.missing.collections.sort();
         Ok(counts)
     }
 
@@ -413,11 +427,9 @@ impl Export {
     ) -> Result<Counts, Diagnostic> {
         let mut counts = Counts::default();
         // These come first, because a client or a lack of memory can still compact their history.
-        let collections = snapshot.collections().await.map_err(diagnose)?;
-        for (name, revision) in collections.into_iter().filter(|(name, _)| self.covers(name)) {
-            let keys = self.write_collection(client, &name, revision, sink).await?;
-            self.count_collection(&mut counts, name, keys);
-        }
+        let mut selected = snapshot.collections().await.map_err(diagnose)?;
+        selected.retain(|(name, _)| self.covers(name));
+        self.write_collections(client, &selected, &mut counts, sink).await?;
         let mut next = self.collections.is_none().then(|| Find::prefix(&self.prefix).limit(u32::MAX));
         while let Some(find) = next {
             let (page, read_at_ms) = (snapshot.find(&find).await.map_err(diagnose)?, now_ms());
@@ -442,62 +454,33 @@ impl Export {
         Ok(counts)
     }
 
-    async fn write_collection(
+    /// Writes each collection at its revision, where 0 is the latest.
+    async fn write_collections(
         &self,
         client: &Client,
-        name: &str,
-        revision: u64,
+        selected: &[(String, u64)],
+        counts: &mut Counts,
         sink: &mut Sink,
-    ) -> Result<u64, Diagnostic> {
-        let (mut reader, mut ttls, mut keys) =
-            (Reader::with_prefix(client, name, &self.prefix).at(revision), BTreeMap::new(), 0);
-        while reader.peek().await?.is_some()
-            && let Some(item) = reader.take()
-        {
-            if item.lease != 0 && !ttls.contains_key(&item.lease) {
-                if ttls.len() >= LEASES_MAX {
-                    ttls.clear();
+    ) -> Result<(), Diagnostic> {
+        let mut collections = Collections::new(client, selected, &self.prefix);
+        while let Some((name, written)) = collections.write_next(sink).await {
+            match written {
+                Err(report) if self.partial && report.code == errors::NO_QUORUM => {
+                    counts.missing.collections.push(name.to_owned())
                 }
-                ttls.insert(item.lease, (remaining_ttl(client, name, item.lease).await?, now_ms()));
+                written => self.count_collection(counts, name.to_owned(), written?),
             }
-            let (left, read_at_ms) = ttls.get(&item.lease).copied().unzip();
-            let ttl = match left {
-                // The key belongs to the snapshot, and expires as soon as it is imported.
-                Some(None) if revision != 0 => Some(Duration::ZERO),
-                // The lease has just ended, and the key with it.
-                Some(None) => continue,
-                ttl => ttl.flatten(),
-            };
-            sink.write(
-                Record {
-                    collection: Some(name.to_owned()),
-                    key: item.key,
-                    value: item.value,
-                    ttl,
-                    expires_at_ms: None,
-                    flags: None,
-                }
-                .timed(read_at_ms.unwrap_or_default()),
-            )?;
-            keys += 1;
         }
-        Ok(keys)
+        Ok(())
     }
 }
 
-async fn remaining_ttl(
-    client: &Client,
-    collection: &str,
-    lease: i64,
-) -> Result<Option<Duration>, Diagnostic> {
-    match client
-        .leases(LeasesRequest { collection: collection.to_owned(), lease, ..Default::default() })
-        .await
-    {
-        Ok(found) => Ok(found.leases.first().map(|lease| Duration::from_millis(lease.left_milliseconds))),
-        Err(Error::NotFound(_)) => Ok(None),
-        Err(e) => Err(diagnose(e)),
+/// If the error says that the export has lost its instant, this replaces its fix, which is meant for a program.
+fn with_fix_if_lost(report: Diagnostic, remedy: &str) -> Diagnostic {
+    if ![errors::SNAPSHOT_LOST, errors::REVISION_COMPACTED].contains(&report.code) {
+        return report;
     }
+    Diagnostic { fix: format!("{remedy}, or pass --no-snapshot, which may split transactions"), ..report }
 }
 
 impl Counts {

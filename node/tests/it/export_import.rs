@@ -3,6 +3,7 @@
 
 mod copy;
 mod expiry;
+mod interrupted;
 mod moving_replicas;
 mod repeating_proxy;
 mod reset;

@@ -33,6 +33,12 @@ impl BackupKeys {
         })
     }
 
+    /// A new key, for data that only this process reads again.
+    #[expect(deprecated, reason = "a quantum computer would need the public key, which is never written")]
+    pub fn random() -> BackupKeys {
+        BackupKeys(vec![Identity::generate()])
+    }
+
     /// The public key for which new backups are encrypted.
     pub(crate) fn recipient(&self) -> Option<String> {
         self.0.first().map(|key| key.to_public().to_string())

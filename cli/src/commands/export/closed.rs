@@ -1,6 +1,6 @@
 //! Exports the keys of a node that is closed to clients. Such a node still takes a partial backup, so they come from that.
 
-use super::sink::Sink;
+use super::sink::{Sink, temporary_unwritable};
 use super::{Counts, Export};
 use crate::backups::ttls::now_ms;
 use crate::client_error::diagnose;
@@ -11,7 +11,7 @@ use client::Client;
 use errors::Diagnostic;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{self, BufReader, Seek, Write};
+use std::io::{BufReader, Seek, Write};
 use std::time::Duration;
 use store::LeaseId;
 use store::backup::BackupEntry;
@@ -20,17 +20,12 @@ fn unreadable(error: FileError) -> Diagnostic {
     error.diagnose("the node's backup")
 }
 
-fn no_room(error: io::Error) -> Diagnostic {
-    let fix = "free some space in the directory for temporary files, or set TMPDIR";
-    Diagnostic::new(errors::BACKUP_UNWRITABLE, "cannot write a temporary file", error.to_string(), fix)
-}
-
 /// Passes each entry of a backup to `visit`, with its time of expiry. Returns what the backup lacks.
 fn read(
     mut file: &File,
     mut visit: impl FnMut(BackupEntry, Option<u64>) -> Result<(), Diagnostic>,
 ) -> Result<Missing, Diagnostic> {
-    file.rewind().map_err(no_room)?;
+    file.rewind().map_err(|e| temporary_unwritable(&e))?;
     let mut input = BufReader::new(file);
     let mut reader = Reader::open(&mut input, "").map_err(unreadable)?;
     while let Some(block) = reader.next_block().map_err(unreadable)? {
@@ -47,10 +42,10 @@ pub(super) async fn write(
     why: &str,
     sink: &mut Sink,
 ) -> Result<Counts, Diagnostic> {
-    let mut file = tempfile::tempfile().map_err(no_room)?;
+    let mut file = tempfile::tempfile().map_err(|e| temporary_unwritable(&e))?;
     let mut backup = client.backup_partial().await.map_err(diagnose)?;
     while let Some(chunk) = backup.next().await.map_err(diagnose)? {
-        file.write_all(&chunk.data).map_err(no_room)?;
+        file.write_all(&chunk.data).map_err(|e| temporary_unwritable(&e))?;
     }
     // A lease may follow its keys.
     let mut leases = BTreeMap::new();

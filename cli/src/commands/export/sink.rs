@@ -1,5 +1,6 @@
 //! Where an export goes: a file that appears only when it is complete, a device or pipe, or stdout.
 
+use super::spool::Spool;
 use crate::transfer::{Place, Record, RecordLayout};
 use errors::Diagnostic;
 use errors::text::{escape_for_terminal, escape_json_controls};
@@ -16,6 +17,8 @@ pub(super) struct Sink {
     out: BufWriter<File>,
     /// The file that is being written, and the path that it gets at the end. Only its owner can read it.
     temporary: Option<(TempPath, PathBuf)>,
+    /// The output that is kept back from a pipe or a device.
+    spool: Option<Spool>,
     layout: RecordLayout,
     /// The id of the ring, which only a file names.
     ring: Option<String>,
@@ -36,6 +39,7 @@ impl Sink {
             path,
             out,
             temporary,
+            spool: None,
             layout,
             ring,
             pending: None,
@@ -43,6 +47,14 @@ impl Sink {
             is_terminal,
             is_closed: false,
         })
+    }
+
+    /// Lets [`Sink::restart`] succeed until the end, as far as there is room to keep the output back. It is called before the
+    /// first record.
+    pub(super) fn keep_back(&mut self) {
+        if !self.is_temporary() && !self.is_terminal {
+            self.spool = Some(Spool::default());
+        }
     }
 
     pub(super) fn is_stdout(&self) -> bool {
@@ -62,6 +74,8 @@ impl Sink {
     pub(super) fn restart(&mut self) -> Result<bool, Diagnostic> {
         if self.is_temporary() {
             self.out.rewind().and_then(|()| self.out.get_ref().set_len(0)).map_err(|e| self.failed(&e))?;
+        } else if let Some(spool) = &mut self.spool {
+            *spool = Spool::default();
         } else if self.has_written {
             return Ok(false);
         }
@@ -90,7 +104,19 @@ impl Sink {
     }
 
     fn write_text(&mut self, text: &str) -> Result<(), Diagnostic> {
+        if let Some(spool) = &mut self.spool
+            && spool.push(text.as_bytes()).map_err(|e| temporary_unwritable(&e))?
+        {
+            return Ok(());
+        }
+        self.release()?;
         self.out.write_all(text.as_bytes()).map_err(|e| self.failed(&e))
+    }
+
+    /// Passes on what was kept back, and keeps nothing back from now on.
+    fn release(&mut self) -> Result<(), Diagnostic> {
+        let Some(spool) = self.spool.take() else { return Ok(()) };
+        spool.drain(&mut self.out).map_err(|e| self.failed(&e))
     }
 
     /// Ends the output. Only a whole export gets the mark of its end.
@@ -99,6 +125,7 @@ impl Sink {
             Some(last) => self.write_record(&last, is_whole)?,
             None => self.write_text(&self.layout.header(Place::default()))?,
         }
+        self.release()?;
         self.out.flush().map_err(|e| self.failed(&e))?;
         let Some((temporary, path)) = self.temporary.take() else { return Ok(()) };
         let renamed = self.out.get_ref().sync_all().and_then(|()| Ok(temporary.persist(&path)?));
@@ -130,4 +157,9 @@ fn unwritable(path: &Path, e: &io::Error) -> Diagnostic {
     let name = if path.as_os_str() == "-" { "to stdout".to_owned() } else { path.display().to_string() };
     let fix = "pass a file in a writable directory with enough free space";
     Diagnostic::new(errors::FILE_UNREADABLE, format!("cannot write {name}"), e.to_string(), fix)
+}
+
+pub(super) fn temporary_unwritable(e: &io::Error) -> Diagnostic {
+    let fix = "free some space in the directory for temporary files, or set TMPDIR";
+    Diagnostic::new(errors::BACKUP_UNWRITABLE, "cannot write a temporary file", e.to_string(), fix)
 }

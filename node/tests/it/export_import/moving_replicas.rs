@@ -4,12 +4,16 @@ use super::{import, numbered_csv, run};
 use crate::common::folder::Folder;
 use crate::common::launch;
 use harness::address::addresses;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const KEYS: u64 = 12_000;
-/// A snapshot does not outlast the move of a replica.
-const EXPORT: [&str; 2] = ["export", "--no-snapshot"];
+const EXPORT: [&str; 1] = ["export"];
+
+fn sorted_lines(text: &str) -> BTreeSet<String> {
+    text.lines().map(|line| line.replace([' ', '\t'], "")).collect()
+}
 
 #[test]
 #[ignore = "slow"]
@@ -35,7 +39,8 @@ fn bulk_commands_finish_while_the_placement_keeps_changing() {
         let changes = scope.spawn(change_placement);
         std::thread::sleep(Duration::from_secs(1));
         let copy = ["copy", "--from", &nodes[0].endpoint(), "--to", &destination.endpoint()];
-        let results = [&EXPORT[..], &copy, &["backup", &backup]].map(|args| run(&nodes[0], args, b""));
+        let commands = [&EXPORT[..], &["export", "--no-snapshot"], &copy, &["backup", &backup]];
+        let results = commands.map(|args| run(&nodes[0], args, b""));
         is_over.store(true, Ordering::Relaxed);
         (results, changes.join().unwrap())
     });
@@ -43,6 +48,8 @@ fn bulk_commands_finish_while_the_placement_keeps_changing() {
     assert!(changes >= 2, "the placement was changed {changes} times");
     results.iter().for_each(|ran| assert_eq!(ran.code, 0, "{}", ran.err));
     assert!(results[0].out == expected, "the export has {} lines", results[0].out.lines().count());
+    // Without a snapshot, the collections come last.
+    assert!(sorted_lines(&results[1].out) == sorted_lines(&expected), "{}", results[1].err);
     assert!(run(&destination, &EXPORT, b"").out == expected, "the copy differs");
     assert_eq!(
         run(&destination, &["import", &backup, "--dry-run", "-o", "json"], b"").counts().1,

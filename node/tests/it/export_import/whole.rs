@@ -4,11 +4,12 @@ use super::import;
 use super::site::Site;
 use crate::common::folder::Folder;
 use crate::common::launch::kvnode;
-use client::Value;
+use client::{Edit, Value};
 use serde_json::Value as Json;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, but in the gate"]
@@ -27,7 +28,6 @@ async fn an_export_has_no_write_from_after_its_start() {
         command.arg("export").args(flags).env("KVNODE_ENDPOINT", site.node.endpoint());
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap).peekable();
-        // The full pipe keeps the command from reading its next page.
         lines.peek();
         write(round + 1).await;
         assert_eq!(lines.filter(|line| line.contains(&format!("round{round} "))).count(), count);
@@ -81,4 +81,32 @@ async fn neither_an_empty_export_nor_another_rings_replaces_a_file() {
     first.expect(&format!("export {} --prefix none", old.display()), 4, "KV-BAK-026");
     first.expect(&format!("export {}", old.display()), 0, "exported 1");
     assert_eq!(fs::read_dir(folder.path("")).unwrap().count(), 3, "a temporary file is left");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn collections_that_are_read_together_are_written_in_order_with_their_own_leases() {
+    let site = Site::new().await;
+    let mut expected = Vec::new();
+    for n in 0..30_u64 {
+        let name = format!("tenant/{n:02}");
+        let collection = site.kv.collection(&name);
+        let lease = collection.grant(Duration::from_hours(n + 1)).await.unwrap();
+        let mut edit = Edit::new().put_with("leased", &Value::int(1), lease);
+        expected.push((name.clone(), "leased".to_owned(), Some(n)));
+        // Some need a second page, while the first pages of others wait.
+        for key in (0..if n % 7 == 3 { 40 } else { 1 }).map(|k| format!("plain/{k:02}")) {
+            edit = edit.put(&key, &Value::int(2));
+            expected.push((name.clone(), key, None));
+        }
+        collection.edit(edit).await.unwrap();
+    }
+    for line in ["export", "export --no-snapshot", "export --partial"] {
+        let found = |line: &str| {
+            let record: Json = serde_json::from_str(line).unwrap();
+            let [collection, key] =
+                ["collection", "key"].map(|name| record[name].as_str().unwrap().to_owned());
+            (collection, key, record["ttl_ms"].as_u64().map(|ms| (ms - 1) / 3_600_000))
+        };
+        assert_eq!(Vec::from_iter(site.expect(line, 0, "").out.lines().map(found)), expected, "{line}");
+    }
 }
