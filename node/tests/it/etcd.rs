@@ -9,6 +9,7 @@ mod leader;
 mod lease_lists;
 mod passwords;
 mod prefixes;
+mod range_stream;
 mod ranges;
 mod settings;
 mod slow_clients;

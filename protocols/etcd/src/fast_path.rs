@@ -152,7 +152,8 @@ impl EtcdCall<'_> {
 
     fn range(self, message: Bytes) {
         let decoded = RangeRequest::decode(message).map_err(|e| codec::malformed(&e));
-        let (range, staleness) = match decoded.and_then(|r| Ok((request::range(&r)?, kv::staleness(&r)))) {
+        let (range, staleness) = match decoded.and_then(|r| Ok((request::range(&r)?, request::staleness(&r))))
+        {
             Ok(decoded) => decoded,
             Err(status) => return self.responder.send_status(status),
         };

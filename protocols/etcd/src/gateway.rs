@@ -93,7 +93,7 @@ impl Methods {
         let transcoder = transcoder().expect("the descriptors are generated");
         let mut methods = BTreeMap::new();
         for service in transcoder.descriptors().services() {
-            for method in service.methods() {
+            for method in service.methods().filter(|method| method.name() != "RangeStream") {
                 let path = path_of(&method);
                 // etcd still serves the older paths of these.
                 if matches!(method.name(), "LeaseRevoke" | "LeaseTimeToLive" | "LeaseLeases") {
@@ -146,7 +146,7 @@ impl JsonGateway {
         }
         match path {
             "/version" if is_read => {
-                let version = json!({ "etcdserver": VERSION, "etcdcluster": "3.5.0" });
+                let version = json!({ "etcdserver": VERSION, "etcdcluster": VERSION, "storage": VERSION });
                 return with_body(StatusCode::OK, JSON, version.to_string());
             }
             "/health" if is_read => return self.health(etcd, query, shows_reasons).await,
@@ -263,8 +263,9 @@ fn error_json(status: &Status, is_stream: bool) -> Json {
     }
     let http = http_code(status.code());
     let reason = http.canonical_reason().unwrap_or_default();
+    // etcd has `code` from 3.6 on, and the other numbers before.
     json!({ "error": {
-        "grpc_code": code, "http_code": http.as_u16(), "message": message, "http_status": reason,
+        "code": code, "grpc_code": code, "http_code": http.as_u16(), "message": message, "http_status": reason,
     } })
 }
 

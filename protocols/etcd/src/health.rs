@@ -4,7 +4,7 @@
 
 use super::Etcd;
 use super::errors::{NO_LEADER, to_status};
-use super::kv::SERIALIZABLE;
+use super::request::SERIALIZABLE;
 use core::time::Duration;
 use messages::api::{Impairment, NodeStatus, Phase};
 use service::collections::Collections;

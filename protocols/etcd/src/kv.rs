@@ -1,9 +1,10 @@
 //! Keys: `etcdserverpb.KV`.
 
 use super::errors::{over_budget, to_status};
+use super::range_stream::ChunkStream;
+use super::request::{SERIALIZABLE, staleness};
 use super::{Etcd, RpcResult, request, responses};
 use config::etcd::EtcdLimits;
-use messages::stale::Staleness;
 use proto::etcd::etcdserverpb::kv_server::Kv;
 use proto::etcd::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -13,15 +14,6 @@ use service::collections::{CollectionError, Collections};
 use store::collection::{CollectionItem, Op, Txn, TxnOpResult, TxnResult};
 use store::{CollectionEdit, EditResult};
 use tonic::{Request, Response, Status, async_trait};
-
-/// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it stays with one
-/// member, so these prefer a current answer.
-pub(super) const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
-
-/// How stale the response to a range may be.
-pub(super) fn staleness(r: &RangeRequest) -> Option<Staleness> {
-    r.serializable.then_some(SERIALIZABLE)
-}
 
 /// A write call, converted to an edit of the collection.
 pub(super) struct PreparedEdit<T> {
@@ -111,6 +103,8 @@ impl Etcd {
 
 #[async_trait]
 impl Kv for Etcd {
+    type RangeStreamStream = ChunkStream;
+
     async fn range(&self, r: Request<RangeRequest>) -> RpcResult<RangeResponse> {
         let range = request::range(r.get_ref())?;
         let collections = self.collections().clone().with_staleness(staleness(r.get_ref()));
@@ -120,6 +114,10 @@ impl Kv for Etcd {
             self.leadership.heard(ranged.revision);
         }
         Ok(Response::new(responses::range(self.header(ranged.revision).await?, &ranged)))
+    }
+
+    async fn range_stream(&self, r: Request<RangeRequest>) -> RpcResult<ChunkStream> {
+        self.stream_range(r.get_ref()).await.map(Response::new)
     }
 
     async fn put(&self, r: Request<PutRequest>) -> RpcResult<PutResponse> {

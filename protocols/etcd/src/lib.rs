@@ -4,7 +4,7 @@
 //! 1. Errors have etcd's texts and codes, because clients match on them.
 //! 2. Each response carries the revision at which it was read. A write carries the revision that it created.
 //!
-//! Source: the field numbers and texts of etcd 3.5. `docs/reference/etcd.md` lists the differences.
+//! Source: the field numbers and texts of etcd 3.5 to 3.7. `docs/reference/etcd.md` lists the differences.
 
 mod auth;
 mod cluster;
@@ -29,6 +29,7 @@ mod outbox;
 mod port;
 mod queue;
 mod range_encoding;
+mod range_stream;
 mod request;
 mod responses;
 mod watch;

@@ -16,8 +16,9 @@ use proto::etcd::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcd::etcdserverpb::maintenance_server::Maintenance;
 use proto::etcd::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
-    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
+    StatusResponse,
 };
 use ring::NodeId;
 use ring::members::{Impairment, MemberInfo, MemberState};
@@ -32,9 +33,9 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
-/// The etcd version that this API reports. kubeadm refuses an older one, and kube-apiserver requests watch progress only from
-/// 3.5.13 on. A later minor version would promise fields and calls that are not served.
-pub(super) const VERSION: &str = "3.5.24";
+/// The newest version of etcd whose calls and fields are served. Clients choose their calls by it, and kubeadm refuses an old
+/// one.
+pub(super) const VERSION: &str = "3.7.0";
 /// Clients accept a snapshot as complete if it is a multiple of this size, followed by a checksum.
 const SNAPSHOT_BLOCK: usize = 512;
 const CHECKSUM_BYTES: u64 = 32;
@@ -146,13 +147,17 @@ impl Etcd {
         Ok(full.into_iter().map(|member_id| AlarmMember { member_id, alarm }).collect())
     }
 
-    /// `dbSize` and `dbSizeInUse`. Clients divide by them, so an unknown size is 1.
-    async fn sizes(&self, summary: Option<&CollectionSummary>) -> Result<[i64; 2], Status> {
+    /// `dbSize`, `dbSizeInUse` and `dbSizeQuota`. Clients divide by them, so an unknown size is 1.
+    async fn sizes(&self, summary: Option<&CollectionSummary>) -> Result<[i64; 3], Status> {
+        let memory_bytes_max = ring::to_u64(self.api.info().settings.core.memory_bytes_max);
         let sizes = if self.is_bound() {
-            summary.map_or([0; 2], |summary| [summary.bytes, summary.data_bytes])
+            let [bytes, data_bytes] = summary.map_or([0; 2], |summary| [summary.bytes, summary.data_bytes]);
+            [bytes, data_bytes, summary.and_then(|summary| summary.quota.bytes).unwrap_or(memory_bytes_max)]
         } else {
             let memory_bytes = self.node_status().await?.bytes;
-            [self.api.info().disk.as_ref().map_or(memory_bytes, |disk| disk.used_bytes()); 2]
+            let bytes = self.api.info().disk.as_ref().map_or(memory_bytes, |disk| disk.used_bytes());
+            // The limit applies to the memory, so the quota leaves the same room above the size on disk.
+            [bytes, bytes, bytes.saturating_add(memory_bytes_max.saturating_sub(memory_bytes))]
         };
         Ok(sizes.map(|bytes| to_i64(bytes.max(1))))
     }
@@ -166,8 +171,8 @@ impl Etcd {
         loop {
             // A page is read only when it can be queued, so that a slow client's stream keeps one at most.
             let slot = space().await?;
-            let Some((items, _)) = dump.next().await? else { break };
-            let text = Bytes::from(items.iter().map(line).collect::<String>());
+            let Some(page) = dump.next().await? else { break };
+            let text = Bytes::from(page.items.iter().map(line).collect::<String>());
             let text = self.api.account().attach(text).map_err(over_budget)?;
             if !text.is_empty() {
                 sum.update(&text);
@@ -206,7 +211,7 @@ impl Maintenance for Etcd {
         let alarms = self.alarms(summary.as_ref()).await?;
         let alarms = alarms.into_iter().map(|a| format!("memberID:{} alarm:NOSPACE ", a.member_id));
         let errors = (leader == 0).then(|| NO_LEADER.to_owned()).into_iter().chain(alarms).collect();
-        let [db_size, db_size_in_use] = self.sizes(summary.as_ref()).await?;
+        let [db_size, db_size_in_use, db_size_quota] = self.sizes(summary.as_ref()).await?;
         Ok(Response::new(StatusResponse {
             header: self.header(revision).await?,
             version: VERSION.to_owned(),
@@ -218,6 +223,9 @@ impl Maintenance for Etcd {
             raft_term: TERM,
             errors,
             is_learner: false,
+            storage_version: VERSION.to_owned(),
+            db_size_quota,
+            downgrade_info: Some(DowngradeInfo::default()),
         }))
     }
 
@@ -231,9 +239,16 @@ impl Maintenance for Etcd {
     }
 
     async fn hash_kv(&self, r: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
-        let (revision, hash) = self.hash_keys(u64::try_from(r.get_ref().revision).unwrap_or(0)).await?;
+        let requested = u64::try_from(r.get_ref().revision).unwrap_or(0);
+        let (revision, hash) = self.hash_keys(requested).await?;
+        let hash_revision = to_i64(if requested == 0 { revision } else { requested });
         let compact_revision = self.compacted().await?.map_or(-1, to_i64);
-        Ok(Response::new(HashKvResponse { header: self.header(revision).await?, hash, compact_revision }))
+        Ok(Response::new(HashKvResponse {
+            header: self.header(revision).await?,
+            hash,
+            compact_revision,
+            hash_revision,
+        }))
     }
 
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {

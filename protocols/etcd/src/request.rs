@@ -6,6 +6,7 @@ use super::errors::{
     EMPTY_KEY, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_LARGE, TOO_MANY_OPERATIONS, VALUE_PROVIDED,
 };
 use bytes::Bytes;
+use messages::stale::Staleness;
 use proto::etcd::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcd::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcd::etcdserverpb::request_op::Request;
@@ -21,6 +22,15 @@ use tonic::Status;
 
 /// The longest JSON that is compared with typed values. Parsing it takes many times its size, on the thread of the request.
 const TYPED_OPERAND_BYTES_MAX: usize = 256 << 10;
+
+/// The reads that etcd serves from a member's own state. There a client reads its own writes as long as it stays with one
+/// member, so these prefer a current answer.
+pub(super) const SERIALIZABLE: Staleness = Staleness { age_max: None, prefers_current: true };
+
+/// How stale the response to a range may be.
+pub(super) fn staleness(r: &RangeRequest) -> Option<Staleness> {
+    r.serializable.then_some(SERIALIZABLE)
+}
 
 /// Rejects a write request that is too large.
 pub(super) fn check_length(message: &impl prost::Message, bytes_max: usize) -> Result<(), Status> {

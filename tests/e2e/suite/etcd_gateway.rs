@@ -70,7 +70,7 @@ pub(crate) fn leader() -> Res<()> {
     let mut nodes = Ring::processes(3).start_nodes()?;
     let (first, second) = (&nodes[0], &nodes[1]);
     let version = parsed(&get(first.client_addr(), "/version")?.1)?;
-    ensure(version["etcdcluster"] == "3.5.0", || format!("/version says {version}"))?;
+    ensure(version["etcdcluster"] == "3.7.0", || format!("/version says {version}"))?;
     until("it is healthy", TIMEOUT, || match get(first.client_addr(), "/health")? {
         (200, body) if parsed(&body)?["health"] == "true" => Ok(()),
         other => Err(format!("/health says {other:?}")),

@@ -49,6 +49,8 @@ async fn a_key_or_a_range_allows_no_other_key_also_through_a_lease() {
     };
     kv.range(range("y", "\0")).await.unwrap();
     assert_denied(kv.range(range("a", "b")).await);
+    kv.range_stream(range("y", "\0")).await.unwrap();
+    assert_denied(kv.range_stream(range("a", "b")).await);
     kv.put(with_metadata(put("a2", id), &ROOT)).await.unwrap();
     assert_denied(leases.lease_revoke(with_metadata(pb::LeaseRevokeRequest { id }, &app)).await);
 
