@@ -4,7 +4,7 @@ use crate::GrpcApi;
 use crate::channel_retries::has_previous_attempts;
 use crate::fast_path;
 use crate::json::response::report_response;
-use crate::json::{self, JsonMethods, raw_values};
+use crate::json::{self, JsonMethods, openapi, raw_values};
 use crate::limits::request_check;
 use auth::Caller;
 use bytes::Bytes;
@@ -188,7 +188,10 @@ impl GrpcEndpoint {
 
 impl Protocol for GrpcEndpoint {
     fn route(&self, path: &str) -> Option<Route> {
-        if !path.starts_with(json::PREFIX) {
+        if path == openapi::PATH {
+            // Like reflection, it reveals nothing about the ring or its keys.
+            return Some(Route { draining: Draining::Ignore, ..Route::default() });
+        } else if !path.starts_with(json::PREFIX) {
             return self.grpc_route(path);
         }
         let route = match self.json.get(path) {
@@ -200,7 +203,9 @@ impl Protocol for GrpcEndpoint {
     }
 
     fn call(&self, api: Api, mut request: Request<ClientBody>) -> ResponseFuture {
-        if request.uri().path().starts_with(raw_values::PREFIX) {
+        if request.uri().path() == openapi::PATH {
+            return Box::pin(async move { Ok(openapi::answer(request)) });
+        } else if request.uri().path().starts_with(raw_values::PREFIX) {
             let (api, transcoder) = (GrpcApi(api, ValueForm::Stored), self.json.1.clone());
             return Box::pin(async move { Ok(api.serve_raw_value(&transcoder, request).await) });
         }

@@ -2,6 +2,7 @@
 //!
 //! A request is transcoded and passed to the gRPC service, so that both forms share their checks and limits.
 
+pub(crate) mod openapi;
 pub(crate) mod raw_values;
 pub(crate) mod response;
 
@@ -13,7 +14,7 @@ use http_body_util::Full;
 use http_server::body::{ClientBody, drain_request};
 use http_server::protocol::ResponseFuture;
 use http_server::transcoder::{Options, Parsed, StreamFormat, Transcoder};
-use prost_reflect::MethodDescriptor;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
 use proto::error::ApiError;
 use proto::methods::transactions::EXECUTE;
 use response::{JSON, JSON_LINES, method_not_allowed, respond};
@@ -66,17 +67,11 @@ impl JsonMethods {
     pub fn new() -> io::Result<JsonMethods> {
         let transcoder = Transcoder::new(proto::v1::FILE_DESCRIPTOR_SET, OPTIONS)?;
         let mut methods = BTreeMap::new();
-        for service in transcoder.descriptors().services() {
-            for descriptor in service.methods().filter(|method| !method.is_client_streaming()) {
-                let path =
-                    format!("{PREFIX}{}/{}", snake_case(service.name()), snake_case(descriptor.name()));
-                let grpc_path = format!("/{}/{}", service.full_name(), descriptor.name());
-                let grpc_uri = grpc_path.parse().map_err(io::Error::other)?;
-                methods.insert(
-                    path,
-                    Arc::new(JsonMethod { transcoder: transcoder.clone(), descriptor, grpc_uri }),
-                );
-            }
+        for (path, descriptor) in routed_methods(transcoder.descriptors()) {
+            let grpc_path = format!("/{}/{}", descriptor.parent_service().full_name(), descriptor.name());
+            let grpc_uri = grpc_path.parse().map_err(io::Error::other)?;
+            methods
+                .insert(path, Arc::new(JsonMethod { transcoder: transcoder.clone(), descriptor, grpc_uri }));
         }
         Ok(JsonMethods(methods, transcoder))
     }
@@ -100,6 +95,15 @@ impl JsonMethods {
             format!("use {PREFIX} followed by one of {}", names.join(", ")),
         )
     }
+}
+
+/// The methods that have a JSON form, each with its path.
+fn routed_methods(descriptors: &DescriptorPool) -> impl Iterator<Item = (String, MethodDescriptor)> {
+    let methods = descriptors.services().flat_map(|service| Vec::from_iter(service.methods()));
+    methods.filter(|method| !method.is_client_streaming()).map(|method| {
+        let (service, name) = (snake_case(method.parent_service().name()), snake_case(method.name()));
+        (format!("{PREFIX}{service}/{name}"), method)
+    })
 }
 
 fn snake_case(name: &str) -> String {

@@ -92,7 +92,7 @@ fn unknown_path(path: &str) -> Diagnostic {
         format!("nothing is served at {excerpt}"),
         "this port serves gRPC (kvnode.v1.Kv, kvnode.v1.Transactions, kvnode.v1.Collections, kvnode.v1.Documents, kvnode.v1.Snapshots, kvnode.v1.Cluster, kvnode.v1.Backups, kvnode.v1.Users, \
          grpc.health.v1.Health, reflection), the same as JSON (/kvnode/v1/), Scalaris' JSON-RPC (/jsonrpc.yaws, /api/tx.yaws and others), Consul's API (/v1/) and the \
-         pages /, /metrics, /livez and /readyz",
+         pages /, /openapi.json, /metrics, /livez and /readyz",
         "open / in a browser, or list the services with 'grpcurl -plaintext ADDRESS list'",
     )
 }

@@ -20,7 +20,7 @@ pub use response::StreamFormat;
 pub use response_reader::ResponseReader;
 
 use prost::Message;
-use prost_reflect::DescriptorPool;
+use prost_reflect::{DescriptorPool, FieldDescriptor};
 use prost_types::FileDescriptorSet;
 use std::io;
 
@@ -41,6 +41,14 @@ pub struct Options {
     pub uuid_fields: &'static [&'static str],
     /// The full names of messages that have further members in a response.
     pub extended_messages: &'static [(&'static str, ExtraMembers)],
+}
+
+impl Options {
+    /// The error for a request that omits this field, if it is required.
+    pub fn requirement(&self, field: &FieldDescriptor) -> Option<&'static str> {
+        let (_, reason) = self.required_fields.iter().find(|(name, _)| field.full_name().ends_with(name))?;
+        field.containing_oneof().is_none().then_some(*reason)
+    }
 }
 
 /// Computes the further members of a message from its encoding.

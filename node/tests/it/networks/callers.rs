@@ -80,6 +80,7 @@ const CALLS: &[(Port, &str, Needs)] = &[
     (Port::Client, "http 2379/version", Needs::AddressOrLogin),
     (Port::Client, "http '8000/readyz?verbose' | grep -q 'member of ring'", Needs::AddressOrCredential),
     (Port::Client, "http 8000/metrics", Needs::AddressOrCredential),
+    (Port::Client, "http 8000/openapi.json >/dev/null", Needs::AddressOrCredential),
     (Port::Client, "http 2379/v3/cluster/member/list -d {}", Needs::AddressOrCredential),
     (Port::Client, "grpc 8000", Needs::User),
     (Port::Client, "grpc 2379", Needs::User),

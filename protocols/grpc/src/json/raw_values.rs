@@ -39,7 +39,7 @@ use tonic::metadata::MetadataMap;
 /// The start of its paths.
 pub(crate) const PREFIX: &str = "/kvnode/v1/values/";
 /// The header of a response that has the key's version.
-const VERSION_HEADER: &str = "x-kvnode-key-version";
+pub(super) const VERSION_HEADER: &str = "x-kvnode-key-version";
 const USAGE: &str = "give every method at most 'collection', a PUT or DELETE also 'if_version', and a PUT also \
                      'if_absent=true' and one of 'ttl_milliseconds', 'keep_ttl=true' and 'lease'";
 

@@ -93,9 +93,7 @@ impl Transcoder {
             self.read_field(&field, json, values, &mut message).map_err(|e| e.inside(&name))?;
             given.push(field);
         }
-        for field in
-            kind.fields().filter(|field| !given.contains(field) && field.containing_oneof().is_none())
-        {
+        for field in kind.fields().filter(|field| !given.contains(field)) {
             self.check_optional(&field).map_err(|e| e.inside(field.name()))?;
         }
         Ok(message)
@@ -103,9 +101,7 @@ impl Transcoder {
 
     /// Fails for one of the required fields.
     fn check_optional(&self, field: &FieldDescriptor) -> Result<(), InvalidField> {
-        let required =
-            self.options.required_fields.iter().find(|(name, _)| field.full_name().ends_with(name));
-        required.map_or(Ok(()), |(_, reason)| Err(InvalidField::new(*reason)))
+        self.options.requirement(field).map_or(Ok(()), |reason| Err(InvalidField::new(reason)))
     }
 
     /// Appends the encoding of one field to `message`.
