@@ -45,6 +45,9 @@ pub enum WireError {
         "an Operation of the kind 'item' outside a call of Execute, Commit or Combine with a 'collection'"
     )]
     MisplacedItem,
+    /// A check is outside a commit, follows another kind of operation, or has one beside it.
+    #[error("an Operation of the kind 'check' that is not alone among the first operations of a commit")]
+    MisplacedCheck,
     /// A put with a TTL lacks one of its parts, or has a lease or another kind beside it.
     #[error("a put_for without a put or a TTL, or with a lease or a second kind")]
     BadTtl,

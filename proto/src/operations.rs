@@ -95,6 +95,8 @@ impl TryFrom<v1::Operation> for OperationKind {
     fn try_from(wire: v1::Operation) -> Result<OperationKind, WireError> {
         if wire.item.is_some() {
             return Err(WireError::MisplacedItem);
+        } else if wire.check.is_some() {
+            return Err(WireError::MisplacedCheck);
         }
         match (wire.kind, wire.patch, wire.put_for, wire.set_ttl, wire.keep_ttl) {
             (Some(kind), None, None, None, None) => Ok(match kind {

@@ -18,8 +18,9 @@ const _ = grpc.SupportPackageIsVersion7
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 type TransactionsClient interface {
 	// Runs operations in order, each seeing the effects of those before it, and
-	// commits if requested. Prefer Commit for that: the protection of this call
-	// against repetitions lasts only for a minute.
+	// commits if requested. With operations of the kind "check", one call commits
+	// on the condition of versions that were read. Its protection against
+	// repetitions lasts for a minute, and that of Commit has no limit.
 	//
 	// ABORTED: not committed, because other transactions changed or locked its
 	// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -99,8 +100,9 @@ func (c *transactionsClient) Point(ctx context.Context, in *PointRequest, opts .
 // for forward compatibility
 type TransactionsServer interface {
 	// Runs operations in order, each seeing the effects of those before it, and
-	// commits if requested. Prefer Commit for that: the protection of this call
-	// against repetitions lasts only for a minute.
+	// commits if requested. With operations of the kind "check", one call commits
+	// on the condition of versions that were read. Its protection against
+	// repetitions lasts for a minute, and that of Commit has no limit.
 	//
 	// ABORTED: not committed, because other transactions changed or locked its
 	// keys. The details include a kvnode.v1.Conflict for at most 16 of them.

@@ -1,6 +1,9 @@
 //! The native API as JSON over HTTP.
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
+mod checks;
+mod openapi;
+
 use crate::common::faulty::{DEAD_KEY, FaultyNode, LOST_KEY};
 use crate::common::folder::Folder;
 use crate::common::http_post;

@@ -6386,6 +6386,10 @@ pub struct Operation {
     /// An operation in the collection of a CombinedCall, or of Execute or Commit.
     #[prost(message, optional, boxed, tag = "11")]
     pub item: ::core::option::Option<::prost::alloc::boxed::Box<ItemOperation>>,
+    /// A condition of a call of Execute that commits, or of Commit. Checks precede
+    /// the other operations, and have no results.
+    #[prost(message, optional, tag = "12")]
+    pub check: ::core::option::Option<CheckOperation>,
     /// The operation.
     #[prost(oneof = "operation::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<operation::Kind>,
@@ -6414,6 +6418,17 @@ pub mod operation {
         #[prost(message, tag = "6")]
         AddDelOnList(super::AddDelOnListRequest),
     }
+}
+/// Lets a transaction commit only if a key is still as it was read, by any call.
+/// Otherwise the transaction has a conflict, KV-TX-001.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckOperation {
+    /// The key.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Its version, or 0 if it must not exist.
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
 }
 /// An operation on a key of a collection. Set one of "operation", "log" and "range".
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -12683,8 +12698,8 @@ pub mod snapshots_client {
     ///
     /// Errors are those of the service Kv. FAILED_PRECONDITION with the code
     /// KV-SNAP-001 means that the snapshot has expired, was released or is lost: open
-    /// another, and start again. A snapshot is lost if a node stops, if replicas
-    /// move, or if writes need its memory.
+    /// another, and start again. A snapshot is lost if a node stops, or if writes
+    /// need its memory.
     #[derive(Debug, Clone)]
     pub struct SnapshotsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12975,8 +12990,8 @@ pub mod snapshots_server {
     ///
     /// Errors are those of the service Kv. FAILED_PRECONDITION with the code
     /// KV-SNAP-001 means that the snapshot has expired, was released or is lost: open
-    /// another, and start again. A snapshot is lost if a node stops, if replicas
-    /// move, or if writes need its memory.
+    /// another, and start again. A snapshot is lost if a node stops, or if writes
+    /// need its memory.
     #[derive(Debug)]
     pub struct SnapshotsServer<T> {
         inner: Arc<T>,
@@ -13725,8 +13740,9 @@ pub mod transactions_client {
             self
         }
         /// Runs operations in order, each seeing the effects of those before it, and
-        /// commits if requested. Prefer Commit for that: the protection of this call
-        /// against repetitions lasts only for a minute.
+        /// commits if requested. With operations of the kind "check", one call commits
+        /// on the condition of versions that were read. Its protection against
+        /// repetitions lasts for a minute, and that of Commit has no limit.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
         /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.
@@ -13844,8 +13860,9 @@ pub mod transactions_server {
     #[async_trait]
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Runs operations in order, each seeing the effects of those before it, and
-        /// commits if requested. Prefer Commit for that: the protection of this call
-        /// against repetitions lasts only for a minute.
+        /// commits if requested. With operations of the kind "check", one call commits
+        /// on the condition of versions that were read. Its protection against
+        /// repetitions lasts for a minute, and that of Commit has no limit.
         ///
         /// ABORTED: not committed, because other transactions changed or locked its
         /// keys. The details include a kvnode.v1.Conflict for at most 16 of them.

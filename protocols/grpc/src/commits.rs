@@ -117,7 +117,9 @@ impl GrpcApi {
             let fix = "send the point of Transactions.Point unchanged";
             return Err(invalid("the point is malformed", "no node has returned these bytes", fix));
         }
-        let log = decode_log(account, &r.log, false)?;
+        let mut log = decode_log(account, &r.log, false)?;
+        // The conclusion of a commit with a point compares every version, so the core need not know about checks.
+        self.take_checks(&mut r.operations, &mut log)?;
         let (mut steps, mut operations) = (Vec::new(), Vec::new());
         for op in r.operations {
             let (step, finish) = self.step(op)?;
@@ -155,7 +157,7 @@ impl GrpcApi {
             return Err(invalid("the commit is malformed", cause, "use only one of these two forms"));
         }
         let name = collection_key(&r.collection)?;
-        let (mut call, order) = self.take_items(&mut r.operations)?;
+        let (mut call, order) = self.take_items(&mut r.operations, true)?;
         let ranges = call.take_guards();
         let (mut request, mut finisher) = self.prepare_commit(self.account(), r)?;
         let (ItemPlan { reads, edit, replies }, finishers) =

@@ -2,7 +2,7 @@
 
 use super::collections::collection_key;
 use super::kv::{BatchResults, Finisher, PreparedOperation, malformed};
-use super::transaction_fields::LOG_ENTRY_BYTES;
+use super::transaction_fields::{LOG_ENTRY_BYTES, two_versions};
 use crate::GrpcApi;
 use crate::item_ranges::{RANGES_MAX, range_from_wire};
 use crate::limits::check_operations;
@@ -99,11 +99,12 @@ impl GrpcApi {
     pub(crate) fn take_items(
         &self,
         operations: &mut Vec<v1::Operation>,
+        is_commit: bool,
     ) -> Result<(ItemCall, Vec<bool>), ApiError> {
         let (mut call, mut order, mut is_first) = (ItemCall::default(), Vec::new(), true);
         for mut operation in core::mem::take(operations) {
             let Some(item) = take_item(&mut operation)? else {
-                order.push(false);
+                order.extend(operation.check.is_none().then_some(false));
                 operations.push(operation);
                 continue;
             };
@@ -113,6 +114,15 @@ impl GrpcApi {
                 call.log = self.decode_item_log(&item)?;
             } else if item.ttl_if_none_milliseconds != 0 {
                 return Err(invalid_item("'ttl_if_none_milliseconds' is set in a transaction"));
+            } else if is_commit
+                && call.steps.is_empty()
+                && item.log.is_empty()
+                && let Some(operation) = &item.operation
+                && let Some((key, version)) = self.check_of(operation)?
+            {
+                if *call.log.keys.entry(key.clone()).or_default().read.get_or_insert(version) != version {
+                    return Err(two_versions(&key));
+                }
             } else {
                 let lease = LeaseId(item.lease);
                 let (step, finisher) = self.item_step(item)?;
@@ -171,7 +181,7 @@ impl GrpcApi {
             return self.apply_only_item(&name, r.operations).await;
         }
         let ranges = take_ranges(&mut r.operations)?;
-        let (ItemCall { log, steps, finishers }, _) = self.take_items(&mut r.operations)?;
+        let (ItemCall { log, steps, finishers }, _) = self.take_items(&mut r.operations, false)?;
         check_operations(EXECUTE, steps.len(), self.info().batch_operations_max)?;
         let done = self.evaluate_items(&name, r.revision, log, &steps, &ranges).await?;
         let read_bytes: usize = done.replies.iter().map(reply_bytes).sum();

@@ -79,7 +79,7 @@ impl GrpcApi {
         Ok(value)
     }
 
-    fn check_key(&self, key: &str) -> Result<Key, ApiError> {
+    pub(super) fn check_key(&self, key: &str) -> Result<Key, ApiError> {
         let (size_bytes, limit_bytes) = (key.len(), self.info().settings.core.key_bytes_max);
         if size_bytes > limit_bytes {
             return Err(failure(&messages::Failure::KeyTooLong { size_bytes, limit_bytes }, key));

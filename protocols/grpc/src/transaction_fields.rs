@@ -3,15 +3,16 @@
 use super::kv::{Finisher, PreparedOperation, malformed};
 use crate::GrpcApi;
 use crate::limits::refusal_of_unread;
-use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED};
+use errors::{Diagnostic, LOG_MALFORMED, REQUEST_MALFORMED, key_text};
 use messages::Request as CoreRequest;
-use messages::tx::{Step, TxLog};
+use messages::tx::{KeyState, Step, TxLog};
 use proto::client_api::WireError;
 use proto::error::ApiError;
 use proto::{transaction_log, v1};
 use runtime::budget::{Account, Class};
 use service::error::failure;
 use service::limits::check_log_keys;
+use store::Key;
 
 /// The memory of a decoded log entry, assuming that the nodes of its map are half full.
 pub(crate) const LOG_ENTRY_BYTES: usize = 192;
@@ -30,6 +31,42 @@ impl GrpcApi {
         };
         Ok((step, finish))
     }
+
+    /// The key and the version of an operation of the kind `check`. `None` for any other, and for one with two kinds.
+    pub(crate) fn check_of(&self, op: &v1::Operation) -> Result<Option<(Key, u64)>, ApiError> {
+        let Some(check) = &op.check else { return Ok(None) };
+        if *op != (v1::Operation { check: Some(check.clone()), ..Default::default() }) {
+            return Ok(None);
+        }
+        Ok(Some((self.check_key(&check.key)?, check.version)))
+    }
+
+    /// Moves the checks at the start of a commit's operations into its log, as reads. Returns whether there are any.
+    pub(crate) fn take_checks(
+        &self,
+        operations: &mut Vec<v1::Operation>,
+        log: &mut TxLog,
+    ) -> Result<bool, ApiError> {
+        let mut count = 0;
+        for op in operations.iter() {
+            let Some((key, version)) = self.check_of(op)? else { break };
+            let state = if version == 0 { KeyState::of(0, None) } else { KeyState::without_value(version) };
+            if !log.record_read(&key, state) {
+                return Err(two_versions(&key));
+            }
+            count += 1;
+        }
+        operations.drain(..count);
+        Ok(count > 0)
+    }
+}
+
+/// The error for a check whose key the same request has with another version.
+pub(crate) fn two_versions(key: &Key) -> ApiError {
+    let name = key_text(&String::from_utf8_lossy(key.as_bytes()));
+    let cause = format!("its checks or its log have two versions of the key \"{name}\"");
+    let fix = "read each key once, and check that version";
+    Diagnostic::new(REQUEST_MALFORMED, "the commit is malformed; nothing was applied", cause, fix).into()
 }
 
 pub(crate) fn commit_id_bytes(bytes: &[u8]) -> Result<[u8; COMMIT_ID_BYTES], ApiError> {

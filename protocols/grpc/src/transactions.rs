@@ -40,10 +40,11 @@ impl GrpcApi {
     pub(crate) fn prepare_execute(
         &self,
         account: &Account,
-        r: ExecuteRequest,
+        mut r: ExecuteRequest,
     ) -> Result<(TxRequest, Vec<Finisher>), ApiError> {
         check_operations(EXECUTE, r.operations.len(), self.info().batch_operations_max)?;
         let mut log = decode_log(account, &r.log, r.repeated_commit)?;
+        let has_checks = r.commit && self.take_checks(&mut r.operations, &mut log)?;
         if r.place != 0 {
             log.trailer.started_us.get_or_insert(r.place);
         }
@@ -72,6 +73,7 @@ impl GrpcApi {
             conflicts: r.conflicts,
             pace: Pace { last_run_ms: r.last_run_milliseconds, wait_ms: r.wait_milliseconds },
             is_read_only: r.only_reads,
+            has_checks,
             ..TxRequest::default()
         };
         Ok((tx_request, finishes))

@@ -35,6 +35,8 @@ pub struct TxRequest {
     pub once: Option<Box<OnceCommit>>,
     /// Makes a commit with a point record its id although it has no key. Only the sending that records it gets a `next_point`.
     pub records_id: bool,
+    /// Whether the log has versions that the client has only named. Unlike a read, such a version may never have been current.
+    pub has_checks: bool,
 }
 
 /// The result of a [`TxRequest`].

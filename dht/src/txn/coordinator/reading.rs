@@ -57,7 +57,8 @@ impl Coordinator {
     /// Chooses what follows the steps: the reply, the commit, or a validation.
     fn on_executed(&mut self) {
         let request = &self.call.request;
-        let is_consistent = self.log.entries.len() <= 1 || self.log.has_consistent_reads;
+        let is_consistent =
+            (self.log.entries.len() <= 1 && !request.has_checks) || self.log.has_consistent_reads;
         // `log.failed` means that a step has failed, for example a compare-and-set. In a first call, the reads are validated
         // below before that is reported, because the failure may rest on values that never existed at the same instant. After
         // earlier calls it is reported at once, and the client validates, as for any other error in its transaction.

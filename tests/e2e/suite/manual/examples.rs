@@ -26,7 +26,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-const OTHER_LANGUAGES: [&str; 7] = ["text", "toml", "yaml", "nginx", "rust", "python", "go"];
+const OTHER_LANGUAGES: [&str; 8] = ["text", "toml", "yaml", "nginx", "rust", "python", "go", "js"];
 /// The page that needs machines with engines, and is a test of its own.
 const PRODUCTION: &str = "docs/guide/production.md";
 /// The page that needs MinIO.
