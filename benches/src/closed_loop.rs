@@ -322,7 +322,7 @@ fn value() -> Value {
 }
 
 fn read_of(key: String) -> GetRequest {
-    GetRequest { key, stale: None }
+    GetRequest { key, stale: None, omit_value: false }
 }
 
 /// The request that writes a key.

@@ -1,6 +1,7 @@
 //! What the commands for keys share, for plain keys and collections alike.
 
 pub(crate) mod filter;
+pub(crate) mod flags;
 pub(crate) mod hint;
 pub(crate) mod listing;
 pub(crate) mod selection;

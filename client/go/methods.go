@@ -58,6 +58,7 @@ var methods = tableOf([]method{
 	{"/kvnode.v1.Documents/WatchKeys", read, false},
 	{"/kvnode.v1.Documents/WatchChanges", read, false},
 	{"/kvnode.v1.Documents/History", read, true},
+	{"/kvnode.v1.Documents/Revisions", read, true},
 	{"/kvnode.v1.Documents/Undo", write, true},
 	{"/kvnode.v1.Documents/AddIndex", idempotent, true},
 	{"/kvnode.v1.Documents/RemoveIndex", idempotent, true},

@@ -1,14 +1,12 @@
 //! Independent operations in one call.
 
 use crate::attempts::Effect;
-use crate::calls::{kv, patch_request, set_ttl_request, ttl_milliseconds};
+use crate::calls::{patch_request, set_ttl_request, ttl_milliseconds};
 use crate::channel::Channel;
 use crate::error::Error;
-use crate::hedge::Retry;
 use crate::lease_ref::LeaseRef;
 use crate::route::Target;
-use crate::stale::HEDGE_DELAY;
-use crate::{Client, Condition, Entry, Patch, Stale, Value};
+use crate::{Client, Condition, Patch, Value};
 use proto::client_api::{condition_to_wire, value_for_request, value_from_wire};
 use proto::methods::kv::BATCH;
 use proto::operations::OperationKind as Op;
@@ -81,7 +79,7 @@ impl Operation {
 
     /// As [`Client::get`].
     pub fn get(key: &str) -> Operation {
-        Operation::of(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
+        Operation::of(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None, omit_value: false }))
     }
 
     /// As [`Client::put_if`].
@@ -191,43 +189,6 @@ impl Client {
         };
         decode_results(answer.results, operations.len(), &node.address)
     }
-
-    /// Reads plain keys in one call. The result is `None`, or ends early, where a key must be read on its own.
-    pub(crate) async fn get_together(
-        &self,
-        keys: &[&str],
-        stale: Option<v1::StaleRead>,
-    ) -> Result<Vec<Option<Stale<Entry>>>, Error> {
-        let mut request = v1::BatchRequest::default();
-        for key in keys {
-            request.operations.push(Op::Get(v1::GetRequest { key: (*key).to_owned(), stale }).into());
-        }
-        let target = Target::of(keys.first().copied());
-        let call = |c| {
-            let request = request.clone();
-            async move { kv(c).batch(request).await }
-        };
-        let answer = if stale.is_some() {
-            self.hedge(HEDGE_DELAY, Retry::UntilResponse, target, Effect::Read, call)
-                .await
-                .map(|(answer, _)| answer)
-        } else {
-            self.run_within(self.0.config.deadline, target, Effect::Read, call)
-                .await
-                .map(|(answer, _)| answer)
-        };
-        match answer {
-            Ok(answer) => Ok(answer.into_inner().results.into_iter().map(entry_of).collect()),
-            // The node may allow fewer operations in a batch.
-            Err(Error::Rejected(_)) => Ok(Vec::new()),
-            Err(e) => Err(e),
-        }
-    }
-}
-
-fn entry_of(result: v1::OperationResult) -> Option<Stale<Entry>> {
-    let Some(Done::Get(v1::GetResponse { value, version, stale })) = result.kind else { return None };
-    Some(Stale::of(Entry { value: value_from_wire(value).ok()?, version }, stale))
 }
 
 /// Converts the wire results, of which there must be exactly `expected`.

@@ -1,17 +1,19 @@
 //! One interface to the plain keys and to the keys of a collection.
 
-mod one_page;
+mod listing;
 mod pages;
 mod prefix;
 
-pub use one_page::ListedPage;
-pub use pages::{Listed, Listing, Pages};
+pub use listing::{Listed, Listing};
+pub use pages::{ListedPage, Pages};
 pub use prefix::PrefixDeletion;
 
+use crate::route::Target;
 use crate::{
     Answer, Client, Collection, Condition, Deleted, Description, Entry, Error, Item, Operation, Patch, Stale,
     Transaction, Ttl, Value, v1,
 };
+use proto::methods::{collections::DESCRIBE_ITEM, kv::DESCRIBE};
 use proto::operations::OperationKind;
 use std::time::Duration;
 
@@ -143,7 +145,33 @@ impl Keys {
 
     /// The time that a key has left, or `None` if it does not exist.
     pub async fn ttl(&self, key: &str) -> Result<Option<Ttl>, Error> {
-        Ok(self.describe(key).await?.map(|found| found.ttl))
+        Ok(self.version_and_ttl(key).await?.map(|(_, ttl)| ttl))
+    }
+
+    /// Like [`Keys::describe`], but the value is not transferred.
+    pub async fn version_and_ttl(&self, key: &str) -> Result<Option<(u64, Ttl)>, Error> {
+        let read = match &self.0 {
+            Kind::Plain(client) => {
+                let request = &v1::GetRequest { key: key.to_owned(), stale: None, omit_value: true };
+                let read =
+                    client.call_at::<v1::DescribeResponse>(Target::Leader(key), DESCRIBE, request).await;
+                read.map(|(found, _)| (found.version, found.ttl_milliseconds))
+            }
+            Kind::Collection(collection) => {
+                let (name, key) = (collection.name(), key.to_owned());
+                let request = &v1::DescribeItemRequest { collection: name.to_owned(), key, omit_value: true };
+                let read = collection
+                    .client
+                    .call_at::<v1::DescribeItemResponse>(Target::Leader(name), DESCRIBE_ITEM, request)
+                    .await;
+                read.map(|(found, _)| (found.item.map_or(0, |item| item.changed), found.ttl_milliseconds))
+            }
+        };
+        match read {
+            Ok((version, ttl_milliseconds)) => Ok(Some((version, Ttl::of(ttl_milliseconds)))),
+            Err(Error::NotFound(_)) => Ok(None),
+            Err(e) => Err(e),
+        }
     }
 
     /// As [`Client::set_ttl`]. A key in a collection moves to a new lease, or to none. Its former lease ends only if that

@@ -13,7 +13,7 @@ use proto::v1;
 use std::time::Duration;
 
 /// A stale listing also goes to the next node after this time. It reads every partition, so it is slower than other reads.
-const LISTING_HEDGE_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const LISTING_HEDGE_DELAY: Duration = Duration::from_millis(500);
 
 /// The time that a key has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,34 +76,18 @@ pub struct KeyPage {
     pub is_more: bool,
     /// In a stale read, the number of partitions without a reachable replica. Their keys are missing.
     pub partitions_missing: u32,
-    /// The numbers of those partitions.
-    pub(crate) missing_partitions: Vec<u32>,
-    pub(crate) undecided_keys: Vec<String>,
 }
 
 impl KeyPage {
     pub(crate) fn of(answer: v1::ListKeysResponse) -> KeyPage {
-        let v1::ListKeysResponse {
-            keys,
-            is_more,
-            partitions_missing,
-            missing_partitions,
-            undecided_keys,
-            ..
-        } = answer;
+        let v1::ListKeysResponse { keys, is_more, partitions_missing, .. } = answer;
         let listed = |v1::ListedKey { key, version, value_bytes, ttl_milliseconds }| ListedKey {
             key,
             version,
             value_bytes,
             ttl: Ttl::of(ttl_milliseconds),
         };
-        KeyPage {
-            keys: keys.into_iter().map(listed).collect(),
-            is_more,
-            partitions_missing,
-            missing_partitions,
-            undecided_keys,
-        }
+        KeyPage { keys: keys.into_iter().map(listed).collect(), is_more, partitions_missing }
     }
 }
 
@@ -119,7 +103,7 @@ fn first_keys(prefix: &str, after: Option<&str>, limit: u32) -> v1::ListKeysRequ
 impl Client {
     /// Like [`Client::get`], with the key's remaining TTL.
     pub async fn describe(&self, key: &str) -> Result<Option<Description>, Error> {
-        let request = &v1::GetRequest { key: key.to_owned(), stale: None };
+        let request = &v1::GetRequest { key: key.to_owned(), stale: None, omit_value: false };
         let call = |channel: Channel| channel.unary::<v1::DescribeResponse>(DESCRIBE, request);
         match self.run(Target::Leader(key), true, call).await {
             Ok((answer, node)) => Description::of(answer, &node.address).map(Some),
@@ -135,7 +119,9 @@ impl Client {
         age_max: Option<Duration>,
     ) -> Result<Stale<Option<Description>>, Error> {
         let stale = Some(v1::StaleRead::within(age_max));
-        let call = |c| async move { kv(c).describe(v1::GetRequest { key: key.to_owned(), stale }).await };
+        let call = |c| async move {
+            kv(c).describe(v1::GetRequest { key: key.to_owned(), stale, omit_value: false }).await
+        };
         match self
             .hedge(stale::HEDGE_DELAY, Retry::UntilResponse, Target::Leader(key), Effect::Read, call)
             .await
@@ -169,7 +155,7 @@ impl Client {
         self.list_page(&v1::ListKeysRequest { stale, ..first_keys(prefix, after, limit) }).await
     }
 
-    pub(crate) async fn list_page(&self, request: &v1::ListKeysRequest) -> Result<Stale<KeyPage>, Error> {
+    async fn list_page(&self, request: &v1::ListKeysRequest) -> Result<Stale<KeyPage>, Error> {
         let call = |c| async move { kv(c).list_keys(request.clone()).await };
         let (answer, _) = match request.stale {
             Some(_) => {

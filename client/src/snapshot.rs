@@ -19,7 +19,8 @@ fn snapshots(channel: Channel) -> SnapshotsClient<Channel> {
     SnapshotsClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
-/// The plain keys at one instant. It takes no locks, and has all or none of each transaction's writes.
+/// All keys at one instant. It takes no locks, and has all or none of each transaction's writes. A
+/// [`Listing`](crate::Listing) reads plain keys and collections in it, with all options.
 ///
 /// A snapshot is lost if a node stops, or if writes need its memory. A read then fails with an error for
 /// which [`Error::is_snapshot_lost`] holds. Dropping a snapshot releases it in the background.

@@ -64,7 +64,11 @@ impl Client {
         key: &str,
         age_max: Option<Duration>,
     ) -> Result<Stale<Option<Entry>>, Error> {
-        let request = v1::GetRequest { key: key.to_owned(), stale: Some(v1::StaleRead::within(age_max)) };
+        let request = v1::GetRequest {
+            key: key.to_owned(),
+            stale: Some(v1::StaleRead::within(age_max)),
+            omit_value: false,
+        };
         let call = |channel: Channel| channel.unary::<v1::GetResponse>(GET, &request);
         match self.hedge(HEDGE_DELAY, Retry::UntilResponse, Target::Leader(key), Effect::Read, call).await {
             Ok((answer, node)) => {

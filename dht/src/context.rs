@@ -17,6 +17,7 @@ mod capabilities;
 pub(crate) mod closure;
 mod conditions;
 pub(crate) mod disk;
+mod filters;
 pub(crate) mod journal;
 mod layout;
 mod links;
@@ -36,6 +37,7 @@ use closure::OlderRing;
 use conditions::Ranking;
 use core::time::Duration;
 use disk::DiskState;
+use filters::FilterCache;
 use journal::Journal;
 use links::Links;
 use memory::MemoryState;
@@ -133,9 +135,9 @@ pub(crate) struct Context {
     pub(crate) loopback: VecDeque<(Message, Option<Trace>)>,
     /// Results of this gateway's operations, as applied by this node's follower replicas.
     pub(crate) local_results: VecDeque<(PartitionId, OwnEntry, CommandResult)>,
-    /// The partition of each *find* (a query by a filter) that waits for its next share of CPU time, in the order of their
-    /// turns.
+    /// The partition of each scan of a single partition that waits for its next slice, in the order of their turns.
     pub(crate) find_turns: VecDeque<PartitionId>,
+    pub(crate) filters: FilterCache,
     /// The partitions in which a request has begun to wait for a lock, or has reserved a key.
     pub(crate) lock_waits: Vec<PartitionId>,
     /// Large structures of dropped replicas and of ended terms as the leader, which are freed a little at a time.
@@ -204,6 +206,7 @@ impl Context {
             local_results: VecDeque::new(),
             garbage: Garbage::default(),
             find_turns: VecDeque::new(),
+            filters: FilterCache::default(),
             lock_waits: Vec::new(),
             trace: None,
             waited: Duration::ZERO,

@@ -2,9 +2,9 @@
 //!
 //! There are three kinds of such work:
 //!
-//! - A *find* queries one partition for the keys whose JSON documents match a filter. It waits in `ctx.find_turns`.
-//! - A *sweep* lists or queries all partitions, with one request to each node. This node's part of it is a *scan*.
-//! - An *index*, which speeds up finds, has to be built at each replica.
+//! - A scan of one partition or collection, which waits in `ctx.find_turns`.
+//! - This node's part of a sweep.
+//! - An index, which has to be built at each replica.
 //!
 //! Each call of `handle_timeout` runs at most one *slice*: a bounded amount of work, measured in bytes, in which the three
 //! kinds take turns. While the node also serves other operations, slices are short and have pauses between them, because each
@@ -17,18 +17,12 @@
 
 use crate::context::Context;
 use crate::replication::Replicas;
-use crate::sweep::scan::Scans;
+use crate::sweep::scan::SweepParts;
 use core::time::Duration;
-use filter::{Filter, FilterSource};
 use messages::find::IndexDefinition;
 use ring::{PartitionId, Time};
-use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// The compiled filters that are kept. A query of all partitions brings the same filter to each of them.
-const CACHED_FILTERS_MAX: usize = 4;
-/// The work of compiling one byte of an expression.
-const COMPILE_WORK_BYTES: usize = 16;
 /// An index that was dropped stays so for this long, at least.
 const DROPPED_FOR: Duration = Duration::from_secs(10);
 
@@ -47,16 +41,11 @@ struct DroppedIndex {
     at: Time,
 }
 
-/// Filters with their compiled forms, the newest first.
-#[derive(Debug, Default)]
-struct FilterCache(VecDeque<(Arc<FilterSource>, Arc<Filter>)>);
-
 /// The finds and indexes of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Finds {
-    filters: FilterCache,
     /// This node's parts of the sweeps that are running.
-    pub(crate) scans: Scans,
+    pub(crate) sweep_parts: SweepParts,
     /// The indexes that the replicas should have.
     definitions: Vec<Arc<IndexDefinition>>,
     /// The indexes that were taken out of `definitions` for lack of memory.
@@ -87,8 +76,8 @@ impl Finds {
         if has_work {
             return Some(ctx.now);
         }
-        // A scan may have to wait until a quorum has confirmed that this node still leads.
-        self.scans.ready_at(ctx, replicas).map(|at| at.max(ctx.now))
+        // A sweep may have to wait until a quorum has confirmed that this node still leads.
+        self.sweep_parts.ready_at(ctx, replicas).map(|at| at.max(ctx.now))
     }
 
     fn next_slice_at(&self, ctx: &Context, replicas: &Replicas) -> Option<Time> {
@@ -190,7 +179,7 @@ impl Finds {
     }
 
     fn run_sweeps(&mut self, ctx: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
-        self.scans.run(ctx, replicas, work_left, |source| self.filters.compile(source));
+        self.sweep_parts.run(ctx, replicas, work_left);
     }
 
     fn build_indexes(&mut self, _: &mut Context, replicas: &mut Replicas, work_left: &mut usize) {
@@ -208,7 +197,7 @@ impl Finds {
             && let Some(id) = ctx.find_turns.pop_front()
         {
             if let Some(p) = replicas.get_mut(id) {
-                p.continue_find(ctx, work_left, |source| self.filters.compile(source));
+                p.continue_find(ctx, work_left);
             }
         }
     }
@@ -226,21 +215,6 @@ impl Finds {
             });
         }
         self.update_replicas(ctx, replicas);
-    }
-}
-
-impl FilterCache {
-    /// The compiled filter, and the work that this has taken, which is 0 for a cached one. `None` means a malformed filter,
-    /// which the node that received the client's request should have refused.
-    fn compile(&mut self, source: &Arc<FilterSource>) -> Option<(Arc<Filter>, usize)> {
-        if let Some((_, filter)) = self.0.iter().find(|(cached, _)| cached == source) {
-            return Some((Arc::clone(filter), 0));
-        }
-        let filter = Arc::new(Filter::compile(source).ok()?);
-        self.0.truncate(CACHED_FILTERS_MAX - 1);
-        self.0.push_front((Arc::clone(source), Arc::clone(&filter)));
-        let work_bytes = COMPILE_WORK_BYTES * source.size_bytes() + filter.pattern_work_bytes();
-        Some((filter, work_bytes))
     }
 }
 

@@ -53,7 +53,10 @@ use answers::RecentAnswers;
 use core::time::Duration;
 use decisions::UnackedDecisions;
 use messages::collections::Query;
+use messages::compat::Capability;
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection, ResultChecksum};
+use messages::options::Options;
+use messages::previous_scans::FindQuery;
 use messages::tx::ReservingRead;
 pub(crate) use operation::{GatewayOp, OperationResult, Waiter};
 use pending::PendingOperation;
@@ -343,7 +346,10 @@ impl Gateway {
             GatewayOp::Point(read) => PartitionOp::Point(read.clone()),
             GatewayOp::Query(collection, query) => PartitionOp::Query(collection.clone(), query.clone()),
             GatewayOp::Keys(query) => PartitionOp::Keys(query.clone()),
-            GatewayOp::Find(query) => PartitionOp::Find(query.clone()),
+            GatewayOp::Find(scan) => match FindQuery::of(scan) {
+                Some(query) if !ctx.ring_has(Capability::Scan) => PartitionOp::Find(Box::new(query)),
+                Some(_) | None => PartitionOp::Scan(Options(()), scan.clone()),
+            },
             GatewayOp::History(op) => PartitionOp::History(op.clone()),
             GatewayOp::FollowerRead(collection, query) => {
                 PartitionOp::QueryOrChecksum(collection.clone(), query.clone())
@@ -483,6 +489,7 @@ impl Gateway {
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)
+            | AttemptResult::Scanned(..)
             | AttemptResult::History(_)
             | AttemptResult::Backup(_) => {
                 // A backup's step may be addressed to a node that no longer leads.

@@ -68,7 +68,7 @@ use crate::reclaim::Reclaim;
 use crate::replication::Replicas;
 use crate::stale::freshness::FreshnessChecks;
 use crate::stale::{Components, StaleReads};
-use crate::sweep::{self, Sweeps};
+use crate::sweep::Sweeps;
 use crate::txn::recovery::TxRecovery;
 use crate::txn::{Transactions, points};
 use crate::verify::Verifier;
@@ -79,14 +79,13 @@ use messages::collections::Query;
 use messages::commit::PointRequest;
 use messages::compat::{Level, Protocol};
 use messages::cut::ClientSnapshotRequest;
-use messages::find::FindQuery;
 use messages::history::{HistoryOp, HistoryRead};
 use messages::key_watch::KeyWatch;
 use messages::keys::KeyQuery;
 use messages::link::LinkEvent;
 use messages::message::Message;
+use messages::scan::{At, Scan, ScanSpace};
 use messages::stale::{StaleTarget, Staleness};
-use messages::sweep::{LocalSweep, SweepQuery};
 use messages::trace::Trace;
 use messages::tx_report::TxReport;
 use rand_chacha::ChaCha8Rng;
@@ -457,9 +456,7 @@ impl DhtNode {
             Request::Edit { collection, edit } => self.begin_edit(id, collection, edit),
             Request::Query { collection, query } => self.begin_query(id, collection, query),
             Request::Keys(query) => self.begin_key_query(id, query),
-            Request::Find(query) => self.begin_find(id, query),
-            Request::Sweep(query) => self.begin_sweep(id, *query),
-            Request::LocalSweep(request) => self.sweep_locally(id, &request),
+            Request::ScanKeys(scan) => self.begin_scan(id, scan),
             Request::ClientSnapshot(request) => self.begin_snapshot_step(id, request),
             Request::SetIndexes(definitions) => {
                 self.finds.set_definitions(ctx, &mut self.replicas, definitions);
@@ -786,7 +783,7 @@ impl DhtNode {
 
     /// Starts a linearizable read of a collection.
     fn begin_query(&mut self, id: RequestId, collection: Key, query: Query) {
-        let invalid = limits::check(&self.ctx.config, &collection, None);
+        let invalid = limits::check_query(&self.ctx, &collection, &query);
         let partition = self.ctx.partition(&collection);
         self.rates.count_query(&collection, &query);
         // In a *follower read*, the leader sends a checksum, and the local replica supplies the keys. A replica refuses
@@ -841,20 +838,34 @@ impl DhtNode {
         }
     }
 
-    fn begin_sweep(&mut self, id: RequestId, query: SweepQuery) {
-        match self.admission_failure().or_else(|| limits::check_sweep(&self.ctx, &query.target)) {
-            None => self.sweeps.begin(&mut self.ctx, id, query, |id| self.gateway.cached_leader(id)),
-            Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
+    fn begin_scan(&mut self, id: RequestId, mut scan: Box<Scan>) {
+        // A gateway that is full of operations which wait for a quorum can still serve a stale read.
+        let is_stale = matches!(scan.at, At::Stale(_));
+        if let Some(failure) = if is_stale { self.not_ready() } else { self.admission_failure() } {
+            return self.ctx.reply(id, Reply::Failed(failure));
         }
-    }
-
-    /// Lists keys from this node's own replicas, which may be behind, without asking another node.
-    fn sweep_locally(&mut self, id: RequestId, request: &LocalSweep) {
-        let reply = match self.not_ready().or_else(|| limits::check_sweep(&self.ctx, &request.query.target)) {
-            None => sweep::local::read(&mut self.ctx, &mut self.replicas, request),
-            Some(failure) => Reply::Failed(failure),
-        };
-        self.ctx.reply(id, reply);
+        if let Some(key) = scan.single_key().cloned() {
+            scan.space = ScanSpace::Partition(self.ctx.partition(&key));
+            scan.span.start_at(&key);
+            scan.span.end_before(&key.successor());
+        }
+        scan.collection().into_iter().for_each(|name| self.rates.count(name));
+        match (limits::check_scan(&self.ctx, &scan), scan.at) {
+            (Err(failure), _) => self.ctx.reply(id, Reply::Failed(failure)),
+            (Ok(None), _) => self.sweeps.begin(&mut self.ctx, id, *scan, |id| self.gateway.cached_leader(id)),
+            (Ok(Some(partition)), At::Stale(age_max)) => {
+                let node = Components {
+                    ctx: &mut self.ctx,
+                    replicas: &mut self.replicas,
+                    gateway: &mut self.gateway,
+                };
+                let staleness = Staleness { age_max, prefers_current: false };
+                self.stale_reads.begin(node, id, partition, StaleTarget::Scan(scan), staleness);
+            }
+            (Ok(Some(partition)), At::Current | At::Snapshot(_)) => {
+                self.begin_operation(id, None, partition, GatewayOp::Find(scan));
+            }
+        }
     }
 
     /// Starts a request about a client's snapshot (a cut), which is unrelated to the snapshots that move replicas.
@@ -862,16 +873,6 @@ impl DhtNode {
         match self.not_ready() {
             None => self.cuts.on_request(&mut self.ctx, id, request),
             Some(failure) => self.ctx.reply(id, Reply::Failed(failure)),
-        }
-    }
-
-    fn begin_find(&mut self, id: RequestId, query: Box<FindQuery>) {
-        if let Some(failure) = self.not_ready() {
-            return self.ctx.reply(id, Reply::Failed(failure));
-        }
-        match limits::check_find(&self.ctx, &query) {
-            Ok(partition) => self.begin_operation(id, None, partition, GatewayOp::Find(query)),
-            Err(failure) => self.ctx.reply(id, Reply::Failed(failure)),
         }
     }
 

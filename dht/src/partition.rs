@@ -29,6 +29,7 @@
 
 mod backup;
 mod blocked;
+pub(crate) mod candidates;
 pub(crate) mod checksums;
 mod expiry;
 pub(crate) mod find;
@@ -48,6 +49,7 @@ mod probes;
 mod proposals;
 mod query;
 mod quota;
+pub(crate) mod reader;
 mod reads;
 mod reservations;
 mod reserved_prefixes;
@@ -77,6 +79,7 @@ use messages::history::{HistoryOp, HistoryRead};
 use messages::link::Lane;
 use messages::link::size::{log_size_estimate, size_estimate};
 use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
+use messages::previous_scans::Dialect;
 use messages::trace::Trace;
 use messages::verify::Provenance;
 use paxos::{EntryPayload, Index, Outbox, Replica};
@@ -144,6 +147,7 @@ impl AttemptCaller {
                 | AttemptResult::Queried(_)
                 | AttemptResult::Keys(_)
                 | AttemptResult::Found(_)
+                | AttemptResult::Scanned(..)
                 | AttemptResult::History(_)
         );
         let mut reply = Message::AttemptReply { operation, attempt, result: outcome };
@@ -514,7 +518,12 @@ impl Partition {
             PartitionOp::Point(read) => self.read_point(ctx, caller, *read),
             PartitionOp::CommitStatus(id) => self.handle_read(ctx, caller, ReadTarget::CommitStatus(id)),
             PartitionOp::Keys(query) => self.handle_read(ctx, caller, ReadTarget::Keys(query)),
-            PartitionOp::Find(query) => self.handle_read(ctx, caller, ReadTarget::Find(query)),
+            PartitionOp::Scan(_, scan) => {
+                self.handle_read(ctx, caller, ReadTarget::Find(scan, Dialect::Scan))
+            }
+            PartitionOp::Find(query) => {
+                self.handle_read(ctx, caller, ReadTarget::Find(Box::new((*query).into()), Dialect::Previous))
+            }
             PartitionOp::History(op) => self.handle_history(ctx, caller, *op),
             PartitionOp::TxStatus(tx) => self.handle_read(ctx, caller, ReadTarget::TxStatus(tx)),
             PartitionOp::ReadIndex => self.handle_read(ctx, caller, ReadTarget::ReadIndex),

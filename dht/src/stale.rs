@@ -147,6 +147,7 @@ impl PendingRead {
         let operation = match self.target.clone() {
             StaleTarget::Key(key) => GatewayOp::Read(key),
             StaleTarget::Keys(query) => GatewayOp::Keys(Box::new(query)),
+            StaleTarget::Scan(scan) => GatewayOp::Find(scan),
             StaleTarget::LeasesAfter(collection, after) => {
                 GatewayOp::Query(collection, Query::LeasesAfter(after))
             }
@@ -329,6 +330,8 @@ impl StaleReads {
             StaleData::Queried(queried)
         } else if let OperationResult::Answered(AttemptResult::Keys(page)) = result {
             StaleData::Keys(page)
+        } else if let OperationResult::Answered(AttemptResult::Scanned(_, page)) = result {
+            StaleData::Scanned(page)
         } else {
             return;
         };

@@ -1,49 +1,46 @@
-//! Reads a page of keys from all partitions, on the *gateway*, the node that has received the client's request.
+//! Reads one page of a scan from all partitions, at the gateway.
 //!
-//! Keys outside collections are hashed to their partitions, so the keys of one page of a listing can be in any partition. A
-//! *sweep* reads such a page with one request to each node, instead of one to each partition, and merges the replies. Its
-//! *target* says what it reads: a range of keys, their count, the collections, or some named keys.
-//!
-//! A sweep reads either the current state, at the leaders, or a client's *snapshot*, which is the state of all partitions at
-//! one earlier instant. That state of a partition is readable only at the node that keeps a frozen view of it, a *pin*.
+//! Plain keys are hashed to their partitions, so the keys of one page can be in any of them. A sweep reads such a page
+//! with one request to each node, instead of one to each partition, and merges the replies. The current state is read
+//! at the leaders, and a snapshot at the nodes that have its pins. A stale sweep asks only the gateway itself.
 //!
 //! For example, the gateway asks A, B and C for all partitions. A and B each reply with the first keys of the partitions that
-//! they lead, and those partitions are no longer *missing*. C stays silent and is given up. The caller gets the merged page,
+//! they lead, and those partitions are no longer missing. C stays silent and is given up. The caller gets the merged page,
 //! and C's partitions as missing.
 //!
 //! Invariants:
-//! 1. A page has every key of the target before its `next` key, from all partitions that it does not report as missing.
+//! 1. A page covers every match up to its `next` bound, in all partitions that it does not report as missing.
 //! 2. A sweep of a snapshot has read every partition, or it fails.
-//! 3. A sweep of the current state waits for no election. Its caller reads the missing partitions one by one, with the
+//! 3. Any other sweep waits for no election. Its caller reads the missing partitions one by one, with the
 //!    gateway's retries.
 //! 4. A count has each partition at most once.
 //!
-//! Source: `docs/design/reads.md`, "Listing plain keys".
+//! Source: `docs/design/reads.md`, "Scans".
 
-pub(crate) mod local;
 mod lookup;
-mod merge;
 pub(crate) mod scan;
 
 use crate::context::Context;
 use crate::context::timing::Timing;
+use crate::partition::find::limited;
 use core::time::Duration;
 use messages::api::{Failure, Reply, RequestId};
+use messages::compat::Capability;
 use messages::cut::ClientSnapshotReply;
-use messages::find::Found;
 use messages::link::Lane;
 use messages::message::Message;
+use messages::options::Options;
 use messages::page_merge::PageMerge;
 use messages::partition_set::PartitionSet;
-use messages::sweep::{SweepPage, SweepPlan, SweepQuery, SweepReply, SweepRequest, SweepTarget, Swept};
+use messages::previous_scans::SweepReply;
+use messages::scan::{At, Scan, ScanPage, ScanSpace, Shows};
+use messages::stale::older;
+use messages::sweep::{ScanReply, ScanRequest, Swept};
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, Time, to_u64};
 use std::collections::BTreeMap;
-use store::Key;
-use store::collection::{KeyRange, PageBudget, RangeEnd};
+use store::collection::{PageBudget, RangeEnd};
 
-/// The upper limits of a page.
-const PAGE_MAX: PageBudget = PageBudget { keys_max: 10_000, bytes_max: 1 << 20 };
 /// The keys that some partitions may return beyond their expected share of a page.
 const KEYS_MARGIN: u64 = 32;
 /// The same for the bytes.
@@ -67,66 +64,8 @@ fn may_be_up(ctx: &Context, node: NodeId) -> bool {
 fn share_of(ctx: &Context, budget: PageBudget, part: usize, whole: usize) -> PageBudget {
     let share =
         |max: u64, margin: u64| (max * to_u64(part) * 5 / to_u64(4 * whole.max(1)) + margin).min(max).max(1);
-    // A page also has to fit into a message, of which it may take a quarter.
-    let bytes_max = PAGE_MAX.bytes_max.min(to_u64(ctx.config.payload_bytes_max() / 4));
-    PageBudget {
-        keys_max: share(budget.keys_max.min(PAGE_MAX.keys_max), KEYS_MARGIN),
-        bytes_max: share(budget.bytes_max.min(bytes_max), BYTES_MARGIN),
-    }
-}
-
-/// The keys that a target covers. A listing continues behind `after`, the last key of its previous page.
-fn span_of(target: &SweepTarget) -> KeyRange {
-    match target {
-        SweepTarget::Listing { prefix, after } => {
-            let successor = after.as_ref().map(Key::successor);
-            let from = successor.filter(|from| from > prefix).unwrap_or_else(|| prefix.clone());
-            KeyRange { from, ..KeyRange::prefix(prefix.as_bytes()) }
-        }
-        SweepTarget::ReverseListing { prefix, after } => {
-            let mut span = KeyRange::prefix(prefix.as_bytes());
-            after.iter().for_each(|after| span.end_before(after));
-            span
-        }
-        SweepTarget::Range { span, .. } | SweepTarget::Count(span) => span.clone(),
-        SweepTarget::Collections(from) => KeyRange { from: from.clone(), until: RangeEnd::Unbounded },
-        SweepTarget::Keys(_) => KeyRange::all(),
-    }
-}
-
-/// The size that a found key takes from a page's budget. With a value, that is its size in memory, by which the caller limits
-/// its own page too.
-fn entry_bytes(found: &Found) -> usize {
-    let Some(value) = &found.item.value else { return found.item.size_bytes() };
-    size_of::<Found>() + found.item.key.as_bytes().len() + value.as_bytes().len()
-}
-
-/// A page under construction.
-#[derive(Debug)]
-struct PageDraft {
-    merge: PageMerge<Found>,
-    /// Statistics of how the replicas have found the keys.
-    plan: SweepPlan,
-}
-
-impl PageDraft {
-    /// An empty page. If `end` is given, the page has no keys from there on.
-    fn new(target: &SweepTarget, budget: PageBudget, end: Option<Key>) -> PageDraft {
-        let mut merge = PageMerge::new(to_usize(budget.keys_max), to_usize(budget.bytes_max))
-            .reversed(target.is_reversed());
-        merge.add([], end);
-        PageDraft { merge, plan: SweepPlan::default() }
-    }
-
-    /// Merges the keys of one reply. `next` is where that reply has stopped, so the page cannot go beyond it.
-    fn add(&mut self, found: impl IntoIterator<Item = Found>, next: Option<Key>) {
-        self.merge.add(found.into_iter().map(|f| (f.item.key.clone(), entry_bytes(&f), f)), next);
-    }
-
-    fn finish(self) -> SweepPage {
-        let (found, next) = self.merge.finish();
-        SweepPage { found, next, plan: self.plan }
-    }
+    let PageBudget { keys_max, bytes_max } = limited(ctx, budget);
+    PageBudget { keys_max: share(keys_max, KEYS_MARGIN), bytes_max: share(bytes_max, BYTES_MARGIN) }
 }
 
 /// A node that may still read some partitions.
@@ -148,10 +87,12 @@ struct PendingSweep {
     id: u64,
     /// The client's request.
     request: RequestId,
-    query: SweepQuery,
     /// The partitions that no reply has covered yet.
     missing: PartitionSet,
-    draft: PageDraft,
+    /// The page so far, and the scan.
+    merge: PageMerge,
+    /// The age of the oldest replica so far.
+    age: Option<Duration>,
     asked: BTreeMap<NodeId, Asked>,
     /// Whether all members that can answer were asked, instead of only the likely leaders of some keys.
     has_asked_all: bool,
@@ -162,36 +103,43 @@ struct PendingSweep {
 impl PendingSweep {
     /// Asks a node to read those of `partitions` that it can. `replies` is the number of its replies so far.
     fn ask(&mut self, ctx: &mut Context, node: NodeRef, replies: u32, partitions: PartitionSet) {
-        let mut query = self.query.clone();
-        if let SweepTarget::Keys(keys) = &mut query.target {
+        let mut scan = self.merge.scan().clone();
+        if let ScanSpace::Named(keys) = &mut scan.space {
             // The node gets only the named keys in these partitions, and their share of the budget.
             let whole = keys.len();
             keys.retain(|key| partitions.contains(ctx.partition(key)));
-            query.budget = share_of(ctx, query.budget, keys.len(), whole);
+            scan.budget = share_of(ctx, scan.budget, keys.len(), whole);
         }
         // A leader has to confirm that it still leads before it reads, and this count can serve as this node's confirmation. It
         // rises whenever this node promises a Paxos ballot above one of the receiver's, so an unchanged count means that this
         // node still follows the receiver.
         let promise_count = ctx.process.promise_count(node.id);
-        // The replies so far may already have ended the page, and the node need not read beyond that key.
-        let end = self.draft.merge.end().cloned();
-        let request = SweepRequest { sweep: self.id, part: replies, promise_count, partitions, query, end };
-        ctx.send(node, Message::Sweep(Box::new(request)));
+        let request = ScanRequest { sweep: self.id, part: replies, promise_count, partitions, scan };
+        let message = if node.id == ctx.me.id || ctx.ring_has(Capability::Scan) {
+            Message::Scan(Options(()), Box::new(request))
+        } else {
+            Message::Sweep(Box::new(request.into()))
+        };
+        ctx.send(node, message);
         let wake_at = ctx.now + ctx.timeout(Timing::Reply);
         self.asked.insert(node.id, Asked { node, replies, is_in_flight: true, wake_at });
     }
 
-    fn is_count(&self) -> bool {
-        matches!(self.query.target, SweepTarget::Count(_))
+    fn is_of_snapshot(&self) -> bool {
+        self.merge.scan().snapshot().is_some()
     }
 
     /// Asks every member that may answer for all missing partitions.
     fn ask_all(&mut self, ctx: &mut Context) {
         self.has_asked_all = true;
+        let replies = 0;
+        if let At::Stale(_) = self.merge.scan().at {
+            let me = ctx.me;
+            return self.ask(ctx, me, replies, self.missing.clone());
+        }
         // For a snapshot, even a node that seems to be down is asked, because no other node has its pins.
-        let is_useful = |node: &NodeRef| self.query.snapshot.is_some() || may_be_up(ctx, node.id);
+        let is_useful = |node: &NodeRef| self.is_of_snapshot() || may_be_up(ctx, node.id);
         for node in ctx.members.in_ring().map(|m| m.node).filter(is_useful).collect::<Vec<_>>() {
-            let replies = 0;
             self.ask(ctx, node, replies, self.missing.clone());
         }
     }
@@ -202,8 +150,7 @@ impl PendingSweep {
         for (id, asked) in self.asked.extract_if(.., |_, asked| asked.wake_at <= now).collect::<Vec<_>>() {
             let is_in_transit = ctx.links.is_reply_arriving(id) || ctx.links.is_sending(id, Lane::Other);
             let was_unfinished = !asked.is_in_flight;
-            let may_have_pins =
-                self.query.snapshot.is_some() && self.has_asked_all && ctx.member(id).is_live();
+            let may_have_pins = self.is_of_snapshot() && self.has_asked_all && ctx.member(id).is_live();
             if asked.is_in_flight && is_in_transit && may_be_up(ctx, id) {
                 // A request or a reply that is still being transmitted gets more time.
                 self.asked.insert(id, Asked { wake_at: now + ctx.config.attempt_timeout, ..asked });
@@ -217,16 +164,19 @@ impl PendingSweep {
     }
 
     /// Merges the reply to the latest request to `from`, and notes whether to ask that node again.
-    fn add_reply(&mut self, ctx: &Context, from: NodeRef, reply: SweepReply) {
+    fn add_reply(&mut self, ctx: &Context, from: NodeRef, reply: ScanReply) {
         let has_progress = !reply.partitions.is_empty();
         // Two successive leaders may both have read a partition. A reply has only one count for all its partitions, so it is
         // ignored as a whole if any of them was counted already (invariant 4).
-        let is_double_count = self.is_count() && reply.partitions.iter().any(|id| !self.missing.contains(id));
+        let is_double_count = self.merge.scan().shows == Shows::Count
+            && reply.partitions.iter().any(|id| !self.missing.contains(id));
         if has_progress && !is_double_count {
             self.progress_at = ctx.now;
             self.missing.subtract(&reply.partitions);
-            self.draft.plan.add(reply.page.plan);
-            self.draft.add(reply.page.found, reply.page.next);
+            if let At::Stale(_) = self.merge.scan().at {
+                self.age = older(self.age, reply.age);
+            }
+            self.merge.add(reply.page);
         }
         if reply.is_unfinished {
             let replies = reply.part.saturating_add(1);
@@ -249,12 +199,12 @@ impl PendingSweep {
     /// The reply to the client when the sweep has ended, with or without all partitions.
     fn into_reply(self, ctx: &Context) -> Reply {
         let has_no_node_left = self.asked.is_empty();
-        // A sweep of the current state may leave partitions to its caller (invariant 3), but one of a snapshot may not
+        // A sweep may leave partitions to its caller (invariant 3), but one of a snapshot may not
         // (invariant 2).
-        let may_leave_missing = self.query.snapshot.is_none();
+        let may_leave_missing = !self.is_of_snapshot();
         if self.missing.is_empty() || (has_no_node_left && may_leave_missing) {
             let partitions = to_usize(ctx.partitions.count().into());
-            let swept = Swept { page: self.draft.finish(), missing: self.missing, partitions };
+            let swept = Swept { page: self.merge.finish(), missing: self.missing, partitions, age: self.age };
             return Reply::Swept(Box::new(swept));
         }
         if has_no_node_left {
@@ -298,36 +248,42 @@ impl Sweeps {
         &mut self,
         ctx: &mut Context,
         request: RequestId,
-        mut query: SweepQuery,
+        mut scan: Scan,
         leader: impl Fn(PartitionId) -> Option<NodeRef>,
     ) {
         if self.pending.len() >= scan::SWEEPS_MAX {
             return ctx.reply(request, Reply::Failed(Failure::Busy));
         }
-        // A share of 1 in 1 is the client's whole budget, capped at the limits of a page.
-        let (part, whole) = (1, 1);
-        query.budget = share_of(ctx, query.budget, part, whole);
-        let (missing, by_leader, end) = if let SweepTarget::Keys(keys) = &mut query.target {
-            // Named keys need only their own partitions, whose likely leaders are asked first. The page ends at the first key
-            // whose name does not fit.
-            let end = lookup::keep_first(keys, query.budget);
-            let partitions: PartitionSet = keys.iter().map(|key| ctx.partition(key)).collect();
-            let by_leader = group_by_leader(ctx, &partitions, leader);
-            (partitions, by_leader, end)
-        } else {
-            // Any other target needs all partitions, and `proceed` asks all members.
-            (ctx.partitions.all().collect(), BTreeMap::new(), None)
+        scan.budget = limited(ctx, scan.budget);
+        // Names need only their own partitions, whose likely leaders are asked first. For any other scan, `proceed`
+        // asks all members.
+        let (named, next): (Option<PartitionSet>, _) = match &mut scan.space {
+            ScanSpace::Named(keys) => {
+                // The page ends at the first key whose name does not fit.
+                let next = lookup::keep_first(keys, scan.budget);
+                (Some(keys.iter().map(|key| ctx.partition(key)).collect()), next)
+            }
+            ScanSpace::Collections if scan.span.until == RangeEnd::SingleKey => {
+                (Some([ctx.partition(&scan.span.from)].into_iter().collect()), None)
+            }
+            ScanSpace::Collections
+            | ScanSpace::Plain
+            | ScanSpace::Partition(_)
+            | ScanSpace::Collection { .. } => (None, None),
         };
+        let by_leader =
+            named.as_ref().map_or_else(BTreeMap::new, |named| group_by_leader(ctx, named, leader));
         let mut sweep = PendingSweep {
             id: ctx.next_id(),
             request,
-            missing,
-            draft: PageDraft::new(&query.target, query.budget, end),
+            missing: named.unwrap_or_else(|| ctx.partitions.all().collect()),
+            merge: PageMerge::new(scan),
+            age: Some(Duration::ZERO),
             asked: BTreeMap::new(),
             has_asked_all: false,
             progress_at: ctx.now,
-            query,
         };
+        sweep.merge.add(ScanPage { next, ..ScanPage::default() });
         let replies = 0;
         by_leader.into_iter().for_each(|(node, partitions)| sweep.ask(ctx, node, replies, partitions));
         self.proceed(ctx, sweep);
@@ -349,13 +305,20 @@ impl Sweeps {
     }
 
     /// Merges a node's reply, unless it is a duplicate or comes too late.
-    pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeRef, reply: SweepReply) {
+    pub(crate) fn on_reply(&mut self, ctx: &mut Context, from: NodeRef, reply: ScanReply) {
         let Some(mut sweep) = self.pending.remove(&reply.sweep) else { return };
         let is_awaited = sweep.asked.get(&from.id).is_some_and(|asked| asked.replies == reply.part);
         if is_awaited {
             sweep.add_reply(ctx, from, reply);
         }
         self.proceed(ctx, sweep);
+    }
+
+    /// Like `on_reply`, for a request that was sent as a message of release 0.9.
+    pub(crate) fn on_previous_reply(&mut self, ctx: &mut Context, from: NodeRef, reply: SweepReply) {
+        let Some(sweep) = self.pending.get(&reply.sweep) else { return };
+        let reply = reply.for_scan(sweep.merge.scan());
+        self.on_reply(ctx, from, reply);
     }
 
     /// Stops waiting for the replies of a node that is now suspected or gone.

@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn the_prefix_is_a_flag_and_a_big_endian_length() {
         assert_eq!(
-            framed(&GetRequest { key: "k".to_owned(), stale: None }),
+            framed(&GetRequest { key: "k".to_owned(), stale: None, omit_value: false }),
             [0, 0, 0, 0, 3, 0x0a, 1, b'k'][..]
         );
         assert_eq!(Prefix::peek(&[1, 0, 0, 1, 2]), Some(Prefix { is_compressed: true, message_bytes: 258 }));

@@ -4,6 +4,7 @@
 
 use messages::commit::CommitPoint;
 use messages::key_watch::WatchPosition;
+use messages::partition_set::PartitionSet;
 use prost::encoding::{decode_varint, encode_varint};
 use ring::RingId;
 use store::Key;
@@ -12,20 +13,33 @@ const PAGE_FORMAT: u8 = 1;
 const POSITION_FORMAT: u8 = 2;
 const POINT_FORMAT: u8 = 3;
 // The format 4 is that of `crate::watch_token`.
+const PARTIAL_PAGE_FORMAT: u8 = 5;
 
-/// Where the next page of a find starts.
+/// Where the next page of a scan starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageToken {
     /// The revision of the collection; 0 for plain keys.
     pub revision: u64,
-    /// The first key.
+    /// The bound up to which the keys have been read.
     pub from: Key,
+    /// The partitions that a partial scan has given up on. Without any, release 0.9 can read the token.
+    pub skipped: PartitionSet,
 }
 
 impl PageToken {
+    /// The token of a page that starts at a bound, at no revision.
+    pub fn starting_at(from: Key) -> PageToken {
+        PageToken { revision: 0, from, skipped: PartitionSet::default() }
+    }
+
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![PAGE_FORMAT];
+        if !self.skipped.is_empty() {
+            out = vec![PARTIAL_PAGE_FORMAT];
+            encode_varint(ring::to_u64(self.skipped.as_bytes().len()), &mut out);
+            out.extend_from_slice(self.skipped.as_bytes());
+        }
         encode_varint(self.revision, &mut out);
         out.extend_from_slice(self.from.as_bytes());
         out
@@ -33,8 +47,14 @@ impl PageToken {
 
     /// The token with these bytes.
     pub fn decode(bytes: &[u8]) -> Option<PageToken> {
-        let mut rest = bytes.strip_prefix(&[PAGE_FORMAT])?;
-        Some(PageToken { revision: decode_varint(&mut rest).ok()?, from: Key::new(rest) })
+        let (format, mut rest) = bytes.split_first()?;
+        let skipped_bytes = match *format {
+            PAGE_FORMAT => 0,
+            PARTIAL_PAGE_FORMAT => usize::try_from(decode_varint(&mut rest).ok()?).ok()?,
+            _ => return None,
+        };
+        let skipped = PartitionSet::from_bytes(rest.split_off(..skipped_bytes)?.to_vec());
+        Some(PageToken { revision: decode_varint(&mut rest).ok()?, from: Key::new(rest), skipped })
     }
 }
 
@@ -131,8 +151,17 @@ mod tests {
     }
 
     #[test]
+    fn the_token_of_a_partial_scan_keeps_its_bytes() {
+        let skipped = [ring::PartitionId(9)].into_iter().collect();
+        let (token, bytes) =
+            (PageToken { skipped, ..PageToken::starting_at(Key::new(b"k")) }, [5, 2, 0, 2, 0, b'k']);
+        assert_eq!((token.encode(), PageToken::decode(&bytes)), (bytes.to_vec(), Some(token)));
+        assert_eq!(PageToken::decode(&[5, 9, 0]), None);
+    }
+
+    #[test]
     fn a_page_token_keeps_a_key_that_is_not_utf_8() {
-        let token = PageToken { revision: 5, from: Key::new(b"\xff") };
+        let token = PageToken { revision: 5, ..PageToken::starting_at(Key::new(b"\xff")) };
         assert_eq!((token.encode(), PageToken::decode(&[1, 5, 0xff])), (vec![1, 5, 0xff], Some(token)));
     }
 }

@@ -41,6 +41,7 @@ mod revision_log;
 mod scan;
 mod snapshot;
 mod standby;
+mod summaries;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -62,6 +63,7 @@ pub use query::{OrderBy, PageBudget, Projection, RangeOrder, RangePage, RangeQue
 pub use quota::CollectionQuota;
 pub use range_guard::RangeGuard;
 pub use snapshot::{CollectionMetadata, KeyHistoryChunk};
+pub use summaries::{ChangePlace, ChangeSummary, SummaryPage};
 pub use txn::{KEYS_MAX, Op, Put, RESULT_BYTES_MAX, Txn, TxnOpResult, TxnResult};
 pub use update::Update;
 pub use versions::VersionPage;

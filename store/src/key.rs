@@ -92,6 +92,18 @@ impl Key {
     }
 }
 
+/// Compares two keys by their places in a listing.
+#[inline]
+pub fn compare_in_order(a: &Key, b: &Key, is_reversed: bool) -> Ordering {
+    if is_reversed { b.cmp(a) } else { a.cmp(b) }
+}
+
+/// The items from the first on or, in reverse, from the last on.
+#[inline]
+pub fn in_order<I: DoubleEndedIterator>(mut items: I, is_reversed: bool) -> impl Iterator<Item = I::Item> {
+    core::iter::from_fn(move || if is_reversed { items.next_back() } else { items.next() })
+}
+
 impl PartialEq for Key {
     #[inline]
     fn eq(&self, other: &Key) -> bool {

@@ -142,6 +142,12 @@ impl<F: Fields> PackedMap<F> {
         leaf.search(key).ok().map(|position| leaf.entry(position))
     }
 
+    /// The first key from `start` on or, in reverse, the last one before `end`. Unlike a cursor, it computes no rank.
+    #[inline]
+    pub(crate) fn first_key(&self, start: &Key, end: Option<&Key>, is_reversed: bool) -> Option<&Key> {
+        if is_reversed { self.root.last_before(end) } else { self.root.first_from(start) }
+    }
+
     /// The entries from `start` on, in order.
     pub(crate) fn iter_from(&self, start: Bound<&Key>) -> Cursor<'_, F> {
         self.range(start, None)

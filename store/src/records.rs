@@ -48,12 +48,12 @@ pub use replaced::Replaced;
 
 use crate::change::{Change, ChangeOutcome, TtlEffect};
 use crate::change_log::ChangeLog;
-use crate::collection::Collection;
+use crate::collection::{Collection, KeyRange, RangeEnd};
 use crate::collections::Collections;
 use crate::command::{Action, Command, CommandResult, SessionSeq};
 use crate::garbage::Garbage;
 use crate::history::{Cause, History};
-use crate::key::Key;
+use crate::key::{Key, compare_in_order, in_order};
 use crate::packed_map::PackedMap;
 use crate::record::{Index, Record, RecordRef};
 use crate::restore::{FIRST_VERSION_MAX, Versioning};
@@ -66,7 +66,6 @@ use crate::ttl::KeyAge;
 use crate::ttl_starts::TtlStarts;
 use crate::usage::{Meter, PlainMeter};
 use backup::Pin;
-use core::cmp::Ordering;
 use core::hint::black_box;
 use core::ops::Bound;
 use ring::{NodeId, PartitionId};
@@ -324,7 +323,7 @@ impl Records {
         start: Bound<&Key>,
     ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> + use<'a> {
         let locked = self.locks.range::<Key, _>((start, Bound::Unbounded));
-        self.merge_locks(self.records_from(start), locked, Ordering::Greater)
+        self.merge_locks(self.records_from(start), locked, false)
     }
 
     /// The number of records from `from` on that lie before `end`. It visits none of them.
@@ -337,35 +336,61 @@ impl Records {
         PlainMeter(self.records.range(Bound::Included(from), end))
     }
 
-    /// Like [`Records::keys_from`], for the keys before `end` in descending order.
-    pub fn keys_before<'a>(
+    /// Like [`Records::keys_from`], for the keys of a range in either order.
+    pub fn keys_in<'a>(
         &'a self,
-        end: Option<&Key>,
+        span: &KeyRange,
+        is_reversed: bool,
     ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> + use<'a> {
-        let stored = self.records.range(Bound::Unbounded, end).rev();
-        let locked =
-            self.locks.range::<Key, _>((Bound::Unbounded, end.map_or(Bound::Unbounded, Bound::Excluded)));
-        self.merge_locks(
-            stored.map(|stored| (stored.key, RecordRef::of(stored))),
-            locked.rev(),
-            Ordering::Less,
-        )
+        let locked = in_order(self.locks_in(span), is_reversed);
+        self.merge_locks(self.records_in(span, is_reversed), locked, is_reversed)
     }
 
-    /// Merges records and locks that are sorted in the same direction. `later` is `Greater` if they ascend, and `Less` if they
-    /// descend.
+    /// The first key of [`Records::keys_in`], at a fraction of its cost.
+    #[inline]
+    pub fn first_key(&self, span: &KeyRange, is_reversed: bool) -> Option<&Key> {
+        let end = if let RangeEnd::Before(end) = &span.until { Some(end) } else { None };
+        if !self.locks.is_empty() || span.until == RangeEnd::SingleKey {
+            return self.keys_in(span, is_reversed).next().map(|(key, _)| key);
+        }
+        let first = self.records.first_key(&span.from, end, is_reversed);
+        first.filter(|key| if is_reversed { **key >= span.from } else { span.reaches(key) })
+    }
+
+    pub(crate) fn records_in<'a>(
+        &'a self,
+        span: &KeyRange,
+        is_reversed: bool,
+    ) -> impl Iterator<Item = (&'a Key, RecordRef<'a>)> + use<'a> {
+        let end = span.end().map(|end| end.max(span.from.clone()));
+        let stored = self.records.range(Bound::Included(&span.from), end.as_ref());
+        in_order(stored, is_reversed).map(|stored| (stored.key, RecordRef::of(stored)))
+    }
+
+    /// The locks on the keys of a range, in order.
+    pub fn locks_in<'a>(
+        &'a self,
+        span: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Lock)> + use<'a> {
+        let end = span.end().map_or(Bound::Unbounded, |end| Bound::Excluded(end.max(span.from.clone())));
+        self.locks.range::<Key, _>((Bound::Included(&span.from), end.as_ref()))
+    }
+
+    /// Merges records and locks that are sorted in the same direction.
     fn merge_locks<'a>(
         &'a self,
         stored: impl Iterator<Item = (&'a Key, RecordRef<'a>)>,
         locked: impl Iterator<Item = (&'a Key, &'a Lock)>,
-        later: Ordering,
+        is_reversed: bool,
     ) -> impl Iterator<Item = (&'a Key, KeyView<'a>)> {
         let mut stored = stored.peekable();
         let mut locked = locked.peekable();
         let merged = core::iter::from_fn(move || {
             // The next lock has its turn unless a record comes before it.
             let due_lock = locked.next_if(|(locked_key, _)| {
-                stored.peek().is_none_or(|(stored_key, _)| locked_key.cmp(stored_key) != later)
+                stored.peek().is_none_or(|(stored_key, _)| {
+                    compare_in_order(locked_key, stored_key, is_reversed).is_le()
+                })
             });
             let Some((locked_key, lock)) = due_lock else {
                 let (key, record) = stored.next()?;

@@ -2,10 +2,10 @@
 
 use crate::input::usage;
 use crate::keys::filter::FilterFlags;
-use crate::keys::listing;
+use crate::keys::flags::ScanFlags;
 use crate::keys::selection::Selection;
 use crate::options::ClientOptions;
-use crate::output::{Format, print};
+use crate::output::Format;
 use clap::Args;
 use errors::{Diagnostic, Exit};
 
@@ -21,6 +21,7 @@ use errors::{Diagnostic, Exit};
     A field is written as spec.ports[0] or labels[\"app.kubernetes.io/name\"].\n\n\
     Examples:\n  kvnode find user/ --where 'city == \"Oslo\" and age >= 30'\n  \
     kvnode find user/ --where 'name == $name' --bind \"name=$1\" --values\n  \
+    kvnode find order/ --where 'customer == \"ann\"' --reverse --limit 5\n  \
     kvnode find /apps/ --where 'spec.replicas > 3' --collection etcd --explain")]
 pub(crate) struct Find {
     /// Only keys with this prefix
@@ -28,27 +29,8 @@ pub(crate) struct Find {
     prefix: String,
     #[command(flatten)]
     filter: FilterFlags,
-    /// Use this collection instead of the plain key space
-    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    collection: Option<String>,
-    /// Also print the values
-    #[arg(long)]
-    values: bool,
-    /// Read the collection at this revision
-    #[arg(long, value_name = "N", requires = "collection")]
-    revision: Option<u64>,
-    /// Show the plain keys as they were at one instant. A collection is always read in this way
-    #[arg(long)]
-    snapshot: bool,
-    /// Maximum number of keys
-    #[arg(long, value_name = "N")]
-    limit: Option<u64>,
-    /// Start after this key, which is the last one of the previous page
-    #[arg(long, value_name = "KEY")]
-    after: Option<String>,
-    /// Print only the number of matches
-    #[arg(long, conflicts_with_all = ["values", "limit", "explain"])]
-    count: bool,
+    #[command(flatten)]
+    scan: ScanFlags,
     /// Also say whether an index was used, and how many keys were read
     #[arg(long)]
     explain: bool,
@@ -60,20 +42,8 @@ impl Find {
             let fix = "add it as in --where 'city == \"Oslo\"'; to list all keys, use 'kvnode ls'";
             usage("the expression is missing", "no --where was given", fix)
         })?;
-        let selection = Selection {
-            after: self.after.as_deref().unwrap_or_default(),
-            filter: Some(&filter),
-            has_values: self.values,
-            explains: self.explain,
-            revision: self.revision.unwrap_or(0),
-            wants_snapshot: self.snapshot,
-            limit: self.limit,
-            ..Selection::of(self.collection.as_deref(), &self.prefix)
-        };
-        let kv = target.connect().await?;
-        if self.count {
-            return print(&listing::count(&kv, selection).await?, format);
-        }
-        listing::print(&kv, selection, format).await
+        let matches =
+            Selection { filter: Some(&filter), explains: self.explain, ..Selection::of(None, &self.prefix) };
+        self.scan.run(matches, target, format).await
     }
 }

@@ -46,7 +46,7 @@ impl Ttl {
                 Err(e) => return Err(diagnose(e)),
             }
         } else {
-            keys.describe(key).await.map_err(diagnose)?.map(|found| show(key, found.version, found.ttl))
+            keys.version_and_ttl(key).await.map_err(diagnose)?.map(|(version, ttl)| show(key, version, ttl))
         };
         match found {
             Some(output) => Ok(output),

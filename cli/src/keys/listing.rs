@@ -83,14 +83,14 @@ pub(crate) async fn print(kv: &Client, selection: Selection<'_>, format: Format)
 /// Counts the selected keys.
 pub(crate) async fn count(kv: &Client, selection: Selection<'_>) -> Result<Output, Diagnostic> {
     let opened = snapshot::open_if(kv, selection.wants_snapshot && selection.collection.is_none()).await?;
-    let counted = kv.keys(selection.collection).count(selection.listing(opened.as_ref())).await;
+    let mut pages = selection.pages(kv, opened.as_ref());
+    let counted = pages.count().await.map(|count| {
+        let text = count.to_string();
+        let output = Output::new(text.clone(), json!({ "count": count }), rows(&["KEYS"], vec![vec![text]]));
+        with_findings(output, &pages, selection)
+    });
     snapshot::release(opened).await;
-    let count = counted.map_err(diagnose)?;
-    Ok(Output::new(
-        count.to_string(),
-        json!({ "count": count }),
-        rows(&["KEYS"], vec![vec![count.to_string()]]),
-    ))
+    counted.map_err(diagnose)
 }
 
 async fn print_pages(
@@ -135,6 +135,8 @@ async fn print_pages(
     }
     if last.is_none() && !selection.after.is_empty() {
         print_stderr(format!("no keys after \"{}\"", key_text(selection.after)));
+    } else if last.is_none() && !selection.before.is_empty() {
+        print_stderr(format!("no keys before \"{}\"", key_text(selection.before)));
     } else if last.is_none() && pages.partitions_missing == 0 {
         let hint = hint::for_prefix(kv, selection).await.map(|hint| format!("; {hint}")).unwrap_or_default();
         let noun = if selection.filter.is_some() { "matches" } else { "keys" };
@@ -151,12 +153,18 @@ fn summary(pages: &Pages<'_>, selection: Selection<'_>) -> Output {
         Some(name) => json!({ "collection": name, "revision": pages.revision, "is_more": is_more }),
         None => json!({ "is_more": is_more, "partitions_missing": missing }),
     };
-    let mut output = Output::new("", json, Vec::new());
+    with_findings(Output::new("", json, Vec::new()), pages, selection)
+}
+
+/// Adds what the pages lack, how they were found, and how old they are.
+fn with_findings(mut output: Output, pages: &Pages<'_>, selection: Selection<'_>) -> Output {
+    let missing = pages.partitions_missing;
     if selection.is_partial {
         Missing::of_listing(pages).report(&mut output);
     } else if missing > 0 {
         let partitions = count_text(missing, "partition");
         output.notes.push(format!("the list is incomplete: no replica of {partitions} is reachable"));
+        output.json["partitions_missing"] = missing.into();
         output.exit = Exit::Findings;
     }
     if selection.explains {

@@ -11,6 +11,8 @@ pub(crate) struct Selection<'a> {
     pub(crate) prefix: &'a str,
     /// The key after which the listing starts, unless it is empty.
     pub(crate) after: &'a str,
+    /// The key before which it ends, unless it is empty.
+    pub(crate) before: &'a str,
     /// What ends the name of a folder, unless it is empty.
     pub(crate) delimiter: &'a str,
     pub(crate) filter: Option<&'a Filter>,
@@ -35,6 +37,7 @@ impl<'a> Selection<'a> {
             collection,
             prefix,
             after: "",
+            before: "",
             delimiter: "",
             filter: None,
             has_values: false,
@@ -55,7 +58,7 @@ impl<'a> Selection<'a> {
 
     pub(crate) fn listing(self, snapshot: Option<&'a Snapshot>) -> Listing<'a> {
         let mut listing = Listing::prefix(self.prefix);
-        (listing.after, listing.delimiter) = (self.after, self.delimiter);
+        (listing.after, listing.before, listing.delimiter) = (self.after, self.before, self.delimiter);
         (listing.filter, listing.has_values, listing.limit) = (self.filter, self.has_values, self.limit);
         (listing.revision, listing.snapshot) = (self.revision, snapshot);
         (listing.is_stale, listing.age_max) = (self.stale.is_set(), self.stale.max_age);

@@ -22,9 +22,10 @@ type DocumentsClient interface {
 	// that matches throughout is returned, but a page is no snapshot. A partition
 	// without a quorum is an error, never a shorter answer.
 	Find(ctx context.Context, in *FindRequest, opts ...grpc.CallOption) (*FindResponse, error)
-	// Returns one page of a listing or a find, of plain keys or of a collection.
-	// The page can start after any key, and group keys into folders. The call can
-	// also count keys. It is as consistent as Find.
+	// Returns one page of a listing or a find, of plain keys or of a collection,
+	// or counts them. It can do all that the other calls which read many keys can,
+	// and is as consistent as Find. Its options combine, or INVALID_ARGUMENT says
+	// why they cannot.
 	Page(ctx context.Context, in *PageRequest, opts ...grpc.CallOption) (*PageResponse, error)
 	// Streams the changes of the plain keys with a prefix that the caller may
 	// read. A copy that applies the events converges on the ring's state, and no
@@ -47,6 +48,9 @@ type DocumentsClient interface {
 	WatchChanges(ctx context.Context, in *WatchChangesRequest, opts ...grpc.CallOption) (Documents_WatchChangesClient, error)
 	// Returns the retained versions of a key in a collection, newest first.
 	History(ctx context.Context, in *KeyHistoryRequest, opts ...grpc.CallOption) (*KeyHistoryResponse, error)
+	// Summarizes the retained revisions of a collection that have changed keys with
+	// a prefix, newest first. It needs feature level 8.
+	Revisions(ctx context.Context, in *RevisionsRequest, opts ...grpc.CallOption) (*RevisionsResponse, error)
 	// Puts back what one revision of a collection replaced, in one new revision.
 	// Returns ABORTED, with a kvnode.v1.Conflict for some of the keys, if any of
 	// them has changed since. Returns OUT_OF_RANGE if the earlier values are
@@ -178,6 +182,15 @@ func (c *documentsClient) History(ctx context.Context, in *KeyHistoryRequest, op
 	return out, nil
 }
 
+func (c *documentsClient) Revisions(ctx context.Context, in *RevisionsRequest, opts ...grpc.CallOption) (*RevisionsResponse, error) {
+	out := new(RevisionsResponse)
+	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/Revisions", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *documentsClient) Undo(ctx context.Context, in *UndoRequest, opts ...grpc.CallOption) (*UndoResponse, error) {
 	out := new(UndoResponse)
 	err := c.cc.Invoke(ctx, "/kvnode.v1.Documents/Undo", in, out, opts...)
@@ -259,9 +272,10 @@ type DocumentsServer interface {
 	// that matches throughout is returned, but a page is no snapshot. A partition
 	// without a quorum is an error, never a shorter answer.
 	Find(context.Context, *FindRequest) (*FindResponse, error)
-	// Returns one page of a listing or a find, of plain keys or of a collection.
-	// The page can start after any key, and group keys into folders. The call can
-	// also count keys. It is as consistent as Find.
+	// Returns one page of a listing or a find, of plain keys or of a collection,
+	// or counts them. It can do all that the other calls which read many keys can,
+	// and is as consistent as Find. Its options combine, or INVALID_ARGUMENT says
+	// why they cannot.
 	Page(context.Context, *PageRequest) (*PageResponse, error)
 	// Streams the changes of the plain keys with a prefix that the caller may
 	// read. A copy that applies the events converges on the ring's state, and no
@@ -284,6 +298,9 @@ type DocumentsServer interface {
 	WatchChanges(*WatchChangesRequest, Documents_WatchChangesServer) error
 	// Returns the retained versions of a key in a collection, newest first.
 	History(context.Context, *KeyHistoryRequest) (*KeyHistoryResponse, error)
+	// Summarizes the retained revisions of a collection that have changed keys with
+	// a prefix, newest first. It needs feature level 8.
+	Revisions(context.Context, *RevisionsRequest) (*RevisionsResponse, error)
 	// Puts back what one revision of a collection replaced, in one new revision.
 	// Returns ABORTED, with a kvnode.v1.Conflict for some of the keys, if any of
 	// them has changed since. Returns OUT_OF_RANGE if the earlier values are
@@ -335,6 +352,9 @@ func (UnimplementedDocumentsServer) WatchChanges(*WatchChangesRequest, Documents
 }
 func (UnimplementedDocumentsServer) History(context.Context, *KeyHistoryRequest) (*KeyHistoryResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method History not implemented")
+}
+func (UnimplementedDocumentsServer) Revisions(context.Context, *RevisionsRequest) (*RevisionsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method Revisions not implemented")
 }
 func (UnimplementedDocumentsServer) Undo(context.Context, *UndoRequest) (*UndoResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method Undo not implemented")
@@ -465,6 +485,24 @@ func _Documents_History_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(DocumentsServer).History(ctx, req.(*KeyHistoryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Documents_Revisions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevisionsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(DocumentsServer).Revisions(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/kvnode.v1.Documents/Revisions",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(DocumentsServer).Revisions(ctx, req.(*RevisionsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -628,6 +666,10 @@ var _Documents_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "History",
 			Handler:    _Documents_History_Handler,
+		},
+		{
+			MethodName: "Revisions",
+			Handler:    _Documents_Revisions_Handler,
 		},
 		{
 			MethodName: "Undo",

@@ -1,12 +1,16 @@
 //! Lists the latest revisions of a collection.
 //!
-//! A watch replays the history only forwards, and revisions have gaps of any size. So the history is read in *windows*, each of
-//! which ends where the previous one began and is several times as wide.
+//! The leader summarizes them. Until the ring is at feature level 8, the client does that with watches. Those replay
+//! the history only forwards, so it is read in windows, each of which ends where the previous one began and is
+//! several times as wide.
 //!
 //! Invariant: memory depends on the limit and on the largest revision, but not on the length of the history.
 
 use super::{Collection, Range, Revision, Span, Watch};
 use crate::error::Error;
+use crate::route::Target;
+use proto::methods::documents::REVISIONS;
+use proto::v1;
 use std::collections::VecDeque;
 use tonic::Code;
 
@@ -59,8 +63,76 @@ fn history_start(e: &Error) -> Option<u64> {
 
 impl Collection {
     /// Lists the latest revisions that have changed keys with a prefix, up to `limit` of them. To paginate, pass the last one
-    /// as `before`. For a user who may not read the whole collection, it can take five seconds longer.
+    /// as `before`.
     pub async fn revisions(
+        &self,
+        prefix: &str,
+        before: Option<u64>,
+        limit: usize,
+    ) -> Result<Revisions, Error> {
+        let is_too_old = |e: &Error| {
+            e.has_code(errors::UPGRADE_UNFINISHED)
+                || e.detail().is_some_and(|d| d.status == Code::Unimplemented)
+        };
+        let mut found = match self.summarize_at_leader(prefix, before, limit).await {
+            Err(e) if is_too_old(&e) => self.summarize_watches(prefix, before, limit).await?,
+            found => found?,
+        };
+        if found.revisions.len() > limit {
+            found.revisions.truncate(limit);
+            found.is_more = true;
+        }
+        if found.is_more || found.compacted <= 2 {
+            found.compacted = 0;
+        } else {
+            // The revisions before those of this ring count as compacted too. A watch from the start tells whether any is lost.
+            let from_start = Watch::new(self.clone(), Span::prefix(prefix), 2);
+            if read_window(from_start, found.compacted - 1, prefix, 0).await.is_ok() {
+                found.compacted = 0;
+            }
+        }
+        Ok(found)
+    }
+
+    async fn summarize_at_leader(
+        &self,
+        prefix: &str,
+        before: Option<u64>,
+        limit: usize,
+    ) -> Result<Revisions, Error> {
+        let mut found = Revisions::default();
+        loop {
+            let request = &v1::RevisionsRequest {
+                collection: self.name().to_owned(),
+                prefix: prefix.to_owned(),
+                before: found
+                    .revisions
+                    .last()
+                    .map(|last| last.revision)
+                    .or(before)
+                    .map_or(0, |before| before.max(1)),
+                limit: u32::try_from(limit - found.revisions.len()).unwrap_or(u32::MAX).max(1),
+            };
+            let (page, _) = self
+                .client
+                .call_at::<v1::RevisionsResponse>(Target::Leader(self.name()), REVISIONS, request)
+                .await?;
+            let summary = |v1::RevisionSummary { revision, puts, deletes, keys }| RevisionSummary {
+                revision,
+                puts,
+                deletes,
+                keys,
+            };
+            found.revisions.extend(page.revisions.into_iter().map(summary));
+            (found.is_more, found.compacted) = (page.is_more, page.compacted);
+            if !page.is_more || found.revisions.len() >= limit {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Finds one revision more than the limit, if there is one.
+    async fn summarize_watches(
         &self,
         prefix: &str,
         before: Option<u64>,
@@ -88,16 +160,6 @@ impl Collection {
                     (last, width) = (first - 1, width.saturating_mul(WINDOW_GROWTH));
                 }
                 Err(e) => found.compacted = history_start(&e).filter(|start| *start > first).ok_or(e)?,
-            }
-        }
-        if found.revisions.len() > limit {
-            found.revisions.truncate(limit);
-            (found.is_more, found.compacted) = (true, 0);
-        } else if found.compacted > 0 {
-            // The revisions before those of this ring count as compacted too. A watch from the start tells whether any is lost.
-            let from_start = Watch::new(self.clone(), span, 2);
-            if read_window(from_start, found.compacted - 1, prefix, 0).await.is_ok() {
-                found.compacted = 0;
             }
         }
         Ok(found)

@@ -1,6 +1,6 @@
 //! Deletes the keys with a prefix, however many there are.
 
-use super::{Keys, Kind, Listing, Pages};
+use super::{Keys, Kind, Listed, Listing, Pages};
 use crate::{Client, Collection, Condition, Edit, EditOutcome, Error, Operation, Span};
 use ring::{Offset, Space};
 
@@ -41,10 +41,11 @@ impl Keys {
         prefix: &str,
         done: &mut PrefixDeletion,
     ) -> Result<(), Error> {
-        let pages = self.pages(Listing::prefix(prefix));
         match &self.0 {
-            Kind::Plain(client) => delete_plain_keys(client, pages, &mut done.keys).await,
-            Kind::Collection(collection) => delete_items(collection, prefix, pages, done).await,
+            Kind::Plain(client) => {
+                delete_plain_keys(client, self.pages(Listing::prefix(prefix)), &mut done.keys).await
+            }
+            Kind::Collection(collection) => delete_items(self, collection, prefix, done).await,
         }
     }
 }
@@ -59,45 +60,52 @@ async fn delete_span(collection: &Collection, span: Span, done: &mut PrefixDelet
 }
 
 async fn delete_items(
+    keys: &Keys,
     collection: &Collection,
     prefix: &str,
-    mut pages: Pages<'_>,
     done: &mut PrefixDeletion,
 ) -> Result<(), Error> {
-    match delete_span(collection, Span::prefix(prefix), done).await {
-        Err(e) if e.has_code(errors::CHANGE_TOO_LARGE) => {}
+    let refusal = match delete_span(collection, Span::prefix(prefix), done).await {
+        Err(e) if e.has_code(errors::CHANGE_TOO_LARGE) => e,
         result => return result,
-    }
-    let mut from = prefix.to_owned();
+    };
+    let (mut from, mut after) = (prefix.to_owned(), String::new());
     loop {
-        let ends = page_ends(&mut pages).await?;
-        let Some(to) = ends.last().cloned() else { return Ok(()) };
-        match delete_span(collection, Span::from_to(&from, &to), done).await {
-            // In a ring that is not fully upgraded, the deleted keys in a span count towards the limit too.
-            Err(e) if e.has_code(errors::CHANGE_TOO_LARGE) => {
-                for end in ends {
-                    delete_span(collection, Span::from_to(&from, &end), done).await?;
-                    from = end;
-                }
-            }
-            result => result?,
+        // Each part has a listing of its own, because the deletions may compact the revision of an earlier one.
+        let Some(last) =
+            last_of_part(keys.pages(Listing { after: &after, ..Listing::prefix(prefix) })).await?
+        else {
+            return Ok(());
+        };
+        // A key that is not UTF-8 arrives altered, so no span can end at it.
+        if last.contains(char::REPLACEMENT_CHARACTER) {
+            return if after.is_empty() {
+                Err(refusal)
+            } else {
+                delete_span(collection, Span::prefix(prefix), done).await
+            };
         }
-        from = to;
+        // Consul's records extend their key by a zero byte, and are not listed.
+        let to = format!("{last}\u{1}");
+        delete_span(collection, Span::from_to(&from, &to), done).await?;
+        (from, after) = (to, last);
     }
 }
 
-/// Lists the keys of the next revision, and returns the exclusive upper bound of each page.
-async fn page_ends(pages: &mut Pages<'_>) -> Result<Vec<String>, Error> {
-    let (mut ends, mut keys, mut bytes) = (Vec::new(), 0, 0);
+/// Lists the keys of the next revision. Returns the last that has arrived unaltered, or else any of them.
+async fn last_of_part(mut pages: Pages<'_>) -> Result<Option<String>, Error> {
+    let (mut last, mut keys, mut bytes) = (None, 0, 0);
     while keys < PART_KEYS
         && bytes < PART_KEY_BYTES
-        && let Some(page) = pages.next_at_latest().await?
+        && let Some(page) = pages.next().await?
     {
         keys += page.len();
         bytes += page.iter().map(|listed| listed.key().len()).sum::<usize>();
-        ends.extend(page.last().map(|last| format!("{}\0", last.key())));
+        let exact = page.iter().rfind(|listed| !listed.key().contains(char::REPLACEMENT_CHARACTER));
+        let name = |listed: &Listed| listed.key().to_owned();
+        last = exact.map(name).or(last).or_else(|| page.last().map(name));
     }
-    Ok(ends)
+    Ok(last)
 }
 
 /// Orders keys by their partitions, whatever their number. With another replication factor, each partition's keys form a few runs

@@ -30,13 +30,14 @@ use crate::collections::{CollectionListing, LocalCollections, Query, QueryResult
 use crate::commit::{CommitPoint, PointRequest};
 use crate::compat::Level;
 use crate::cut::{ClientSnapshotReply, ClientSnapshotRequest};
-use crate::find::{FindPage, FindQuery, IndexDefinition};
+use crate::find::IndexDefinition;
 use crate::history::{HistoryAnswer, HistoryRead};
 use crate::key_watch::{KeyChanges, KeyWatch, PositionLoss};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::message::{JoinRefusal, Message};
+use crate::scan::{Scan, ScanPage};
 use crate::stale::{StaleData, StaleTarget, Staleness};
-use crate::sweep::{LocalSweep, SweepQuery, Swept};
+use crate::sweep::Swept;
 use crate::trace::Trace;
 use crate::verify::{KeptReport, VerifyReport};
 use backup::{BackupError, BackupReply, BackupRequest};
@@ -103,12 +104,8 @@ pub enum Request {
     },
     /// A linearizable query of the plain keys of one partition.
     Keys(Box<KeyQuery>),
-    /// A linearizable find in one partition.
-    Find(Box<FindQuery>),
-    /// A read of all partitions, with one request to each node.
-    Sweep(Box<SweepQuery>),
-    /// A stale listing of the partitions that this node has replicas of.
-    LocalSweep(Box<LocalSweep>),
+    /// Reads one page of many keys.
+    ScanKeys(Box<Scan>),
     /// Opens or releases a snapshot of the plain keys.
     ClientSnapshot(ClientSnapshotRequest),
     /// Replaces the definitions of this node's indexes.
@@ -251,13 +248,13 @@ pub enum Reply {
     Queried(Box<Result<QueryResult, StoreError>>),
     /// To `Keys`.
     Keys(KeyPage),
-    /// To `Find`.
-    Found(Box<Result<FindPage, StoreError>>),
+    /// To `ScanKeys` of one key, partition or collection.
+    Found(Box<Result<ScanPage, StoreError>>),
     /// To `History`.
     History(Box<HistoryAnswer>),
-    /// To `Sweep`.
+    /// To any other `ScanKeys`.
     Swept(Box<Swept>),
-    /// To the opening of a snapshot, and to a `Sweep` of one that is lost.
+    /// To the opening of a snapshot, and to a scan of one that is lost.
     ClientSnapshot(ClientSnapshotReply),
     /// To `WatchKeys`.
     KeyChanges(Box<KeyChanges>),
@@ -267,7 +264,7 @@ pub enum Reply {
     Stale {
         /// The age of the data, if it is known: see [`crate::stale`].
         age: Option<Duration>,
-        /// `Value`, `Queried` or `Keys`, or `Swept` for a `LocalSweep`.
+        /// `Value`, `Queried`, `Keys` or `Found`.
         read: Box<Reply>,
     },
     /// To a read, a write, `Transact` or `FinishUpgrade`: the request failed without a result.
@@ -339,6 +336,7 @@ impl Reply {
             StaleData::Key(None) => Reply::Value { value: None, version: 0 },
             StaleData::Queried(result) => Reply::Queried(result),
             StaleData::Keys(page) => Reply::Keys(page),
+            StaleData::Scanned(page) => Reply::Found(page),
         };
         Reply::Stale { age, read: Box::new(read) }
     }

@@ -6,8 +6,8 @@ use paxos::Index;
 use ring::NodeRef;
 use serde::{Deserialize, Serialize};
 use store::collection::{
-    CollectionItem, CollectionQuota, PageBudget, RangePage, RangeQuery, RevisionEvents, Txn, TxnResult,
-    VersionPage,
+    ChangePlace, CollectionItem, CollectionQuota, KeyRange, PageBudget, RangePage, RangeQuery,
+    RevisionEvents, SummaryPage, Txn, TxnResult, VersionPage,
 };
 use store::{Key, LeaseId};
 
@@ -48,6 +48,8 @@ pub enum Query {
     /// A summary of each of these leases that exists. The leader refuses it as too large if the summaries
     /// do not fit into a message, or while it is deleting many keys.
     LeaseSummaries(Vec<LeaseId>),
+    /// What the revisions have changed in a range, backwards from a place. Needs protocol 10.
+    Revisions(Box<(KeyRange, ChangePlace)>, PageBudget),
 }
 
 /// The most leases in a [`Query::LeaseSummaries`].
@@ -112,6 +114,8 @@ pub enum QueryData {
     JointRevisions(Vec<Index>),
     /// To [`Query::LeaseSummaries`].
     LeaseSummaries(Vec<LeaseSummary>),
+    /// To [`Query::Revisions`].
+    Revisions(SummaryPage),
 }
 
 impl QueryResult {
@@ -123,6 +127,7 @@ impl QueryResult {
             QueryData::Leases(leases) | QueryData::LeasePage { leases, .. } => 8 * leases.len(),
             QueryData::JointRevisions(revisions) => 10 * revisions.len(),
             QueryData::LeaseSummaries(leases) => leases.iter().map(LeaseSummary::size_bytes).sum(),
+            QueryData::Revisions(page) => page.size_bytes(),
             QueryData::Lease(None) => 0,
             QueryData::Lease(Some(view)) | QueryData::LeaseKeyPage { view, .. } => {
                 view.keys.iter().map(|k| 8 + k.as_bytes().len()).sum()

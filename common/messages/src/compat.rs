@@ -33,6 +33,9 @@ pub enum Capability {
     Demotion,
     /// The nodes whose containers hide their machines share one zone.
     HiddenMachines,
+    /// A replica reads a whole `Scan`: in either order, with folders and counts, and also as a stale read. A leader
+    /// summarizes revisions.
+    Scan,
 }
 
 /// What a capability depends on.
@@ -46,7 +49,9 @@ enum Need {
 impl Capability {
     const fn need(self) -> Need {
         match self {
-            Self::CheckedReads | Self::RenewedReservations | Self::Yielding => Need::Protocol(Protocol::V10),
+            Self::CheckedReads | Self::RenewedReservations | Self::Scan | Self::Yielding => {
+                Need::Protocol(Protocol::V10)
+            }
             Self::CollectionPrefixGrants
             | Self::Demotion
             | Self::ExpiringLeases

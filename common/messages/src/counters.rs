@@ -197,7 +197,11 @@ impl MessageKind {
             Message::LeadershipCheck { .. } | Message::LeadershipCheckReply { .. } => {
                 MessageKind::LeadershipCheck
             }
-            Message::Sweep(_) | Message::SweepReply(_) | Message::Cut(_) => MessageKind::Operation,
+            Message::Scan(..)
+            | Message::ScanReply(..)
+            | Message::Sweep(_)
+            | Message::SweepReply(_)
+            | Message::Cut(_) => MessageKind::Operation,
             Message::Attempt { .. }
             | Message::TxProgress(_)
             | Message::EndTurn { .. }

@@ -1,6 +1,8 @@
 //! Queries of plain keys and their TTLs in one partition.
 //!
-//! Source: `docs/design/reads.md`, "Listing plain keys".
+//! Pages are asked for only until the ring has `Capability::Scan`.
+//!
+//! Source: `docs/design/reads.md`, "Scans".
 
 use core::time::Duration;
 use paxos::Index;
@@ -97,12 +99,6 @@ pub struct KeyPage {
 }
 
 impl KeyPage {
-    /// The border between the keys that it covers and those that follow, as in [`crate::page_merge::PageMerge::end`].
-    pub fn end(&self, is_reversed: bool) -> Option<Key> {
-        let last = &self.keys.last().filter(|_| self.has_more)?.key;
-        Some(if is_reversed { last.clone() } else { last.successor() })
-    }
-
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         self.keys.iter().map(KeyInfo::size_bytes).sum()

@@ -24,6 +24,8 @@ pub mod message;
 pub mod options;
 pub mod page_merge;
 pub mod partition_set;
+pub mod previous_scans;
+pub mod scan;
 pub mod stale;
 pub mod storage;
 pub mod sweep;

@@ -63,6 +63,7 @@ impl Lane {
             | Message::ChangePollReply(_)
             | Message::HistoryPollReply(_)
             | Message::SweepReply(_)
+            | Message::ScanReply(..)
             | Message::Cut(_) => Lane::Replies(size_bytes.next_power_of_two().ilog2()),
             Message::SnapshotChunk { .. } | Message::LastCopy { .. } | Message::SnapshotAbort { .. } => {
                 Lane::Snapshots
@@ -93,6 +94,7 @@ impl Lane {
             | Message::ChangePoll(_)
             | Message::HistoryPoll(_)
             | Message::Sweep(_)
+            | Message::Scan(..)
             | Message::LeaderHint { .. }
             | Message::NoRoom { .. }
             | Message::Balance(_)

@@ -8,7 +8,7 @@
 //! | forwarding to a leader | `Attempt`, `AttemptReply` |
 //! | stale reads | `StaleRead`, `StaleReadReply`, `FreshnessCheck`, `FreshnessCheckReply`, `FreshnessDigest`, `FreshnessMatch` |
 //! | watches over many partitions | `ChangePoll`, `ChangePollReply`, `HistoryPoll`, `HistoryPollReply` |
-//! | listings, finds and snapshots for clients | `Sweep`, `SweepReply`, `Cut` |
+//! | listings, finds and snapshots for clients | `Scan`, `ScanReply`, `Sweep`, `SweepReply`, `Cut` |
 //! | rebalancing | `LeaderHint`, `SnapshotRequest`, `SnapshotChunk`, `SnapshotAck`, `SnapshotAbort`, `Balance`, `NoRoom`, `LastCopy` |
 //! | routing around a broken link | `Relay` |
 //! | operator queries | `Inspect`, `InspectReply`, `ListCollections`, `LocalCollections` |
@@ -25,14 +25,15 @@ use crate::collections::{LocalCollections, Query, QueryResult};
 use crate::commit::PointRead;
 use crate::compat::Level;
 use crate::cut::CutMessage;
-use crate::find::{FindPage, FindQuery};
 use crate::greeting::Greeting;
 use crate::history::{HistoryAnswer, HistoryOp};
 use crate::key_watch::{ChangePoll, ChangePollReply, HistoryPoll, WatchReply};
 use crate::keys::{KeyPage, KeyQuery};
 use crate::options::Options;
+use crate::previous_scans::{FindPage, FindQuery, SweepReply, SweepRequest};
+use crate::scan::{Scan, ScanPage};
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
-use crate::sweep::{SweepReply, SweepRequest};
+use crate::sweep::{ScanReply, ScanRequest};
 use crate::tx::{ReservingRead, TurnEnd};
 use crate::verify::VerifyMessage;
 use core::time::Duration;
@@ -122,7 +123,7 @@ pub enum PartitionOp {
     Keys(Box<KeyQuery>),
     /// Stands for the repetition of a large `Execute`.
     Probe(WriteProbe),
-    /// Find documents.
+    /// Stands for `Scan` until the ring has that.
     Find(Box<FindQuery>),
     /// Retired.
     TxRead(Retired),
@@ -142,6 +143,8 @@ pub enum PartitionOp {
     ReadOrChecksum(Key),
     /// The same for `Query` and a large page.
     QueryOrChecksum(Key, Query),
+    /// Read a scan of this partition, or of a collection in it. Needs protocol 10.
+    Scan(Options<()>, Box<Scan>),
 }
 
 /// Asks a leader about a write that it may have already.
@@ -224,6 +227,8 @@ pub enum AttemptResult {
     History(Box<HistoryAnswer>),
     /// To [`PartitionOp::ReadOrChecksum`] and [`PartitionOp::QueryOrChecksum`], in place of a large result.
     Checksum(ResultChecksum),
+    /// To [`PartitionOp::Scan`].
+    Scanned(Options<()>, Box<Result<ScanPage, StoreError>>),
 }
 
 /// Identifies the result of a read, so that a member can take it from its own replica.
@@ -508,7 +513,7 @@ pub enum Message {
     ChangePoll(Box<ChangePoll>),
     /// Replies to a `ChangePoll`.
     ChangePollReply(Box<ChangePollReply>),
-    /// Asks for the first keys of many partitions.
+    /// Stands for `Scan` until the ring has that.
     Sweep(Box<SweepRequest>),
     /// Replies to a `Sweep`.
     SweepReply(Box<SweepReply>),
@@ -559,6 +564,10 @@ pub enum Message {
         /// Its first version, which shows when it was created.
         first_version: Index,
     },
+    /// Asks for the first keys of many partitions.
+    Scan(Options<()>, Box<ScanRequest>),
+    /// Replies to a `Scan`.
+    ScanReply(Options<()>, Box<ScanReply>),
 }
 
 impl From<VerifyMessage> for Message {
@@ -615,6 +624,7 @@ impl Message {
                 | Message::FreshnessMatch { .. }
                 | Message::StaleReadReply { .. }
                 | Message::SweepReply(_)
+                | Message::ScanReply(..)
                 | Message::SnapshotAck { .. }
         )
     }

@@ -1,158 +1,185 @@
-//! Merges the first keys of each partition into one page.
+//! Merges the first keys of several partitions into one page.
 //!
-//! Invariant: no partition has a key before the end of the page that the page lacks.
+//! Invariant: the merged page covers, up to its end, every match that one of its parts covers.
 
+use crate::find::Found;
+use crate::scan::{Scan, ScanPage};
+use ring::to_u64;
 use store::Key;
 use store::collection::PageBudget;
+use store::key::compare_in_order;
 
-/// A page under construction. It never holds more than a quarter above its limits and one partition's part.
+/// A page under construction. It never holds more than a quarter above its limits, and one part.
 #[derive(Debug)]
-pub struct PageMerge<T> {
-    /// Each entry with its key and size. The parts are appended, and sorted only when they have outgrown the page.
-    entries: Vec<(Key, usize, T)>,
-    bytes: usize,
-    keys_max: usize,
-    bytes_max: usize,
-    /// The keys beyond this border are not all known, so the page must end there.
-    end: Option<Key>,
-    is_reversed: bool,
+pub struct PageMerge {
+    /// Its span ends where the page does, and its budget is that of the page.
+    scan: Scan,
+    /// The parts are appended, and sorted only when they have outgrown the page.
+    page: ScanPage,
+    bytes: u64,
 }
 
-impl<T> PageMerge<T> {
-    /// A page of at most `keys_max` keys. Only a page of one key may exceed `bytes_max`.
-    pub fn new(keys_max: usize, bytes_max: usize) -> PageMerge<T> {
-        PageMerge { entries: Vec::new(), bytes: 0, keys_max, bytes_max, end: None, is_reversed: false }
+impl PageMerge {
+    /// An empty page for a scan. Only a page of one key may exceed the limit on bytes.
+    pub fn new(scan: Scan) -> PageMerge {
+        PageMerge { scan, page: ScanPage::default(), bytes: 0 }
     }
 
-    /// Chooses the order of an empty page.
-    pub fn reversed(self, is_reversed: bool) -> PageMerge<T> {
-        PageMerge { is_reversed, ..self }
+    /// The scan for further partitions, which need not read beyond the end of the page.
+    pub fn scan(&self) -> &Scan {
+        &self.scan
     }
 
-    /// The limits of the page.
-    pub fn budget(&self) -> PageBudget {
-        PageBudget { keys_max: ring::to_u64(self.keys_max), bytes_max: ring::to_u64(self.bytes_max) }
-    }
-
-    /// How many keys to ask each partition for: twice its share and a few more, so that it rarely ends the page early.
-    pub fn keys_per_partition(&self, partitions: usize) -> u64 {
-        ring::to_u64((2 * self.keys_max / partitions.max(1) + 8).min(self.keys_max))
-    }
-
-    /// Where the page ends, as far as that is known yet. It has only keys below this one or, if it is reversed, none of those.
-    pub fn end(&self) -> Option<&Key> {
-        self.end.as_ref()
+    /// The budget for one of `partitions`: twice its share of the keys and a few more, so that it rarely ends
+    /// the page early. Any partition may have a key of every folder.
+    pub fn partition_budget(&self, partitions: usize) -> PageBudget {
+        let budget = self.scan.budget;
+        let share = (budget.keys_max / to_u64(partitions.max(1))).saturating_mul(2).saturating_add(8);
+        if self.scan.folders.is_some() {
+            budget
+        } else {
+            PageBudget { keys_max: share.min(budget.keys_max), ..budget }
+        }
     }
 
     /// The approximate memory of the entries.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes + self.entries.len() * size_of::<T>()
+        let entry_bytes = |found: &Found| size_of::<Found>() + found.item.size_bytes();
+        self.page.found.iter().map(entry_bytes).sum()
     }
 
-    /// Adds the keys of one partition before `end`, each with its size.
-    pub fn add(&mut self, part: impl IntoIterator<Item = (Key, usize, T)>, end: Option<Key>) {
-        self.end_at(end);
-        for (key, bytes, entry) in part {
-            if !self.is_past_end(&key) {
-                self.bytes += bytes;
-                self.entries.push((key, bytes, entry));
+    /// Adds the page of some partitions.
+    pub fn add(&mut self, part: ScanPage) {
+        part.next.into_iter().for_each(|end| self.end_at(end));
+        self.page.count = self.page.count.saturating_add(part.count);
+        self.page.plan.add(part.plan);
+        self.page.found.reserve(part.found.len());
+        for found in part.found {
+            if self.scan.span.contains(&found.item.key) {
+                self.bytes = self.bytes.saturating_add(self.scan.entry_bytes(&found));
+                self.page.found.push(found);
             }
         }
-        let exceeds = |amount: usize, max: usize| amount.saturating_sub(max) > max / 4;
-        if exceeds(self.entries.len(), self.keys_max) || exceeds(self.bytes, self.bytes_max) {
+        let PageBudget { keys_max, bytes_max } = self.scan.budget;
+        let exceeds = |amount: u64, max: u64| amount.saturating_sub(max) > max / 4;
+        if exceeds(to_u64(self.page.found.len()), keys_max) || exceeds(self.bytes, bytes_max) {
             self.trim();
         }
     }
 
-    /// Sorts the entries, and drops those that do not fit.
+    fn end_at(&mut self, end: Key) {
+        self.scan.end_at(&end);
+        let ends = self.page.next.take().into_iter().chain([end]);
+        self.page.next = ends.min_by(|a, b| compare_in_order(a, b, self.scan.is_reversed));
+    }
+
+    /// Sorts the entries, and drops those that others stand for, and those that do not fit.
     fn trim(&mut self) {
-        let is_reversed = self.is_reversed;
-        self.entries.sort_by(|a, b| if is_reversed { b.0.cmp(&a.0) } else { a.0.cmp(&b.0) });
-        // Two successive leaders may both have read a partition. The later part counts.
-        self.entries.dedup_by(|later, earlier| {
-            let is_same = later.0 == earlier.0;
+        let (scan, found) = (&self.scan, &mut self.page.found);
+        found.sort_by(|a, b| compare_in_order(&a.item.key, &b.item.key, scan.is_reversed));
+        found.truncate(found.partition_point(|found| scan.span.contains(&found.item.key)));
+        found.dedup_by(|later, earlier| {
+            // Two successive leaders may both have read a partition. The later part counts, unless the
+            // earlier one stands for a folder.
+            let folder = if earlier.is_unresolved { None } else { scan.folder_of(&earlier.item.key) };
+            if let Some(folder) = folder {
+                return later.item.key.as_bytes().starts_with(folder);
+            }
+            let is_same = later.item.key == earlier.item.key;
             if is_same {
                 core::mem::swap(later, earlier);
             }
             is_same
         });
-        self.bytes = self.entries.iter().map(|(_, bytes, _)| bytes).sum();
-        while self.is_too_long()
-            && let Some((dropped, bytes, _)) = self.entries.pop()
-        {
-            self.bytes -= bytes;
-            if !self.is_past_end(&dropped) {
-                self.end = Some(if is_reversed { dropped.successor() } else { dropped });
+        let (mut fitting, mut bytes) = (0, 0_u64);
+        for entry in found.iter() {
+            let with_entry = bytes.saturating_add(scan.entry_bytes(entry));
+            if fitting > 0 && (to_u64(fitting) >= scan.budget.keys_max || with_entry > scan.budget.bytes_max)
+            {
+                break;
             }
+            (fitting, bytes) = (fitting + 1, with_entry);
         }
+        let end = found.get(fitting).map(|dropped| scan.bound_before(&dropped.item.key));
+        found.truncate(fitting);
+        self.bytes = bytes;
+        end.into_iter().for_each(|end| self.end_at(end));
     }
 
-    fn is_past_end(&self, key: &Key) -> bool {
-        self.end.as_ref().is_some_and(|end| (key < end) == self.is_reversed)
-    }
-
-    fn end_at(&mut self, end: Option<Key>) {
-        let ends = self.end.take().into_iter().chain(end);
-        self.end = if self.is_reversed { ends.max() } else { ends.min() };
-    }
-
-    fn is_too_long(&self) -> bool {
-        self.entries.last().is_some_and(|(last, ..)| self.is_past_end(last))
-            || self.entries.len() > self.keys_max
-            || self.entries.len() > 1 && self.bytes > self.bytes_max
-    }
-
-    /// The entries in order, and the key at which the next page starts.
-    pub fn finish(mut self) -> (Vec<T>, Option<Key>) {
+    /// The page, with its entries in order.
+    pub fn finish(mut self) -> ScanPage {
         self.trim();
-        (self.entries.into_iter().map(|(_, _, entry)| entry).collect(), self.end)
+        self.page
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::scan::{Folders, ScanSpace};
+    use store::collection::KeyRange;
 
-    fn merged<'a>(mut merge: PageMerge<&'a str>, parts: &[(&[&'a str], Option<&str>)]) -> String {
-        let key = |text: &str| Key::new(text.as_bytes());
+    fn key(text: &str) -> Key {
+        Key::new(text.as_bytes())
+    }
+
+    fn scan(keys_max: u64, bytes_max: u64) -> Scan {
+        Scan::new(ScanSpace::Plain, KeyRange::all(), PageBudget { keys_max, bytes_max })
+    }
+
+    /// A key that ends with a question mark is unresolved.
+    fn merged(scan: Scan, parts: &[(&[&str], Option<&str>)]) -> String {
+        let mut merge = PageMerge::new(scan);
         for (keys, end) in parts {
-            merge.add(keys.iter().map(|text| (key(text), text.len(), *text)), end.map(key));
+            let entry =
+                |text: &&str| Found { is_unresolved: text.ends_with('?'), ..Found::unresolved(key(text)) };
+            let (found, next) = (keys.iter().map(entry).collect(), end.map(key));
+            merge.add(ScanPage { found, next, ..ScanPage::default() });
         }
-        let (keys, next) = merge.finish();
-        format!("{} {next:?}", keys.concat())
+        let page = merge.finish();
+        let keys: Vec<_> = page.found.iter().map(|found| found.item.key.as_bytes()).collect();
+        format!("{} {:?}", String::from_utf8_lossy(&keys.concat()), page.next)
     }
 
     #[test]
     fn a_page_ends_where_a_partition_with_more_keys_does() {
         let parts: [(&[&str], _); 3] = [(&["b", "e"], None), (&["a", "c"], Some("d")), (&["d"], None)];
-        assert_eq!(merged(PageMerge::new(9, 1000), &parts), r#"abc Some("d")"#);
+        assert_eq!(merged(scan(9, 1000), &parts), r#"abc Some("d")"#);
     }
 
     #[test]
     fn a_page_has_more_only_if_a_key_was_left_out() {
         let parts: [(&[&str], _); 3] = [(&["b", "d"], None), (&[], None), (&["a", "c"], None)];
-        assert_eq!(merged(PageMerge::new(4, 1000), &parts), "abcd None");
-        assert_eq!(merged(PageMerge::new(3, 1000), &parts), r#"abc Some("d")"#);
-        assert_eq!(merged(PageMerge::new(4, 0), &parts), r#"a Some("b")"#);
+        assert_eq!(merged(scan(4, 1000), &parts), "abcd None");
+        assert_eq!(merged(scan(3, 1000), &parts), r#"abc Some("d")"#);
+        assert_eq!(merged(scan(4, 0), &parts), r#"a Some("b")"#);
     }
 
     #[test]
     fn a_reversed_page_ends_at_the_last_key_of_a_partition_with_more() {
+        let reversed = |keys_max| Scan { is_reversed: true, ..scan(keys_max, 1000) };
         let parts: [(&[&str], _); 3] = [(&["e", "a"], None), (&["d", "c"], Some("c")), (&["b"], None)];
-        assert_eq!(merged(PageMerge::new(9, 1000).reversed(true), &parts), r#"edc Some("c")"#);
-        assert!(merged(PageMerge::new(2, 1000).reversed(true), &parts).starts_with("ed Some"));
-        assert_eq!(merged(PageMerge::new(2, 1000).reversed(true), &parts[..1]), "ea None");
+        assert_eq!(merged(reversed(9), &parts), r#"edc Some("c")"#);
+        assert!(merged(reversed(2), &parts).starts_with("ed Some"));
+        assert_eq!(merged(reversed(2), &parts[..1]), "ea None");
     }
 
     #[test]
     fn a_key_that_two_parts_have_counts_once() {
         let parts: [(&[&str], _); 2] = [(&["a", "c"], None), (&["c", "b", "a"], None)];
-        assert_eq!(merged(PageMerge::new(3, 3), &parts), "abc None");
+        assert_eq!(merged(scan(3, 123), &parts), "abc None");
     }
 
     #[test]
     fn a_short_key_does_not_pass_a_long_one_that_did_not_fit() {
         let parts: [(&[&str], _); 2] = [(&["a", "bbbb"], None), (&["c"], None)];
-        assert_eq!(merged(PageMerge::new(9, 4), &parts), r#"a Some("bbbb")"#);
+        assert_eq!(merged(scan(9, 84), &parts), r#"a Some("bbbb")"#);
+    }
+
+    #[test]
+    fn only_a_resolved_key_stands_for_the_rest_of_its_folder() {
+        let folders = Some(Folders { prefix: key(""), delimiter: key("/") });
+        let parts: [(&[&str], _); 2] = [(&["a/1?", "a/3", "b/2"], None), (&["a/2", "b/1", "c"], None)];
+        assert_eq!(merged(Scan { folders, ..scan(4, 1000) }, &parts), "a/1?a/2b/1c None");
     }
 }

@@ -7,6 +7,7 @@
 
 use crate::collections::QueryResult;
 use crate::keys::{KeyPage, KeyQuery};
+use crate::scan::{Scan, ScanPage};
 use core::time::Duration;
 use paxos::Index;
 use ring::PartitionId;
@@ -28,6 +29,8 @@ pub enum StaleTarget {
     Keys(KeyQuery),
     /// One page of `Leases`.
     LeasesAfter(Key, Option<(Index, LeaseId)>),
+    /// A scan of one partition or collection. Needs protocol 10.
+    Scan(Box<Scan>),
 }
 
 impl StaleTarget {
@@ -39,13 +42,22 @@ impl StaleTarget {
             | StaleTarget::Leases(name)
             | StaleTarget::LeasesAfter(name, _) => name,
             StaleTarget::Keys(query) => query.prefix(),
+            StaleTarget::Scan(scan) => scan.collection().unwrap_or(&scan.span.from),
         }
     }
 
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
+        if let StaleTarget::Scan(scan) = self {
+            return scan.size_bytes();
+        }
         if let StaleTarget::Keys(query) = self { query.size_bytes() } else { self.name().as_bytes().len() }
     }
+}
+
+/// The higher of two ages. An unknown age exceeds every other.
+pub fn older(a: Option<Duration>, b: Option<Duration>) -> Option<Duration> {
+    Some(a?.max(b?))
 }
 
 /// Which answers a stale read accepts.
@@ -66,6 +78,8 @@ pub enum StaleData {
     Queried(Box<Result<QueryResult, StoreError>>),
     /// The result of a query of plain keys.
     Keys(KeyPage),
+    /// The result of a scan.
+    Scanned(Box<Result<ScanPage, StoreError>>),
 }
 
 impl StaleData {
@@ -75,6 +89,7 @@ impl StaleData {
             StaleData::Key(found) => found.as_ref().map_or(0, |(_, value)| value.as_bytes().len()),
             StaleData::Queried(result) => result.as_ref().as_ref().map_or(0, QueryResult::size_bytes),
             StaleData::Keys(page) => page.size_bytes(),
+            StaleData::Scanned(page) => page.as_ref().as_ref().map_or(0, ScanPage::size_bytes),
         }
     }
 }

@@ -46,6 +46,7 @@ impl CollectionRates {
             | Query::LeaseSummaries(_)
             | Query::Txn(_)
             | Query::Renew(_)
+            | Query::Revisions(..)
             | Query::Versions(..) => self.count(name),
             Query::Changes { .. } | Query::Summary | Query::JointRevisions(_) => {}
         }

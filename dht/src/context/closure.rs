@@ -102,9 +102,7 @@ fn is_of_client(request: &Request) -> bool {
         Request::Get { .. }
         | Request::Change { .. }
         | Request::Keys(_)
-        | Request::Find(_)
-        | Request::Sweep(_)
-        | Request::LocalSweep(_)
+        | Request::ScanKeys(_)
         | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }

@@ -10,10 +10,11 @@
 use crate::config::Config;
 use crate::context::Context;
 use messages::api::Failure;
-use messages::compat::{Level, LevelMin};
-use messages::find::{FindQuery, FindScope};
+use messages::collections::Query;
+use messages::compat::{Capability, Level, LevelMin};
 use messages::keys::KeyQuery;
-use messages::sweep::SweepTarget;
+use messages::previous_scans::{FindQuery, can_sweep};
+use messages::scan::{Scan, ScanSpace};
 use ring::PartitionId;
 use store::backup::BackupEntry;
 use store::collection::{KeyRange, Op, RangeEnd, Txn};
@@ -38,21 +39,31 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
     }
 }
 
-/// The partition of a find, or the reason to reject it.
-pub(crate) fn check_find(ctx: &Context, query: &FindQuery) -> Result<PartitionId, Failure> {
-    let partition = match &query.scope {
-        FindScope::Plain(partition) => *partition,
-        FindScope::Collection { name, .. } => ctx.partition(name),
+/// The one partition that a scan reads, or `None` if it takes a sweep. The error is the reason to reject it.
+pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionId>, Failure> {
+    let names = if let ScanSpace::Named(keys) = &scan.space { keys.as_slice() } else { &[] };
+    let bounds = [Some(scan.span.from.clone()), scan.span.end()].into_iter().flatten();
+    let mut failures = (names.iter().chain(scan.collection()).map(|name| check(&ctx.config, name, None)))
+        .chain(bounds.map(|bound| start_too_long(&ctx.config, &bound)));
+    if let Some(failure) = failures.find_map(core::convert::identity) {
+        return Err(failure);
+    }
+    let partition = match &scan.space {
+        ScanSpace::Partition(partition) => Some(known_partition(ctx, *partition)?),
+        ScanSpace::Collection { name, .. } => Some(ctx.partition(name)),
+        ScanSpace::Plain | ScanSpace::Named(_) | ScanSpace::Collections => None,
     };
-    if let Some(failure) = start_too_long(&ctx.config, &query.span.from) {
-        return Err(failure);
+    let is_understood = ctx.ring_has(Capability::Scan)
+        || if partition.is_some() { FindQuery::of(scan).is_some() } else { can_sweep(scan) };
+    if is_understood { Ok(partition) } else { Err(Failure::UpgradeNotFinished) }
+}
+
+/// The reason to reject a query of a collection, if there is one.
+pub(crate) fn check_query(ctx: &Context, collection: &Key, query: &Query) -> Option<Failure> {
+    if matches!(query, Query::Revisions(..)) && !ctx.ring_has(Capability::Scan) {
+        return Some(Failure::UpgradeNotFinished);
     }
-    if let Some(name) = query.collection()
-        && let Some(failure) = check(&ctx.config, name, None)
-    {
-        return Err(failure);
-    }
-    known_partition(ctx, partition)
+    check(&ctx.config, collection, None)
 }
 
 /// Fails if the ring has no such partition. The caller then took the number of partitions from a ring that this node has left.
@@ -61,20 +72,6 @@ fn known_partition(ctx: &Context, partition: PartitionId) -> Result<PartitionId,
         Ok(partition)
     } else {
         Err(Failure::NotReady { phase: ctx.phase })
-    }
-}
-
-/// The reason to reject a sweep, if there is one.
-pub(crate) fn check_sweep(ctx: &Context, target: &SweepTarget) -> Option<Failure> {
-    let config = &ctx.config;
-    match target {
-        SweepTarget::Listing { prefix, after } | SweepTarget::ReverseListing { prefix, after } => {
-            check(config, prefix, None).or_else(|| key_too_long(config, after.as_ref()?))
-        }
-        SweepTarget::Range { span: KeyRange { from, .. }, .. }
-        | SweepTarget::Count(KeyRange { from, .. })
-        | SweepTarget::Collections(from) => start_too_long(config, from),
-        SweepTarget::Keys(keys) => keys.iter().find_map(|key| check(config, key, None)),
     }
 }
 

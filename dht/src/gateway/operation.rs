@@ -18,10 +18,10 @@ use core::time::Duration;
 use messages::backup::BackupOp;
 use messages::collections::Query;
 use messages::commit::PointRead;
-use messages::find::FindQuery;
 use messages::history::HistoryOp;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
+use messages::scan::Scan;
 use messages::tx::Turn;
 use ring::{NodeRef, PartitionId, Time};
 use store::{Action, CommitId, Key, SessionSeq, TxId};
@@ -86,7 +86,7 @@ pub(crate) enum GatewayOp {
     /// Query plain keys at their leader.
     Keys(Box<KeyQuery>),
     /// Query for the keys whose JSON documents match a filter.
-    Find(Box<FindQuery>),
+    Find(Box<Scan>),
     /// Read the partition's history of changes, or discard its oldest events.
     History(Box<HistoryOp>),
     /// Query a range. If the result is large, get its checksum from the leader, and take it from the local replica.

@@ -29,13 +29,15 @@ use crate::rebalance::snapshot_sender::{Purpose, SnapshotSender};
 use crate::rebalance::snapshot_transfer::SnapshotTransfers;
 use crate::replication::PartitionNotice;
 use crate::stale::{self, Components, freshness};
-use crate::sweep::scan;
+use crate::sweep::scan::Asker;
 use core::time::Duration;
 use messages::api::{Event, Failure, Phase, Reply};
 use messages::collections::{QueryData, QueryResult};
 use messages::greeting::Greeting;
 use messages::message::{AttemptResult, JoinGrant, Message, PartitionOp, Rejection};
-use messages::sweep::SweepReply;
+use messages::previous_scans::Dialect;
+use messages::scan::{At, ScanPage};
+use messages::sweep::ScanReply;
 use ring::members::{GONE_AFTER, MemberEvent, MembersOutput};
 use ring::{NodeId, NodeRef};
 use store::history::Scope;
@@ -155,8 +157,8 @@ impl DhtNode {
                 self.replicas.on_leadership_check_reply(ctx, from.id, check_id, promise_count)
             }
             Message::Attempt { partition, operation, attempt, waits_for_locks, promise_count, op } => {
-                // A *find*, a search with a filter, runs in shorter steps while the node has other operations to serve.
-                if !matches!(op, PartitionOp::Find(_)) {
+                // A scan runs in shorter steps while the node has other operations to serve.
+                if !matches!(op, PartitionOp::Find(_) | PartitionOp::Scan(..)) {
                     self.finds.on_other_operation(ctx.now);
                 }
                 let is_traced = ctx.trace.is_some();
@@ -203,18 +205,14 @@ impl DhtNode {
             }
             Message::ChangePollReply(reply) => self.subscriber.on_reply(ctx, from.id, (*reply).into()),
             Message::HistoryPollReply(reply) => self.subscriber.on_reply(ctx, from.id, *reply),
-            // A *sweep* reads a page of keys from many partitions, either now or at a *cut*: their frozen state at one instant,
-            // which a client reads as a snapshot. If that cut is not open here, the reply covers no partition.
-            Message::Sweep(request)
-                if request.query.snapshot.is_some_and(|id| !self.cuts.is_open(ctx, id)) =>
-            {
-                scan::send(ctx, from, &request, SweepReply::default());
+            Message::Scan(_, request) => {
+                self.on_scan(Asker { gateway: from, request: *request, dialect: Dialect::Scan });
             }
             Message::Sweep(request) => {
-                self.replicas.on_keys_swept(ctx);
-                self.finds.scans.begin(ctx, &mut self.replicas, from, *request);
+                self.on_scan(Asker { gateway: from, request: (*request).into(), dialect: Dialect::Previous });
             }
-            Message::SweepReply(reply) => self.sweeps.on_reply(ctx, from, *reply),
+            Message::ScanReply(_, reply) => self.sweeps.on_reply(ctx, from, *reply),
+            Message::SweepReply(reply) => self.sweeps.on_previous_reply(ctx, from, *reply),
             Message::Cut(message) => {
                 // A *link* is one backup in a chain of incremental ones. It begins with a cut too, and can go on once that is open.
                 if let Some(link) = self.cuts.on_message(ctx, &mut self.replicas, from, *message) {
@@ -321,6 +319,18 @@ impl DhtNode {
                 );
             }
         }
+    }
+
+    /// Begins this node's part of a sweep.
+    fn on_scan(&mut self, asker: Asker) {
+        let ctx = &mut self.ctx;
+        match asker.request.scan.at {
+            // The reply covers no partition.
+            At::Snapshot(id) if !self.cuts.is_open(ctx, id) => return asker.send(ctx, ScanReply::default()),
+            At::Snapshot(_) | At::Current => self.replicas.on_keys_swept(ctx),
+            At::Stale(_) => {}
+        }
+        self.finds.sweep_parts.begin(ctx, &mut self.replicas, asker);
     }
 
     /// Enters the ring that has admitted this node, and drops what is left of an earlier one.
@@ -796,7 +806,10 @@ fn client_reply(result: OperationResult) -> Reply {
         OperationResult::Answered(AttemptResult::Queried(queried)) => Reply::Queried(queried),
         OperationResult::Answered(AttemptResult::Keys(page)) => Reply::Keys(page),
         OperationResult::Answered(AttemptResult::History(answer)) => Reply::History(answer),
-        OperationResult::Answered(AttemptResult::Found(found)) => Reply::Found(found),
+        OperationResult::Answered(AttemptResult::Found(found)) => {
+            Reply::Found(Box::new((*found).map(ScanPage::from)))
+        }
+        OperationResult::Answered(AttemptResult::Scanned(_, page)) => Reply::Found(page),
         OperationResult::Rejected(Rejection::Locked) => {
             Reply::Refused { refusal: store::ChangeRefusal::Locked, version: 0, value: None }
         }

@@ -84,6 +84,10 @@ impl Partition {
 pub(crate) fn sees_locks(op: &PartitionOp) -> bool {
     matches!(
         op,
-        PartitionOp::Keys(_) | PartitionOp::Find(_) | PartitionOp::History(_) | PartitionOp::Backup(_)
+        PartitionOp::Keys(_)
+            | PartitionOp::Find(_)
+            | PartitionOp::Scan(..)
+            | PartitionOp::History(_)
+            | PartitionOp::Backup(_)
     )
 }

@@ -18,11 +18,13 @@
 use core::ops::Bound;
 use filter::terms::TermRange;
 use messages::find::IndexDefinition;
+use messages::scan::Scan;
 use paxos::Index;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use store::collection::{KeyRange, VersionRef};
 use store::garbage::Garbage;
+use store::key::{compare_in_order, in_order};
 use store::{Action, Command, CommandResult, Key, Records, Value, ValueRef};
 
 /// The memory of an entry in a tree whose nodes are half full, as ascending keys leave them.
@@ -35,8 +37,16 @@ const INSERT_WORK_BYTES: usize = 1 << 10;
 pub(super) struct Candidates {
     /// In any order. They may repeat.
     pub(super) keys: Vec<Key>,
-    /// If set, the keys from here on are not covered.
+    /// If set, the keys beyond this bound are not covered.
     pub(super) end: Option<Key>,
+}
+
+impl Candidates {
+    /// Those in a range, once they are sorted.
+    pub(super) fn within<'a>(&'a self, span: &KeyRange) -> &'a [Key] {
+        let from_start = &self.keys[self.keys.partition_point(|key| *key < span.from)..];
+        &from_start[..from_start.partition_point(|key| span.reaches(key))]
+    }
 }
 
 /// A key that was written, and waits to be indexed.
@@ -190,7 +200,7 @@ impl FieldIndex {
         None
     }
 
-    /// The keys of `span` that have a term in one of the ranges. `visits_max` limits the entries that are read:
+    /// The unread keys of a scan that have a term in one of the ranges. `visits_max` limits the entries that are read:
     ///
     /// - The keys of a single term, as for `city == "Oslo"`, are in order, so the first of them are enough for a page of
     ///   results. The rest are cut off at `Candidates::end`.
@@ -199,7 +209,7 @@ impl FieldIndex {
     pub(super) fn candidates(
         &self,
         ranges: &[TermRange],
-        span: &KeyRange,
+        scan: &Scan,
         visits_max: usize,
     ) -> Option<Candidates> {
         let mut found = Candidates::default();
@@ -207,12 +217,12 @@ impl FieldIndex {
         for range in ranges {
             if range.start() == range.end() {
                 let keys_max = (visits_max / ranges.len()).max(1);
-                self.collect_term(range.start(), span, keys_max, &mut found);
+                self.collect_term(range.start(), scan, keys_max, &mut found);
                 continue;
             }
             let first = (range.start().clone(), Key::new(b""));
             for (_, key) in self.entries.range(first..).take_while(|(term, _)| term <= range.end()) {
-                if span.contains(key) {
+                if scan.span.contains(key) {
                     found.keys.push(key.clone());
                 }
                 visits += 1;
@@ -224,13 +234,18 @@ impl FieldIndex {
         Some(found)
     }
 
-    /// Adds the first `keys_max` keys of `span` that have a term. If there are more, `found` ends no later than at the next one.
-    fn collect_term(&self, term: &Key, span: &KeyRange, keys_max: usize, found: &mut Candidates) {
+    /// Adds the first `keys_max` unread keys that have a term. If there are more, `found` ends before the next one.
+    fn collect_term(&self, term: &Key, scan: &Scan, keys_max: usize, found: &mut Candidates) {
+        let Scan { span, is_reversed, .. } = scan;
         let first = (term.clone(), span.from.clone());
-        let entries = self.entries.range(first..).take_while(|(listed, _)| listed <= term);
-        let mut keys = entries.map(|(_, key)| key).take_while(|key| span.contains(key));
+        let end = match span.end() {
+            Some(end) => (term.clone(), end.max(span.from.clone())),
+            None => (term.successor(), Key::new(b"")),
+        };
+        let mut keys = in_order(self.entries.range(first..end), *is_reversed).map(|(_, key)| key);
         found.keys.extend(keys.by_ref().take(keys_max).cloned());
-        found.end = found.end.take().into_iter().chain(keys.next().cloned()).min();
+        let ends = found.end.take().into_iter().chain(keys.next().map(|key| scan.bound_before(key)));
+        found.end = ends.min_by(|a, b| compare_in_order(a, b, *is_reversed));
     }
 }
 

@@ -1,7 +1,7 @@
-//! Looks up, lists and counts the *plain keys*, those outside collections, in one replica of a partition.
+//! Looks up plain keys in one replica of a partition, and lists them until the ring has `Capability::Scan`.
 //!
 //! A transaction stores a key's new value, the *intent*, in its lock on the key. It may already have committed in another
-//! partition, so a key with such a lock is reported as locked or uncertain. The caller learns its true state by an ordinary read.
+//! partition, so a key with such a lock is reported as locked. The caller learns its true state by an ordinary read.
 //!
 //! Invariants:
 //! 1. The work and the size of a page are bounded, whatever the query asks for.
@@ -12,7 +12,7 @@ use crate::context::Context;
 use core::ops::Bound;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
 use store::collection::{KeyRange, PageBudget};
-use store::{Intent, Key, KeyView, RecordRef};
+use store::{Key, KeyView, RecordRef};
 
 /// The most keys in a page.
 const PAGE_KEYS_MAX: u64 = 1000;
@@ -47,25 +47,10 @@ impl Partition {
                 if let Some(after) = after {
                     span.end_before(after);
                 }
-                let keys = self.records.keys_before(span.end().as_ref());
-                self.key_page(ctx, keys.take_while(|(key, _)| **key >= span.from), *budget)
+                let is_reversed = true;
+                self.key_page(ctx, self.records.keys_in(&span, is_reversed), *budget)
             }
         }
-    }
-
-    /// The number of keys in a range that certainly exist, and the keys that a transaction is creating or deleting.
-    pub(crate) fn count_keys(&self, span: &KeyRange) -> (usize, Vec<Key>) {
-        let mut count = self.records.count_records(&span.from, span.end().as_ref());
-        let mut uncertain = Vec::new();
-        for (key, lock) in self.records.locks().filter(|(key, _)| span.contains(key)) {
-            let exists = self.records.lookup(key).record.is_some();
-            // Only a put of a missing key and the deletion of an existing one can change the count.
-            if lock.intent != Intent::Keep && lock.intent.value().is_some() != exists {
-                count -= usize::from(exists);
-                uncertain.push(key.clone());
-            }
-        }
-        (count, uncertain)
     }
 
     /// Takes keys until the client's budget or this node's limits are reached (invariant 1).

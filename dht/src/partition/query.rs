@@ -132,6 +132,7 @@ impl Partition {
             | Query::Txn(_)
             | Query::Summary
             | Query::JointRevisions(_)
+            | Query::Revisions(..)
             | Query::Versions(..) => false,
         };
         // The lease is still in the records, but a renewal could no longer save it. So the query is queued for another
@@ -164,6 +165,10 @@ impl Partition {
                     *before,
                     PageBudget { bytes_max, ..*budget },
                 )))
+            }
+            Query::Revisions(wanted, budget) => {
+                let budget = PageBudget { bytes_max: budget.bytes_max.min(to_u64(bytes_max / 2)), ..*budget };
+                Ok(QueryData::Revisions(collection.summaries(&wanted.0, &wanted.1, budget)))
             }
             Query::Changes { after, include_previous } => {
                 return self.answer_watch(ctx, caller, name, *after, *include_previous);

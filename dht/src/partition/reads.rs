@@ -20,10 +20,11 @@ use crate::context::Context;
 use core::time::Duration;
 use messages::backup::BackupOpResult;
 use messages::collections::Query;
-use messages::find::FindQuery;
 use messages::history::HistoryRead;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, Rejection};
+use messages::previous_scans::Dialect;
+use messages::scan::Scan;
 use paxos::Index;
 use ring::Time;
 use smallvec::SmallVec;
@@ -67,8 +68,8 @@ pub(super) enum ReadTarget {
     ReservedItems(Box<ItemTurn>),
     /// A query of the keys outside collections.
     Keys(Box<KeyQuery>),
-    /// A query by a filter.
-    Find(Box<FindQuery>),
+    /// A scan of this partition, or of a collection in it.
+    Find(Box<Scan>, Dialect),
     /// A read of the changes that are kept for watchers.
     History(Box<HistoryRead>),
     /// The decision of a two-phase commit, for a partition that has its locks.
@@ -228,7 +229,7 @@ impl Partition {
                 let page = self.query_keys(ctx, &query);
                 caller.respond(ctx, AttemptResult::Keys(page));
             }
-            ReadTarget::Find(query) => self.begin_find(ctx, caller, *query),
+            ReadTarget::Find(scan, dialect) => self.begin_find(ctx, caller, *scan, dialect),
             ReadTarget::Query(collection, query) => self.answer_query(ctx, caller, collection, *query, false),
             ReadTarget::LoggedRenewal(collection, query) => {
                 let is_logged = true;
@@ -287,7 +288,7 @@ impl Partition {
         match target {
             ReadTarget::Key(_)
             | ReadTarget::Keys(_)
-            | ReadTarget::Find(_)
+            | ReadTarget::Find(..)
             | ReadTarget::ReadIndex
             | ReadTarget::ReservedKey(_)
             | ReadTarget::ReservedItems(_)

@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::context::timing::Timing;
 use crate::partition::{Partition, ReplicaUsage, listing};
 use messages::collections::CollectionSummary;
+use messages::scan::At;
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, VecDeque};
 use store::Records;
@@ -108,11 +109,12 @@ impl Replicas {
         });
     }
 
-    /// The replica from which a partition can be searched: the one that this node leads, or with a cut the current or former
-    /// one that has its pin.
-    pub(crate) fn for_search(&self, id: PartitionId, cut: Option<u64>) -> Option<&Partition> {
-        let current = self.get(id).filter(|p| p.can_search(cut));
-        current.or_else(|| self.former.pinned.get(&id)?.iter().find(|p| cut.is_some() && p.can_search(cut)))
+    /// The replica from which a scan can read a partition. In a snapshot, that may be a former one that has its pin.
+    #[inline]
+    pub(crate) fn for_scan(&self, id: PartitionId, at: At) -> Option<&Partition> {
+        let current = self.get(id).filter(|p| p.can_scan(at));
+        let At::Snapshot(_) = at else { return current };
+        current.or_else(|| self.former.pinned.get(&id)?.iter().find(|p| p.can_scan(at)))
     }
 
     /// The collections of the partitions that this node has led until they moved away a moment ago.

@@ -51,7 +51,7 @@ pub(crate) fn admit<'a>(
 
 /// This node's answer to a stale read.
 pub(crate) fn answer(
-    ctx: &Context,
+    ctx: &mut Context,
     replicas: &mut Replicas,
     id: PartitionId,
     target: &StaleTarget,
@@ -61,9 +61,14 @@ pub(crate) fn answer(
         Ok(admitted) => admitted,
         Err(answer) => return answer,
     };
-    let data = read(ctx, p, target);
+    let Some(data) = read(ctx, p, target) else { return StaleAnswer::NoReplica };
+    let error = match &data {
+        StaleData::Queried(result) => result.as_ref().as_ref().err(),
+        StaleData::Scanned(result) => result.as_ref().as_ref().err(),
+        StaleData::Key(_) | StaleData::Keys(_) => None,
+    };
     // The read asks for a revision that this replica has not reached. Others may have, so that is no error.
-    if matches!(&data, StaleData::Queried(result) if matches!(**result, Err(StoreError::FutureRevision(_)))) {
+    if matches!(error, Some(StoreError::FutureRevision(_))) {
         return StaleAnswer::Behind(age);
     }
     StaleAnswer::Data(data, age)
@@ -77,6 +82,12 @@ fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
         StaleTarget::Key(key) | StaleTarget::Keys(KeyQuery::One(key)) => {
             records.lookup(key).lock.and_then(version)
         }
+        StaleTarget::Scan(scan) if scan.collection().is_some() => None,
+        StaleTarget::Scan(scan) => records
+            .locks()
+            .filter(|(key, _)| scan.span.contains(key))
+            .filter_map(|(_, lock)| version(lock))
+            .min(),
         StaleTarget::Keys(KeyQuery::Page { .. } | KeyQuery::ReversePage { .. }) => {
             records.locks().filter_map(|(_, lock)| version(lock)).min()
         }
@@ -84,18 +95,22 @@ fn oldest_write_lock(records: &Records, target: &StaleTarget) -> Option<Index> {
     }
 }
 
-fn read(ctx: &Context, replica: &Partition, target: &StaleTarget) -> StaleData {
+/// `None` for a scan whose filter is malformed.
+fn read(ctx: &mut Context, replica: &Partition, target: &StaleTarget) -> Option<StaleData> {
     let records = &replica.records;
     let collection = || records.collections().get(target.name());
     let data = match target {
         StaleTarget::Key(key) => {
             let record = records.lookup(key).record;
-            return StaleData::Key(record.and_then(|r| Some((r.version, r.to_value()?))));
+            return Some(StaleData::Key(record.and_then(|r| Some((r.version, r.to_value()?)))));
         }
-        StaleTarget::Keys(query) => return StaleData::Keys(replica.query_keys(ctx, query)),
+        StaleTarget::Keys(query) => return Some(StaleData::Keys(replica.query_keys(ctx, query))),
+        StaleTarget::Scan(scan) => return Some(StaleData::Scanned(Box::new(replica.scan_stale(ctx, scan)?))),
         StaleTarget::Page(_, range, budget) => collection().page(range, *budget).map(QueryData::Page),
         StaleTarget::LeasesAfter(name, after) => Ok(replica.lease_page(name, *after)),
         StaleTarget::Leases(_) => Ok(QueryData::Leases(collection().leases().map(|(id, _)| id).collect())),
     };
-    StaleData::Queried(Box::new(data.map(|data| QueryResult { revision: collection().revision(), data })))
+    Some(StaleData::Queried(Box::new(
+        data.map(|data| QueryResult { revision: collection().revision(), data }),
+    )))
 }

@@ -30,7 +30,7 @@ fn call(method: &str, request: &impl Message) -> Call {
 }
 
 fn get(key: &str) -> Call {
-    call("Kv/Get", &v1::GetRequest { key: key.to_owned(), stale: None })
+    call("Kv/Get", &v1::GetRequest { key: key.to_owned(), stale: None, omit_value: false })
 }
 
 fn put_request(key: &str, bytes: usize) -> v1::PutRequest {

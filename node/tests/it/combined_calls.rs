@@ -24,7 +24,7 @@ fn call(operation: Op) -> CombinedCall {
 }
 
 fn get(key: &str) -> CombinedCall {
-    call(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None }))
+    call(Op::Get(v1::GetRequest { key: key.to_owned(), stale: None, omit_value: false }))
 }
 
 fn put(key: &str, bytes: usize) -> CombinedCall {

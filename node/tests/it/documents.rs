@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 const CLIENTS: usize = 24;
 const ROUNDS: usize = 5;
 
-fn document(json: Json) -> client::Value {
+pub(crate) fn document(json: Json) -> client::Value {
     parse(&json.to_string()).unwrap()
 }
 

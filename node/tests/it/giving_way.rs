@@ -93,7 +93,7 @@ async fn a_history_stays_for_stalled_uploads_and_reads_and_gives_way_to_a_write_
             format!("{head}\r\nContent-Length: {}\r\n\r\n{{", 3 * length).into_bytes(),
         ]
     });
-    let get = v1::GetRequest { key: "a/hot".into(), stale: None };
+    let get = v1::GetRequest { key: "a/hot".into(), stale: None, omit_value: false };
     let reads = vec![call("/kvnode.v1.Kv/Get", END_STREAM, &get, 1); 80];
     for requests in [uploads.collect(), reads] {
         let mut sockets = Vec::new();

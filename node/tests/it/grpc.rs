@@ -245,7 +245,7 @@ async fn invalid_requests_get_clear_errors_and_change_nothing() {
         let e = kv.put(put("k", string(size))).await.unwrap_err();
         assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::ResourceExhausted, "KV-VAL-001"));
     }
-    let e = kv.get(v1::GetRequest { key: "k".into(), stale: None }).await.unwrap_err();
+    let e = kv.get(v1::GetRequest { key: "k".into(), stale: None, omit_value: false }).await.unwrap_err();
     assert_eq!((e.code(), metadata_field(&e, "code").as_str()), (Code::NotFound, "KV-KEY-001"));
     assert_eq!(node.changes(), 0);
 }
@@ -392,7 +392,7 @@ async fn an_expired_deadline_reports_an_unknown_outcome() {
 #[tokio::test]
 async fn connections_beyond_the_limit_are_rejected_until_one_closes() {
     let node = FaultyNode::start_with(&[("connections-max", "2")]).await;
-    let get = || v1::GetRequest { key: "k".into(), stale: None };
+    let get = || v1::GetRequest { key: "k".into(), stale: None, omit_value: false };
     let (mut a, mut b) = (KvClient::new(channel(node.addr).await), KvClient::new(channel(node.addr).await));
     // A connection takes its slot when its first bytes are read, and IO threads read in any order.
     for served in [&mut a, &mut b] {

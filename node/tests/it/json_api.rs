@@ -366,7 +366,8 @@ async fn a_grpc_call_gets_the_stored_form_of_a_document_only_if_it_asks_for_it()
     }
 
     let channel = tonic::transport::Endpoint::from_shared(format!("http://{addr}")).unwrap().connect_lazy();
-    let (mut kv, get) = (KvClient::new(channel), GetRequest { key: "k".to_owned(), stale: None });
+    let (mut kv, get) =
+        (KvClient::new(channel), GetRequest { key: "k".to_owned(), stale: None, omit_value: false });
     let asking = || {
         let mut request = tonic::Request::new(get.clone());
         request.metadata_mut().insert("x-kvnode-values", "encoded".parse().unwrap());

@@ -73,6 +73,7 @@ mod remove_and_upgrade;
 mod routing;
 mod scalaris;
 mod scalaris_bytes;
+mod scans;
 mod scripts;
 mod second_ring;
 mod secret;

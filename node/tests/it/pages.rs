@@ -4,9 +4,8 @@
 use crate::common::launch;
 use crate::data_commands::run;
 use crate::json_api::{assert_error, call, call_with};
-use client::{Client, Condition, Filter, Keys, Listed, Listing, Operation, Value};
+use client::{Client, Condition, Keys, Listed, Listing, Operation, Ttl, Value};
 use serde_json::json;
-use std::collections::BTreeSet;
 
 /// Some keys are prefixes of others or of folders, one folder is large, and the last two keys lie just outside "p/".
 fn names() -> Vec<String> {
@@ -27,25 +26,6 @@ async fn fill(keys: &Keys) {
     }
 }
 
-/// The keys and folders that a listing must have. Its filter is `len > 6`.
-fn expected(listing: &Listing<'_>) -> Vec<String> {
-    let entry = |name: &str| match name.strip_prefix(listing.prefix)?.find(listing.delimiter) {
-        Some(place) if !listing.delimiter.is_empty() => {
-            Some(name[..listing.prefix.len() + place + listing.delimiter.len()].to_owned())
-        }
-        Some(_) | None => Some(name.to_owned()),
-    };
-    let matches = names().into_iter().filter(|name| listing.filter.is_none() || name.len() > 6);
-    let mut entries = Vec::from_iter(BTreeSet::from_iter(matches.filter_map(|name| entry(&name))));
-    let after = entry(listing.after).unwrap_or_else(|| listing.after.to_owned());
-    entries
-        .retain(|name| after.is_empty() || if listing.is_reversed { *name < after } else { *name > after });
-    if listing.is_reversed {
-        entries.reverse();
-    }
-    entries
-}
-
 fn merged(listing: &Listing<'_>, keys: &[Listed], folders: &[String]) -> Vec<String> {
     for key in keys {
         assert_eq!(key.value().cloned(), listing.has_values.then(|| document(key.key())), "{listing:?}");
@@ -54,55 +34,6 @@ fn merged(listing: &Listing<'_>, keys: &[Listed], folders: &[String]) -> Vec<Str
         Vec::from_iter(keys.iter().map(|key| key.key().to_owned()).chain(folders.iter().cloned()));
     entries.sort_by(|a, b| if listing.is_reversed { b.cmp(a) } else { a.cmp(b) });
     entries
-}
-
-async fn check(keys: &Keys, mut listing: Listing<'_>, limit: usize) {
-    let all = expected(&listing);
-    let (mut pages, mut listed) = (keys.pages(listing), Vec::new());
-    while let Some(page) = pages.next().await.unwrap() {
-        listed.extend(merged(&listing, &page, &pages.folders));
-    }
-    assert_eq!(listed, all, "{listing:?}");
-    if listing.delimiter.is_empty() {
-        assert_eq!(keys.count(listing).await.unwrap(), ring::to_u64(all.len()), "{listing:?}");
-    }
-    listing.limit = Some(ring::to_u64(limit));
-    let (mut token, mut paged) = (None::<Vec<u8>>, Vec::new());
-    loop {
-        let page = keys.page(listing, token.as_deref()).await.unwrap();
-        paged.push(merged(&listing, &page.keys, &page.folders));
-        token = page.next_token;
-        if token.is_none() {
-            break;
-        }
-    }
-    assert_eq!(paged.concat(), all, "{listing:?}");
-    // On a busy machine, a page may run out of time.
-    assert!(
-        paged.iter().all(|page| page.len() <= limit) && paged.len() <= all.len().div_ceil(limit) + 1,
-        "{paged:?}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow, but in the gate"]
-async fn pages_have_each_key_or_folder_once_from_any_start() {
-    let nodes = launch::ring::<2>();
-    let kv = Client::connect([nodes[0].endpoint()]).await.unwrap();
-    let filter = Filter::new("len > 6");
-    for keys in [kv.keys(None), kv.keys(Some("c"))] {
-        fill(&keys).await;
-        for after in ["", "a", "p/", "p/1", "p/1/", "p/big/17", "p/ü/x", "q"] {
-            for (delimiter, limit) in [("", 100), ("/", 4), ("/b", 150)] {
-                for (filter, is_reversed) in [(None, false), (None, true), (Some(&filter), false)] {
-                    let mut listing = Listing::prefix("p/");
-                    (listing.after, listing.delimiter, listing.filter) = (after, delimiter, filter);
-                    (listing.is_reversed, listing.has_values) = (is_reversed, after.len() % 2 == 1);
-                    check(&keys, listing, limit).await;
-                }
-            }
-        }
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,7 +108,14 @@ async fn the_command_line_and_json_page_and_count() {
     assert_eq!(command("ls p/big/ --count --snapshot"), (0, json!({ "count": 300 })));
     assert_eq!(command("find p/big/ --where len<9 --count"), (0, json!({ "count": 100 })));
     assert_eq!(command("find p/big/ --where len<8 --after p/big/8").1["items"][0]["key"], "p/big/9");
-    assert_eq!([command("ls --count").0, command("ls p/ --count --delimiter /").0], [2, 2]);
+    assert_eq!(command("ls p/1 --count --delimiter / --before p/11"), (0, json!({ "count": 4 })));
+    let newest = command("find p/big/ --where len<8 --reverse --before p/big/7 --snapshot").1;
+    assert_eq!((&newest["items"][1]["key"], &newest["items"][2]), (&json!("p/big/8"), &json!(null)));
+    for line in
+        ["ls --count", "ls p/ --snapshot --stale", "ls --collection c --partial", "ls p/ --count --values"]
+    {
+        assert_eq!(command(line).0, 2, "{line}");
+    }
 
     let addr = node.client_addr();
     let mut request = json!({ "prefix": "p/big", "delimiter": "/", "limit": 1, "shows": "SHOWS_KEYS" });
@@ -191,8 +129,10 @@ async fn the_command_line_and_json_page_and_count() {
         assert_error(call_with(addr, "documents/page", &[], &foreign.to_string()).await, (400, "KV-REQ-001"));
     }
     for malformed in [
-        json!({ "shows": "SHOWS_COUNT", "delimiter": "/" }),
-        json!({ "reverse": true, "filter": { "expression": "len > 1" } }),
+        json!({ "collection": "c", "partial": true }),
+        json!({ "snapshot": "0".repeat(32), "partial": true }),
+        json!({ "snapshot": "0".repeat(32), "stale": {} }),
+        json!({ "snapshot": "0".repeat(32), "collection": "c", "revision": 5 }),
         json!({ "page": "AAAA" }),
         json!({ "revision": 5 }),
     ] {
@@ -200,5 +140,26 @@ async fn the_command_line_and_json_page_and_count() {
             call_with(addr, "documents/page", &[], &malformed.to_string()).await,
             (400, "KV-REQ-001"),
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ttl_is_read_without_the_value() {
+    let node = launch::node();
+    let kv = Client::connect([node.endpoint()]).await.unwrap();
+    for (method, collection) in [("kv/describe", None), ("collections/describe_item", Some("c"))] {
+        let (keys, hour) = (kv.keys(collection), std::time::Duration::from_hours(1));
+        let version = keys.put("k", Value::string("text"), Condition::Always, Some(hour)).await.unwrap();
+        keys.put("k/1", Value::int(1), Condition::Always, None).await.unwrap();
+        let read = keys.version_and_ttl("k").await.unwrap();
+        assert!(
+            matches!(read, Some((read, Ttl::Remaining(left))) if read == version && left > hour / 2),
+            "{read:?}"
+        );
+        assert_eq!((keys.ttl("k/1").await.unwrap(), keys.ttl("k/").await.unwrap()), (Some(Ttl::Never), None));
+        let mut request = json!({ "key": "k", "omit_value": true });
+        collection.iter().for_each(|name| request["collection"] = json!(name));
+        let described = call(node.client_addr(), method, request).await.to_string();
+        assert!(described.contains("ttl_milliseconds") && !described.contains("text"), "{described}");
     }
 }

@@ -39,7 +39,11 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
 
     let url = format!("http://{}", ring[0].endpoint());
     let channel = tonic::transport::Endpoint::from_shared(url).unwrap().connect_lazy();
-    let get = v1::GetRequest { key: "k".to_owned(), stale: Some(v1::StaleRead::within(current)) };
+    let get = v1::GetRequest {
+        key: "k".to_owned(),
+        stale: Some(v1::StaleRead::within(current)),
+        omit_value: false,
+    };
     let operations = vec![v1::Operation::from(operation::Kind::Get(get))];
     let batch =
         KvClient::new(channel.clone()).batch(v1::BatchRequest { operations: operations.clone() }).await;

@@ -142,7 +142,9 @@ async fn an_operation_is_one_trace_over_all_nodes_that_it_touches() {
         assert!(i < 99, "the second node leads no key");
     }
 
-    kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into(), stale: None })).await.unwrap();
+    kv.get(of_trace(100, "01", v1::GetRequest { key: "secret 1".into(), stale: None, omit_value: false }))
+        .await
+        .unwrap();
     complete_trace(&spans, 100, |all| names(all).contains("kvnode get")).await;
 
     let operations =

@@ -23,7 +23,7 @@ async fn service(node: &Node) -> TransactionsClient<Channel> {
 }
 
 fn get(key: &str) -> v1::Operation {
-    v1::Operation::from(Op::Get(v1::GetRequest { key: key.into(), stale: None }))
+    v1::Operation::from(Op::Get(v1::GetRequest { key: key.into(), stale: None, omit_value: false }))
 }
 
 fn put(key: &str, value: i64) -> v1::Operation {

@@ -6030,6 +6030,9 @@ pub struct GetRequest {
     /// If set, this is a stale read. Not allowed in a transaction.
     #[prost(message, optional, tag = "2")]
     pub stale: ::core::option::Option<StaleRead>,
+    /// Lets Describe leave out the value. Other calls ignore it.
+    #[prost(bool, tag = "3")]
+    pub omit_value: bool,
 }
 /// Asks for a stale read: any reachable replica answers, without a quorum.
 /// The error is UNAVAILABLE if no replica is reachable or young enough.
@@ -6066,7 +6069,7 @@ pub struct GetResponse {
 /// A key's value and TTL.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeResponse {
-    /// The value.
+    /// The value, unless the request had "omit_value".
     #[prost(message, optional, tag = "1")]
     pub value: ::core::option::Option<Value>,
     /// The key's version.
@@ -8211,6 +8214,9 @@ pub struct DescribeItemRequest {
     /// The key.
     #[prost(string, tag = "2")]
     pub key: ::prost::alloc::string::String,
+    /// Whether to leave out the value.
+    #[prost(bool, tag = "3")]
+    pub omit_value: bool,
 }
 /// A key and its remaining time.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10515,22 +10521,36 @@ pub struct PageRequest {
     pub after: ::prost::alloc::string::String,
     /// If set, a key that contains it after the prefix is not returned. Its folder
     /// is returned instead, once: the key up to and including that first delimiter.
-    /// With a filter, only folders with a match are. Not allowed with SHOWS_COUNT.
+    /// With a filter, only folders with a match are.
+    /// A count has each folder once.
     #[prost(string, tag = "7")]
     pub delimiter: ::prost::alloc::string::String,
     /// Whether to return keys and values, only keys, or only their number.
     #[prost(enumeration = "Shows", tag = "8")]
     pub shows: i32,
-    /// Reads in descending order, so "after" means before in byte order. Not
-    /// allowed with a filter or a snapshot.
+    /// Reads in descending order, so "after" means before in byte order, and
+    /// "before" the opposite.
     #[prost(bool, tag = "9")]
     pub reverse: bool,
     /// In a collection, the revision to read at; 0 means the latest.
     #[prost(uint64, tag = "10")]
     pub revision: u64,
-    /// For plain keys, the id of the snapshot to read in; empty for none.
+    /// The id of the snapshot to read in; empty for none. A collection is read at
+    /// the revision that it had then.
     #[prost(string, tag = "11")]
     pub snapshot: ::prost::alloc::string::String,
+    /// Only keys before this one, which need not exist; empty for all keys. If it is
+    /// a folder or lies in one, the listing ends before that whole folder. Check
+    /// "confirms_options" in the response.
+    #[prost(string, tag = "16")]
+    pub before: ::prost::alloc::string::String,
+    /// If set, this is a stale read. Not allowed with a snapshot.
+    #[prost(message, optional, tag = "17")]
+    pub stale: ::core::option::Option<StaleRead>,
+    /// Leaves out the partitions that have no quorum, or in a stale read no replica
+    /// that may answer, instead of failing. Only for plain keys outside a snapshot.
+    #[prost(bool, tag = "18")]
+    pub partial: bool,
 }
 /// One page of keys, or a part of their number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10556,6 +10576,21 @@ pub struct PageResponse {
     /// How this page was found.
     #[prost(message, optional, tag = "6")]
     pub plan: ::core::option::Option<FindPlan>,
+    /// Always true. Release 0.9 omits it, and ignores "before", "stale" and
+    /// "partial".
+    #[prost(bool, tag = "7")]
+    pub confirms_options: bool,
+    /// Set in the response to a stale read.
+    #[prost(message, optional, tag = "16")]
+    pub stale: ::core::option::Option<Staleness>,
+    /// In a partial read, the numbers of the partitions that could not be read.
+    /// Their keys are missing.
+    #[prost(uint32, repeated, tag = "17")]
+    pub missing_partitions: ::prost::alloc::vec::Vec<u32>,
+    /// In a partial read, the keys that are left out because a transaction has
+    /// locked them, and its outcome could not be learned.
+    #[prost(string, repeated, tag = "18")]
+    pub undecided_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A key and its value.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10915,6 +10950,52 @@ pub struct KeyHistoryResponse {
     /// retained; 0 if all are.
     #[prost(uint64, tag = "4")]
     pub compacted: u64,
+}
+/// Asks for the latest revisions of a collection.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionsRequest {
+    /// The collection.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// Only the changes of keys with this prefix.
+    #[prost(string, tag = "2")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only revisions before this one; 0 means all. To paginate, pass the last
+    /// revision of the previous page.
+    #[prost(uint64, tag = "3")]
+    pub before: u64,
+    /// The maximum number of revisions, at most 10,000; 0 means 1000.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+}
+/// One page of revisions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RevisionsResponse {
+    /// The revisions, newest first.
+    #[prost(message, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<RevisionSummary>,
+    /// Whether older ones follow. The page is then not empty.
+    #[prost(bool, tag = "2")]
+    pub is_more: bool,
+    /// The revisions before this one are no longer retained; 0 if all are.
+    #[prost(uint64, tag = "3")]
+    pub compacted: u64,
+}
+/// What one revision has changed among the keys with a prefix.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevisionSummary {
+    /// The revision.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The number of keys that it wrote.
+    #[prost(uint64, tag = "2")]
+    pub puts: u64,
+    /// The number of keys that it deleted.
+    #[prost(uint64, tag = "3")]
+    pub deletes: u64,
+    /// The first three of those keys.
+    #[prost(string, repeated, tag = "4")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Undoes a revision, or several.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11386,9 +11467,10 @@ pub mod documents_client {
             req.extensions_mut().insert(GrpcMethod::new("kvnode.v1.Documents", "Find"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
-        /// Returns one page of a listing or a find, of plain keys or of a collection.
-        /// The page can start after any key, and group keys into folders. The call can
-        /// also count keys. It is as consistent as Find.
+        /// Returns one page of a listing or a find, of plain keys or of a collection,
+        /// or counts them. It can do all that the other calls which read many keys can,
+        /// and is as consistent as Find. Its options combine, or INVALID_ARGUMENT says
+        /// why they cannot.
         pub async fn page(
             &mut self,
             request: impl tonic::IntoRequest<super::PageRequest>,
@@ -11495,6 +11577,32 @@ pub mod documents_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("kvnode.v1.Documents", "History"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Summarizes the retained revisions of a collection that have changed keys with
+        /// a prefix, newest first. It needs feature level 8.
+        pub async fn revisions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevisionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/kvnode.v1.Documents/Revisions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("kvnode.v1.Documents", "Revisions"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Puts back what one revision of a collection replaced, in one new revision.
@@ -11729,9 +11837,10 @@ pub mod documents_server {
             &self,
             request: tonic::Request<super::FindRequest>,
         ) -> std::result::Result<tonic::Response<super::FindResponse>, tonic::Status>;
-        /// Returns one page of a listing or a find, of plain keys or of a collection.
-        /// The page can start after any key, and group keys into folders. The call can
-        /// also count keys. It is as consistent as Find.
+        /// Returns one page of a listing or a find, of plain keys or of a collection,
+        /// or counts them. It can do all that the other calls which read many keys can,
+        /// and is as consistent as Find. Its options combine, or INVALID_ARGUMENT says
+        /// why they cannot.
         async fn page(
             &self,
             request: tonic::Request<super::PageRequest>,
@@ -11782,6 +11891,15 @@ pub mod documents_server {
             request: tonic::Request<super::KeyHistoryRequest>,
         ) -> std::result::Result<
             tonic::Response<super::KeyHistoryResponse>,
+            tonic::Status,
+        >;
+        /// Summarizes the retained revisions of a collection that have changed keys with
+        /// a prefix, newest first. It needs feature level 8.
+        async fn revisions(
+            &self,
+            request: tonic::Request<super::RevisionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RevisionsResponse>,
             tonic::Status,
         >;
         /// Puts back what one revision of a collection replaced, in one new revision.
@@ -12147,6 +12265,51 @@ pub mod documents_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HistorySvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/kvnode.v1.Documents/Revisions" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevisionsSvc<T: Documents>(pub Arc<T>);
+                    impl<
+                        T: Documents,
+                    > tonic::server::UnaryService<super::RevisionsRequest>
+                    for RevisionsSvc<T> {
+                        type Response = super::RevisionsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevisionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Documents>::revisions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevisionsSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -12689,8 +12852,9 @@ pub mod snapshots_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Reads the plain keys as they were at one instant, while writes continue. A
-    /// snapshot takes no locks, and has all or none of each transaction's writes.
+    /// Reads keys as they were at one instant, while writes continue. A snapshot
+    /// takes no locks, and has all or none of each transaction's writes.
+    /// Documents.Page reads plain keys and collections in it, with all options.
     ///
     /// Every call may go to any node, and may be repeated. A read needs the same
     /// permission as outside a snapshot. A TTL is the time that the key has left
@@ -12981,8 +13145,9 @@ pub mod snapshots_server {
             tonic::Status,
         >;
     }
-    /// Reads the plain keys as they were at one instant, while writes continue. A
-    /// snapshot takes no locks, and has all or none of each transaction's writes.
+    /// Reads keys as they were at one instant, while writes continue. A snapshot
+    /// takes no locks, and has all or none of each transaction's writes.
+    /// Documents.Page reads plain keys and collections in it, with all options.
     ///
     /// Every call may go to any node, and may be repeated. A read needs the same
     /// permission as outside a snapshot. A TTL is the time that the key has left

@@ -73,6 +73,7 @@ pub mod documents {
     pub const WATCH_KEYS: &str = "/kvnode.v1.Documents/WatchKeys";
     pub const WATCH_CHANGES: &str = "/kvnode.v1.Documents/WatchChanges";
     pub const HISTORY: &str = "/kvnode.v1.Documents/History";
+    pub const REVISIONS: &str = "/kvnode.v1.Documents/Revisions";
     pub const UNDO: &str = "/kvnode.v1.Documents/Undo";
     pub const ADD_INDEX: &str = "/kvnode.v1.Documents/AddIndex";
     pub const REMOVE_INDEX: &str = "/kvnode.v1.Documents/RemoveIndex";
@@ -181,6 +182,7 @@ const ALL: &[(&str, Properties)] = &[
     (documents::WATCH_KEYS, Properties { effect: Effect::Read, shares_stream: false }),
     (documents::WATCH_CHANGES, Properties { effect: Effect::Read, shares_stream: false }),
     (documents::HISTORY, Properties { effect: Effect::Read, shares_stream: true }),
+    (documents::REVISIONS, Properties { effect: Effect::Read, shares_stream: true }),
     (documents::UNDO, Properties { effect: Effect::Write, shares_stream: true }),
     (documents::ADD_INDEX, Properties { effect: Effect::Idempotent, shares_stream: true }),
     (documents::REMOVE_INDEX, Properties { effect: Effect::Idempotent, shares_stream: true }),

@@ -129,6 +129,15 @@ fn the_name_of_an_older_ring_keeps_its_bytes_and_is_not_sent_to_the_previous_rel
 }
 
 #[test]
+fn scans_keep_their_bytes_and_are_not_sent_to_the_previous_release() {
+    let samples = sweep::scans();
+    for (label, message) in &samples {
+        assert!(!Protocol::V9.carries(message), "{label}");
+    }
+    assert_frames("scans", &samples);
+}
+
+#[test]
 fn a_retired_variant_is_not_taken_for_another_message() {
     for (section, label) in RETIRED {
         let decoded = decode_frame(golden(section)[label].clone()).expect("a frame");

@@ -1,15 +1,22 @@
-//! Samples of the sweeps and cuts of version 6.
+//! Samples of the sweeps and cuts of version 6, and of the scans of version 10.
 
 use crate::samples::key;
+use crate::version_4::{self, attempt};
 use core::time::Duration;
 use filter::FilterSource;
 use messages::Message;
+use messages::collections::Query;
 use messages::cut::{
     ClientSnapshotId, ClientSnapshotTerms, CutConfirmation, CutMessage, CutObstacle, CutPins,
 };
 use messages::find::Found;
+use messages::message::{AttemptResult, PartitionOp};
+use messages::options::Options;
 use messages::partition_set::PartitionSet;
-use messages::sweep::{SweepPage, SweepPlan, SweepQuery, SweepReply, SweepRequest, SweepTarget};
+use messages::previous_scans::{SweepPage, SweepQuery, SweepReply, SweepRequest, SweepTarget};
+use messages::scan::{At, Folders, Scan, ScanPage, ScanPlan, ScanSpace, Shows};
+use messages::stale::{StaleAnswer, StaleData, StaleTarget};
+use messages::sweep::{ScanReply, ScanRequest};
 use ring::PartitionId;
 use store::collection::{KeyRange, PageBudget};
 use store::{TxId, Value};
@@ -48,6 +55,48 @@ pub(crate) fn all() -> Vec<(&'static str, Message)> {
     ]
 }
 
+pub(crate) fn scans() -> Vec<(String, Message)> {
+    let scan = |space, shows, at| Scan {
+        is_reversed: true,
+        filter: Some(FilterSource::new("a == 1").into()),
+        folders: Some(Folders { prefix: key("p"), delimiter: key("/") }),
+        shows,
+        at,
+        ..Scan::new(space, KeyRange::prefix(b"p"), PageBudget { keys_max: 6, bytes_max: 7 })
+    };
+    let of_all = |scan| {
+        let request = ScanRequest { sweep: 3, part: 4, promise_count: 5, partitions: partitions(), scan };
+        Message::Scan(Options(()), Box::new(request))
+    };
+    let (found, next) = (vec![Found::unresolved(key("k"))], Some(key("n")));
+    let page = ScanPage { found, next, count: 8, revision: 9, ..ScanPage::default() };
+    let (partitions, age, result) = (partitions(), Some(TIME), Box::new(Ok(page.clone())));
+    let swept = ScanReply { sweep: 3, part: 4, partitions, page, is_unfinished: true, age };
+    let collection = ScanSpace::Collection { name: key("c"), revision: 2, hides_records: true };
+    let stale = scan(ScanSpace::Partition(PartitionId(1)), Shows::Keys, At::Stale(age));
+    let (partition, target) = (PartitionId(1), Box::new(StaleTarget::Scan(Box::new(stale))));
+    let answer = StaleAnswer::Data(StaleData::Scanned(result.clone()), age);
+    let revisions = Query::Revisions(
+        Box::new((KeyRange::all(), (7, 1, key("k")))),
+        PageBudget { keys_max: 6, bytes_max: 7 },
+    );
+    let samples = [
+        ("revisions", attempt(PartitionOp::Query(key("c"), revisions))),
+        ("plain", of_all(scan(ScanSpace::Plain, Shows::Count, At::Current))),
+        ("named", of_all(scan(ScanSpace::Named(vec![key("k")]), Shows::Values, At::Snapshot(SNAPSHOT)))),
+        ("collections", of_all(scan(ScanSpace::Collections, Shows::Keys, At::Snapshot(SNAPSHOT)))),
+        ("reply", Message::ScanReply(Options(()), Box::new(swept))),
+        (
+            "collection",
+            attempt(PartitionOp::Scan(Options(()), Box::new(scan(collection, Shows::Values, At::Current)))),
+        ),
+        ("scanned", version_4::reply(AttemptResult::Scanned(Options(()), result))),
+        ("stale", Message::StaleRead { read: 2, partition, age_max: age, target }),
+        ("stale-reply", Message::StaleReadReply { read: 2, answer }),
+    ];
+    samples.map(|(label, message)| (label.to_owned(), message)).into()
+}
+
 fn partitions() -> PartitionSet {
     [0, 10].map(PartitionId).into_iter().collect()
 }
@@ -62,7 +111,7 @@ fn sweep(target: SweepTarget) -> Message {
 fn reply() -> Message {
     let item = Found::plain_item(key("k"), 1, Some(Value::int(2)));
     let found = vec![Found { item, value_bytes: 9, ttl: Some(TIME), is_unresolved: false }];
-    let plan = SweepPlan { keys_read: 5, indexed_reads: 6, scans: 7, indexes: vec!["a".to_owned()] };
+    let plan = ScanPlan { keys_read: 5, indexed_reads: 6, scans: 7, indexes: vec!["a".to_owned()] };
     let (partitions, page) = (partitions(), SweepPage { found, next: Some(key("n")), plan });
     Message::SweepReply(Box::new(SweepReply { sweep: 3, part: 4, partitions, page, is_unfinished: true }))
 }

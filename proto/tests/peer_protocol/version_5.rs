@@ -6,9 +6,10 @@ use core::time::Duration;
 use filter::FilterSource;
 use messages::Message;
 use messages::collections::{Query, QueryData, QueryResult};
-use messages::find::{FindPage, FindQuery, FindScope, Found};
+use messages::find::Found;
 use messages::key_watch::{ChangePoll, ChangePollReply, ChangeReport};
 use messages::message::{AttemptResult, PartitionOp, Rejection, WriteProbe};
+use messages::previous_scans::{FindPage, FindQuery, FindScope};
 use ring::members::{
     Claims, Fitness, Gossip, Health, Leadership, MemberInfo, MemberState, Standing, ZonePreference,
 };

@@ -5,8 +5,8 @@ use messages::collections::{LeaseView, Query, QueryData, QueryResult};
 use messages::greeting::Willingness;
 use messages::keys::KeyQuery;
 use messages::message::{AttemptResult, PartitionOp};
+use messages::previous_scans::{SweepQuery, SweepRequest, SweepTarget};
 use messages::stale::StaleTarget;
-use messages::sweep::{SweepQuery, SweepRequest, SweepTarget};
 use messages::tx::{ReservingRead, Turn, TurnEnd};
 use ring::PartitionId;
 use store::collection::{

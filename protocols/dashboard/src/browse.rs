@@ -6,21 +6,19 @@
 
 use super::fallback::Fallback;
 use super::response::{Answer, api_error_json, bad_request, field};
-use core::time::Duration;
+use messages::find::Found;
+use messages::partition_set::PartitionSet;
 use messages::stale::Staleness;
 use serde_json::{Value as Json, json};
 use service::Api;
-use service::plain_keys::{PlainKey, milliseconds};
-use tokio::time::Instant;
+use service::collections::Stale;
+use service::plain_keys::milliseconds;
+use service::scan::ScanQuery;
+use store::Key;
 
 /// Limit on keys per response, whatever the request says.
 const KEYS_MAX: usize = 100;
-/// The size of the keys at which a page ends.
-const PAGE_BYTES_MAX: usize = 1 << 20;
-/// Each large folder takes one listing of the ring. A page ends after so many, or after this time.
-const LISTINGS_MAX: usize = 25;
-const PAGE_TIME_MAX: Duration = Duration::from_secs(2);
-/// A cursor is this mark and the last key of the previous page, which may be the empty key.
+/// A cursor is this mark and the last key or folder of the previous page, which may be the empty key.
 const CURSOR_MARK: char = '>';
 
 /// The key up to the first slash after the prefix, if it has one and that part is text.
@@ -29,16 +27,9 @@ pub(super) fn folder_of<'a>(key: &'a [u8], prefix: &str) -> Option<&'a str> {
     str::from_utf8(key.get(..=prefix.len() + slash)?).ok()
 }
 
-/// A valid key that sorts after nearly all others of a folder. The few that can follow it are read and left out.
-fn near_end_of(folder: &str, key_bytes_max: usize) -> String {
-    let highest = [char::MAX, '\u{ffff}', '\u{7ff}', '\u{7f}']
-        .into_iter()
-        .find(|c| folder.len() + c.len_utf8() <= key_bytes_max);
-    folder.chars().chain(highest).collect()
-}
-
-fn key_json(k: &PlainKey) -> Json {
-    json!({ "key": k.key, "version": k.version.to_string(), "bytes": k.value_bytes, "ttl_milliseconds": k.ttl.map(milliseconds) })
+fn key_json(Found { item, value_bytes, ttl, .. }: &Found) -> Json {
+    let (key, version) = (String::from_utf8_lossy(item.key.as_bytes()), item.mod_revision.to_string());
+    json!({ "key": key, "version": version, "bytes": value_bytes, "ttl_milliseconds": ttl.map(milliseconds) })
 }
 
 /// Lists the keys that start with `prefix`, beginning at the cursor `from`. With `folders`, the keys that share the next part of
@@ -52,39 +43,25 @@ pub(super) async fn page(api: &Api, body: &Json) -> Answer {
     let limit = body["keys_max"].as_u64().and_then(|n| usize::try_from(n).ok());
     let limit = limit.unwrap_or(KEYS_MAX).clamp(1, KEYS_MAX);
     let mut fallback = Fallback::new(api, body);
-    let has_folders = body["folders"] == true;
-    let folder = |key: &str| folder_of(key.as_bytes(), prefix).filter(|_| has_folders).map(str::to_owned);
-    let (mut last, mut entries, mut has_more, mut unseen) = (after.map(str::to_owned), Vec::new(), true, 0);
-    let (began, key_bytes_max) = (Instant::now(), api.info().settings.core.key_bytes_max);
-    let mut bytes = 0;
-    'page: for _ in 0..LISTINGS_MAX {
-        let after =
-            last.as_deref().and_then(folder).map(|name| near_end_of(&name, key_bytes_max)).max(last.clone());
-        let listed = fallback
-            .read(|staleness: Option<Staleness>| api.list_keys(prefix, after.as_deref(), limit, staleness));
-        let listed = listed.await.map_err(|e| api_error_json(&e))?;
-        unseen = listed.partitions_missing().max(unseen);
-        for k in listed.keys {
-            let name = folder(&k.key);
-            if name.is_none() || name != last.as_deref().and_then(folder) {
-                if entries.len() == limit || bytes >= PAGE_BYTES_MAX {
-                    break 'page;
-                }
-                bytes += k.key.len();
-                entries
-                    .push(name.map_or_else(|| key_json(&k), |name| json!({ "key": name, "folder": true })));
-            }
-            last = Some(k.key);
-        }
-        has_more = listed.has_more;
-        // After a folder, only another listing shows whether anything follows.
-        let is_full = entries.len() == limit && last.as_deref().and_then(folder).is_none();
-        if !has_more || !has_folders || is_full || began.elapsed() >= PAGE_TIME_MAX {
-            break;
-        }
-    }
-    let next = last.filter(|_| has_more).map(|key| format!("{CURSOR_MARK}{key}"));
-    Ok(fallback.label(json!({
-        "keys": entries, "next": next, "percent": if has_more { 0 } else { 100 }, "parts_unseen": unseen,
-    })))
+    let query = &ScanQuery {
+        prefix: prefix.to_owned(),
+        after: after.map(str::to_owned),
+        delimiter: if body["folders"] == true { "/" } else { "" }.to_owned(),
+        limit,
+        ..ScanQuery::default()
+    };
+    let read = |staleness: Option<Staleness>| async move {
+        let partial = staleness.map(|_| PartitionSet::default());
+        let page = api.scan(&ScanQuery { staleness, partial, ..query.clone() }).await?;
+        Ok(Stale { age: page.age, value: page })
+    };
+    let page = fallback.read(read).await.map_err(|e| api_error_json(&e))?;
+    let folder = |name: &Key| json!({ "key": String::from_utf8_lossy(name.as_bytes()), "folder": true });
+    let mut entries: Vec<Json> =
+        page.found.iter().map(key_json).chain(page.folders.iter().map(folder)).collect();
+    entries.sort_by(|a, b| a["key"].as_str().cmp(&b["key"].as_str()));
+    let last = entries.last().and_then(|entry| entry["key"].as_str()).or(after);
+    let next = page.next.as_ref().map(|_| last.map(|key| format!("{CURSOR_MARK}{key}")).unwrap_or_default());
+    let (percent, unseen) = (if next.is_some() { 0 } else { 100 }, page.missing.iter().count());
+    Ok(fallback.label(json!({ "keys": entries, "next": next, "percent": percent, "parts_unseen": unseen })))
 }

@@ -28,7 +28,7 @@ use service::backup::summary_to_wire;
 use service::collections::{CollectionError, TtlLeases, Watch};
 use service::documents::DocumentFilter;
 use service::error::{closed, collection_error, edit_error, not_found, patch_error};
-use store::collection::{CollectionItem, Update};
+use store::collection::{CollectionItem, Projection, Update};
 use store::{Change, CollectionEdit, EditResult, Key, LeaseId, StoreError};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -141,9 +141,10 @@ impl Service for GrpcApi {
         &self,
         r: Request<v1::DescribeItemRequest>,
     ) -> RpcResult<v1::DescribeItemResponse> {
-        let v1::DescribeItemRequest { collection, key } = r.into_inner();
+        let v1::DescribeItemRequest { collection, key, omit_value } = r.into_inner();
+        let projection = if omit_value { Projection::Keys } else { Projection::All };
         let name = collection_key(&collection)?;
-        let found = self.collections().describe_item(&name, Key::new(key.as_bytes())).await;
+        let found = self.collections().describe_item(&name, Key::new(key.as_bytes()), projection).await;
         let found = found.map_err(|t| collection_error(&name, t))?;
         let (item, ttl_milliseconds) = found.ok_or_else(|| ApiError::from(not_found(&key, 0)))?;
         self.hold_response(item.size_bytes())?;
@@ -241,6 +242,7 @@ impl Service for GrpcApi {
             | QueryData::Changes { .. }
             | QueryData::Renewed(_)
             | QueryData::Versions(_)
+            | QueryData::Revisions(_)
             | QueryData::JointRevisions(_)
             | QueryData::Txn(_)
             | QueryData::LeasePage { .. }

@@ -4,10 +4,8 @@ use crate::collections::collection_key;
 use crate::encoded_stream::{self, Encoded};
 use crate::{GrpcApi, RpcResult};
 use errors::Diagnostic;
-use messages::cut::ClientSnapshotId;
 use messages::find::Found;
 use messages::history::SearchEnd;
-use messages::sweep::SweepPlan;
 use proto::client_api::{ValueForm, wire_tree_bytes};
 use proto::collections::item_to_wire;
 use proto::error::ApiError;
@@ -17,12 +15,12 @@ use proto::v1;
 use proto::v1::documents_server::Documents;
 use runtime::budget::Class;
 use runtime::{offload, value_trees};
-use service::documents::{Find, FindResult, KeyEvents, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
+use service::documents::{KeyEvents, KeyState, KeyWatchBatch, KeyWatcher, WatchStart};
 use service::error::closed;
 use service::plain_keys::milliseconds;
 use std::sync::{Arc, OnceLock};
 use store::Key;
-use store::collection::CollectionItem;
+use store::collection::{ChangeSummary, CollectionItem};
 use store::history::Event;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, async_trait};
@@ -39,17 +37,6 @@ pub(crate) fn page_token(page: &[u8]) -> Result<Option<PageToken>, ApiError> {
     let fix = "pass the 'next_page' of the last response";
     let damaged = || malformed("the page is not valid", "no find has returned it", fix);
     (!page.is_empty()).then(|| PageToken::decode(page).ok_or_else(damaged)).transpose()
-}
-
-/// The token of the page that starts at `next`, which is empty if there is none.
-fn next_page(next: Option<Key>, revision: u64) -> Vec<u8> {
-    next.map(|from| PageToken { revision, from }.encode()).unwrap_or_default()
-}
-
-pub(crate) fn plan_to_wire(
-    SweepPlan { keys_read, indexed_reads, scans, indexes }: SweepPlan,
-) -> v1::FindPlan {
-    v1::FindPlan { indexes, keys_read, indexed_reads, scans }
 }
 
 pub(crate) fn count(limit: u32) -> usize {
@@ -86,7 +73,7 @@ fn batch_to_wire(batch: KeyWatchBatch, form: ValueForm) -> v1::WatchKeysResponse
 #[async_trait]
 impl Documents for GrpcApi {
     async fn find(&self, r: Request<v1::FindRequest>) -> RpcResult<v1::FindResponse> {
-        self.find_page(r.into_inner(), None).await
+        Ok(Response::new(self.find_page(r.into_inner(), None).await?))
     }
 
     async fn page(&self, r: Request<v1::PageRequest>) -> RpcResult<v1::PageResponse> {
@@ -138,6 +125,19 @@ impl Documents for GrpcApi {
             revision,
             compacted: page.compacted,
         }))
+    }
+
+    async fn revisions(&self, r: Request<v1::RevisionsRequest>) -> RpcResult<v1::RevisionsResponse> {
+        let r = r.into_inner();
+        let (page, is_more) =
+            self.0.revisions(&collection_key(&r.collection)?, &r.prefix, r.before, count(r.limit)).await?;
+        self.hold_response(page.size_bytes())?;
+        let summary = |ChangeSummary { revision, puts, deletes, keys }| {
+            let keys = keys.iter().map(|key| String::from_utf8_lossy(key.as_bytes()).into_owned()).collect();
+            v1::RevisionSummary { revision, puts, deletes, keys }
+        };
+        let revisions = page.summaries.into_iter().map(summary).collect();
+        Ok(Response::new(v1::RevisionsResponse { revisions, is_more, compacted: page.compacted }))
     }
 
     async fn undo(&self, r: Request<v1::UndoRequest>) -> RpcResult<v1::UndoResponse> {
@@ -209,47 +209,6 @@ impl Documents for GrpcApi {
 }
 
 impl GrpcApi {
-    pub(crate) fn find_from_wire(
-        &self,
-        r: v1::FindRequest,
-        snapshot: Option<ClientSnapshotId>,
-    ) -> Result<Find, ApiError> {
-        let collection = (!r.collection.is_empty()).then(|| Key::new(r.collection.as_bytes()));
-        if collection.is_none() && r.revision > 0 {
-            let (message, cause) =
-                ("plain keys cannot be read at a revision", "only a collection keeps a history");
-            return Err(malformed(message, cause, "name a collection, or omit the revision"));
-        }
-        let page = page_token(&r.page)?;
-        Ok(Find {
-            filter: r.filter.map(|filter| self.compile_filter(collection.as_ref(), filter)).transpose()?,
-            collection,
-            snapshot,
-            prefix: r.prefix,
-            limit: count(r.limit),
-            include_values: !r.keys_only,
-            revision: page.as_ref().map_or(r.revision, |page| page.revision),
-            from: page.map(|page| page.from),
-        })
-    }
-
-    pub(crate) async fn find_page(
-        &self,
-        r: v1::FindRequest,
-        snapshot: Option<ClientSnapshotId>,
-    ) -> RpcResult<v1::FindResponse> {
-        let find = self.find_from_wire(r, snapshot)?;
-        let FindResult { found, next, revision, plan, .. } = self.0.find(&find).await?;
-        self.hold_items(found.iter().map(|found| &found.item)).await?;
-        Ok(Response::new(v1::FindResponse {
-            documents: found.iter().map(|found| document_to_wire(found, self.value_form())).collect(),
-            next_page: next_page(next, revision).into(),
-            revision,
-            plan: Some(plan_to_wire(plan)),
-            warnings: Vec::new(),
-        }))
-    }
-
     /// Takes the memory and the thread for converting these items.
     pub(crate) async fn hold_items<'a>(
         &self,

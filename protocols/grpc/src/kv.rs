@@ -463,7 +463,7 @@ impl Kv for GrpcApi {
     }
 
     async fn list_keys(&self, r: Request<v1::ListKeysRequest>) -> RpcResult<v1::ListKeysResponse> {
-        Ok(Response::new(self.list_page(r.into_inner()).await?))
+        Ok(Response::new(self.list_page(r.into_inner(), None).await?))
     }
 
     async fn put(&self, r: Request<v1::PutRequest>) -> RpcResult<v1::PutResponse> {

@@ -1,15 +1,14 @@
-//! `Describe` and `ListKeys` of `kvnode.v1.Kv`.
+//! `Describe` of `kvnode.v1.Kv`.
 
 use crate::GrpcApi;
 use messages::stale::Staleness;
 use proto::error::ApiError;
 use proto::stale::{AGE_METADATA, STALE_METADATA};
 use proto::v1;
-use ring::{PartitionId, Partitions};
 use service::error::not_found;
-use service::plain_keys::{PlainKey, PlainListing, milliseconds};
+use service::plain_keys::milliseconds;
 
-fn staleness(stale: v1::StaleRead) -> Staleness {
+pub(crate) fn staleness(stale: v1::StaleRead) -> Staleness {
     Staleness { age_max: stale.age_max(), prefers_current: false }
 }
 
@@ -22,6 +21,9 @@ pub(super) fn missing_key(key: &str, stale: Option<v1::Staleness>) -> ApiError {
 
 impl GrpcApi {
     pub(super) async fn describe_key(&self, r: v1::GetRequest) -> Result<v1::DescribeResponse, ApiError> {
+        if r.omit_value {
+            return Box::pin(self.describe_only(r)).await;
+        }
         let read = self.read_key(&r.key, r.stale.map(staleness)).await?;
         let stale = r.stale.map(|_| v1::Staleness::of(read.age));
         let entry = read.value.ok_or_else(|| missing_key(&r.key, stale))?;
@@ -35,32 +37,11 @@ impl GrpcApi {
         })
     }
 
-    pub(super) async fn list_page(&self, r: v1::ListKeysRequest) -> Result<v1::ListKeysResponse, ApiError> {
-        let limit = usize::try_from(r.limit).unwrap_or(usize::MAX);
-        let skipped = r.skipped_partitions.iter().filter(|id| **id < Partitions::COUNT_MAX);
-        let listing = PlainListing {
-            prefix: &r.prefix,
-            after: r.after.as_deref(),
-            limit,
-            staleness: r.stale.map(staleness),
-            is_reversed: r.reverse,
-            skipped: r.partial.then(|| skipped.copied().map(PartitionId).collect()),
-        };
-        let read = self.list_plain_keys(&listing).await?;
-        let to_wire = |PlainKey { key, version, value_bytes, ttl }| v1::ListedKey {
-            key,
-            version,
-            value_bytes,
-            ttl_milliseconds: ttl.map(milliseconds),
-        };
-        Ok(v1::ListKeysResponse {
-            partitions_missing: read.value.partitions_missing(),
-            missing_partitions: read.value.missing.iter().map(|id| id.0).collect(),
-            undecided_keys: read.value.undecided,
-            is_reversed: r.reverse.then_some(true),
-            keys: read.value.keys.into_iter().map(to_wire).collect(),
-            is_more: read.value.has_more,
-            stale: r.stale.map(|_| v1::Staleness::of(read.age)),
-        })
+    async fn describe_only(&self, r: v1::GetRequest) -> Result<v1::DescribeResponse, ApiError> {
+        let read = self.describe_without_value(&r.key, r.stale.map(staleness)).await?;
+        let stale = r.stale.map(|_| v1::Staleness::of(read.age));
+        let found = read.value.ok_or_else(|| missing_key(&r.key, stale))?;
+        let (version, ttl_milliseconds) = (found.item.mod_revision, found.ttl.map(milliseconds));
+        Ok(v1::DescribeResponse { value: None, version, stale, ttl_milliseconds, is_ttl_unknown: false })
     }
 }

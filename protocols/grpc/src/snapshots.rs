@@ -1,6 +1,6 @@
 //! `kvnode.v1.Snapshots`.
 
-use crate::documents::{count, document_to_wire, malformed, page_token};
+use crate::documents::{document_to_wire, malformed, page_token};
 use crate::{GrpcApi, RpcResult};
 use core::time::Duration;
 use messages::cut::ClientSnapshotId;
@@ -50,23 +50,14 @@ impl Snapshots for GrpcApi {
 
     async fn list_keys(&self, r: Request<v1::SnapshotListKeysRequest>) -> RpcResult<v1::ListKeysResponse> {
         let v1::SnapshotListKeysRequest { snapshot, prefix, after, limit } = r.into_inner();
-        let page =
-            self.snapshot_keys(id_from_wire(&snapshot)?, prefix, after.as_deref(), count(limit)).await?;
-        let listed = |v1::Document { key, version, value_bytes, ttl_milliseconds, .. }| v1::ListedKey {
-            key,
-            version,
-            value_bytes,
-            ttl_milliseconds,
-        };
-        let keys =
-            page.found.iter().map(|found| document_to_wire(found, self.value_form())).map(listed).collect();
-        Ok(Response::new(v1::ListKeysResponse { keys, is_more: page.next.is_some(), ..Default::default() }))
+        let request = v1::ListKeysRequest { prefix, after, limit, ..Default::default() };
+        Ok(Response::new(self.list_page(request, Some(id_from_wire(&snapshot)?)).await?))
     }
 
     async fn find(&self, r: Request<v1::SnapshotFindRequest>) -> RpcResult<v1::FindResponse> {
         let v1::SnapshotFindRequest { snapshot, prefix, filter, limit, page, keys_only } = r.into_inner();
         let request = v1::FindRequest { prefix, filter, limit, page, keys_only, ..Default::default() };
-        self.find_page(request, Some(id_from_wire(&snapshot)?)).await
+        Ok(Response::new(self.find_page(request, Some(id_from_wire(&snapshot)?)).await?))
     }
 
     async fn list_collections(
@@ -82,11 +73,7 @@ impl Snapshots for GrpcApi {
         };
         Ok(Response::new(v1::SnapshotCollectionsResponse {
             collections: page.found.iter().map(collection).collect(),
-            next_page: page
-                .next
-                .map(|from| PageToken { revision: 0, from }.encode())
-                .unwrap_or_default()
-                .into(),
+            next_page: page.next.map(|from| PageToken::starting_at(from).encode()).unwrap_or_default().into(),
         }))
     }
 

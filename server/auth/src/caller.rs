@@ -28,8 +28,8 @@ use messages::collections::Query;
 use messages::commit::PointRequest;
 use messages::history::HistoryRead;
 use messages::key_watch::WatchSource;
+use messages::scan::{Scan, ScanSpace};
 use messages::stale::StaleTarget;
-use messages::sweep::SweepTarget;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -330,19 +330,16 @@ impl Caller {
         Ok(())
     }
 
-    fn authorize_sweep(&self, target: &SweepTarget) -> Result<(), Diagnostic> {
-        match target {
-            SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
-                self.authorize_in_request(Permission::Read(prefix.as_bytes()))
+    fn authorize_scan(&self, scan: &Scan) -> Result<(), Diagnostic> {
+        let span = Scope::Range(&scan.span);
+        self.authorize_in_request(match &scan.space {
+            ScanSpace::Plain | ScanSpace::Partition(_) => Permission::Read(span.common_prefix()),
+            ScanSpace::Collection { name, .. } => Permission::ReadIn(name, span),
+            ScanSpace::Named(keys) => {
+                return keys.iter().try_for_each(|key| self.authorize(Permission::Read(key.as_bytes())));
             }
-            SweepTarget::Range { span, .. } | SweepTarget::Count(span) => {
-                self.authorize_in_request(Permission::Read(Scope::Range(span).common_prefix()))
-            }
-            SweepTarget::Keys(keys) => {
-                keys.iter().try_for_each(|key| self.authorize(Permission::Read(key.as_bytes())))
-            }
-            SweepTarget::Collections(_) => self.authorize_in_request(Permission::Read(&[])),
-        }
+            ScanSpace::Collections => Permission::Read(&[]),
+        })
     }
 
     /// Checks that the caller may submit this request to the core. A request does not show the keys of a lease, so one that uses a
@@ -375,13 +372,11 @@ impl Caller {
             Request::Query { collection, query: Query::Versions(key, ..) } => {
                 Permission::ReadIn(collection, Scope::Key(key))
             }
+            Request::Query { collection, query: Query::Revisions(wanted, _) } => {
+                Permission::ReadIn(collection, Scope::Range(&wanted.0))
+            }
             Request::Query { collection, .. } => Permission::ReadIn(collection, Scope::All),
-            Request::Find(query) => match query.collection() {
-                Some(collection) => Permission::ReadIn(collection, Scope::Range(&query.span)),
-                None => Permission::Read(Scope::Range(&query.span).common_prefix()),
-            },
-            Request::Sweep(query) => return self.authorize_sweep(&query.target),
-            Request::LocalSweep(sweep) => return self.authorize_sweep(&sweep.query.target),
+            Request::ScanKeys(scan) => return self.authorize_scan(scan),
             // A snapshot grants nothing, because each of its reads is checked.
             Request::ClientSnapshot(_) if self.may_read_prefix_of_collections() => return Ok(()),
             Request::ClientSnapshot(_) => {
@@ -407,6 +402,7 @@ impl Caller {
             },
             Request::ReadStale { target, .. } => match &**target {
                 StaleTarget::Key(_) | StaleTarget::Keys(_) => Permission::Read(target.name().as_bytes()),
+                StaleTarget::Scan(scan) => return self.authorize_scan(scan),
                 StaleTarget::Page(collection, range, _) => {
                     Permission::ReadIn(collection, Scope::Range(&range.span))
                 }

@@ -25,6 +25,7 @@ pub use hub::{WatchHub, WatchListener};
 pub use list::KeyListing;
 pub use lock_queue::{Predecessor, QueueEntry, QueuePosition, WaitQueue};
 pub use size::data_memory_bytes;
+pub(crate) use slots::NARROW_KEYS_MAX;
 pub use slots::needs_slot;
 pub use stale::{Stale, query_request};
 pub use ttl_leases::TtlLeases;
@@ -343,8 +344,10 @@ impl Collections {
         &self,
         collection: &Key,
         key: Key,
+        projection: Projection,
     ) -> Result<Option<(CollectionItem, Option<u64>)>, CollectionError> {
-        let page = self.page(collection, &RangeQuery::of(KeyRange::one(key))).await?;
+        let page =
+            self.page(collection, &RangeQuery { projection, ..RangeQuery::of(KeyRange::one(key)) }).await?;
         let Some(item) = page.items.into_iter().next() else { return Ok(None) };
         if item.lease == LeaseId::NONE {
             return Ok(Some((item, None)));

@@ -1,11 +1,8 @@
-//! The verbs that both key spaces share: find, watch and indexes, with the history and the undo of a collection.
+//! The verbs that both key spaces share: filters, watches and indexes, with the history and the undo of a collection.
 //!
 //! Source: `docs/design/documents.md`.
 
 mod change_watch;
-mod count;
-mod document_filter;
-mod find;
 mod given_keys;
 mod history;
 mod history_rules;
@@ -13,19 +10,16 @@ mod indexes;
 mod key_cursor;
 mod key_watch;
 mod move_prefix;
-mod page;
 mod plain_history;
 mod undo;
 mod watch_errors;
 
+pub use crate::document_filter::DocumentFilter;
 pub use change_watch::{ChangeBatch, ChangeQuery, ChangeWatcher, DeliveredEvent};
-pub use document_filter::DocumentFilter;
-pub use find::{Find, FindResult};
 pub use history_rules::no_history;
 pub(crate) use key_cursor::KeyCursors;
 pub use key_cursor::{KeyEvents, KeyState};
 pub use key_watch::{KeyWatchBatch, KeyWatcher, WatchStart};
-pub use page::{Page, PageQuery};
 
 use crate::Api;
 use formats::discovery::records::REGISTRY;

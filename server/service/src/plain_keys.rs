@@ -1,8 +1,4 @@
-//! Reads a plain key with its TTL, and has what listings and finds of plain keys share.
-
-mod listing;
-
-pub use listing::{PlainKey, PlainKeyPage, PlainListing};
+//! Reads a plain key with its TTL, and has what the reads of many plain keys share.
 
 use crate::Api;
 use crate::collections::Stale;
@@ -12,8 +8,9 @@ use core::time::Duration;
 use errors::Diagnostic;
 use messages::cut::ClientSnapshotReply;
 use messages::keys::{KeyInfo, KeyPage, KeyQuery};
+use messages::scan::Scan;
 use messages::stale::{StaleTarget, Staleness};
-use messages::sweep::{SweepQuery, Swept};
+use messages::sweep::Swept;
 use messages::{Failure, Reply, Request};
 use proto::error::ApiError;
 use runtime::budget::{Slot, Work};
@@ -23,13 +20,8 @@ use tokio::time::Instant;
 /// The keys in a page if the caller sets no limit, and the highest limit.
 const PAGE_KEYS_DEFAULT: usize = 1000;
 const PAGE_KEYS_MAX: usize = 10_000;
-/// The size at which a page ends, and at which a partition's part of it does.
+/// The size at which a page ends.
 pub(crate) const PAGE_BYTES_MAX: usize = 1 << 20;
-pub(crate) const PARTITION_BYTES_MAX: u64 = 8 << 10;
-/// How many partitions a page reads at once.
-pub(crate) const READS_MAX: usize = 256;
-/// How many locked keys of a page are read at once. Each read returns a value.
-pub(crate) const LOCKED_READS_MAX: usize = 8;
 
 /// The time that a key has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,9 +146,9 @@ impl Api {
     }
 
     /// Reads all partitions with one request to each node. `prefix` is for errors.
-    pub(crate) async fn sweep(&self, query: SweepQuery, prefix: &str) -> Result<Swept, ApiError> {
-        let is_of_snapshot = query.snapshot.is_some();
-        let reply = self.handle.request(Request::Sweep(Box::new(query))).await.map_err(closed)?;
+    pub(crate) async fn sweep(&self, scan: Scan, prefix: &str) -> Result<Swept, ApiError> {
+        let is_of_snapshot = scan.snapshot().is_some();
+        let reply = self.handle.request(Request::ScanKeys(Box::new(scan))).await.map_err(closed)?;
         if let Reply::Swept(swept) = reply {
             Ok(*swept)
         } else if let Reply::ClientSnapshot(ClientSnapshotReply::Lost) = reply {
@@ -209,7 +201,7 @@ impl Api {
         }
     }
 
-    async fn query_keys(
+    pub(crate) async fn query_keys(
         &self,
         query: KeyQuery,
         staleness: Option<Staleness>,
@@ -228,7 +220,7 @@ impl Api {
         }
     }
 
-    async fn request_with_age(&self, request: Request) -> Result<Stale<Reply>, ApiError> {
+    pub(crate) async fn request_with_age(&self, request: Request) -> Result<Stale<Reply>, ApiError> {
         let reply = self.handle.request(request).await.map_err(closed)?;
         if let Reply::Stale { age, read } = reply {
             Ok(Stale { value: *read, age })

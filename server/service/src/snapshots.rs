@@ -1,9 +1,8 @@
-//! Opens and releases snapshots of the plain keys, and reads in them. A find takes its snapshot in [`Find`].
+//! Opens and releases snapshots, and reads named keys and the names of the collections in them.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 
 use crate::Api;
-use crate::documents::{Find, FindResult};
 use crate::error::{closed, failure, unexpected};
 use crate::plain_keys::PAGE_BYTES_MAX;
 use auth::{Caller, Permission, Scope};
@@ -13,12 +12,12 @@ use messages::cut::{
     CLIENT_SNAPSHOT_TTL_MAX, CUTS_MAX, ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest,
     ClientSnapshotTerms, CutObstacle,
 };
-use messages::sweep::{SWEEP_KEYS_MAX, SweepPage, SweepQuery, SweepTarget};
+use messages::scan::{At, NAMED_KEYS_MAX, Scan, ScanPage, ScanSpace, Shows};
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use ring::to_u64;
 use store::Key;
-use store::collection::PageBudget;
+use store::collection::{KeyRange, PageBudget};
 
 fn postponed(obstacle: CutObstacle) -> ApiError {
     let too_many = format!("the ring keeps snapshots of {CUTS_MAX} instants already");
@@ -109,30 +108,31 @@ impl Api {
     }
 
     /// Reads those of the keys that existed in a snapshot, up to the end of the page.
-    pub async fn snapshot_get(&self, id: ClientSnapshotId, keys: Vec<Key>) -> Result<SweepPage, ApiError> {
-        if keys.len() > SWEEP_KEYS_MAX {
-            let cause = format!("it has {} keys, the limit is {SWEEP_KEYS_MAX}", keys.len());
+    pub async fn snapshot_get(&self, id: ClientSnapshotId, keys: Vec<Key>) -> Result<ScanPage, ApiError> {
+        if keys.len() > NAMED_KEYS_MAX {
+            let cause = format!("it has {} keys, the limit is {NAMED_KEYS_MAX}", keys.len());
             let (message, fix) = ("the request has too many keys", "read them in several calls");
             return Err(Diagnostic::new(errors::TOO_MANY_OPERATIONS, message, cause, fix).into());
         }
-        // A find reads single keys while it has its slot.
+        // A scan reads single keys while it has its slot.
         let _slot = if keys.len() > 1 { Some(self.begin_listing("", false).await?) } else { None };
-        self.snapshot_page(id, SweepTarget::Keys(keys)).await
+        self.snapshot_page(id, ScanSpace::Named(keys), KeyRange::all()).await
     }
 
-    /// Lists the collections that the caller may read as a whole, from the name `from` on, as in [`SweepTarget::Collections`].
+    /// Lists the collections that the caller may read as a whole, from the name `from` on, as in [`ScanSpace::Collections`].
     pub async fn snapshot_collections(
         &self,
         id: ClientSnapshotId,
         mut from: Key,
-    ) -> Result<SweepPage, ApiError> {
+    ) -> Result<ScanPage, ApiError> {
         let _slot = self.begin_listing("", false).await?;
         let (caller, node) = (self.handle.caller(), self.on_behalf_of(Caller::default()));
         if !caller.may_read_whole_collections() {
             caller.authorize(Permission::Read(&[]))?;
         }
         loop {
-            let mut page = node.snapshot_page(id, SweepTarget::Collections(from)).await?;
+            let mut page =
+                node.snapshot_page(id, ScanSpace::Collections, KeyRange { from, ..KeyRange::all() }).await?;
             page.found.retain(|found| caller.may(Permission::ReadIn(&found.item.key, Scope::All)));
             let Some(next) = page.next.take() else { return Ok(page) };
             if let Some(last) = page.found.last() {
@@ -144,27 +144,25 @@ impl Api {
         }
     }
 
-    /// Lists keys without their values. Unlike the page of a find, the result is empty only if no key follows.
-    pub async fn snapshot_keys(
+    /// The revision that shows a collection at the instant of a snapshot, or `None` if it was empty.
+    pub(crate) async fn revision_in_snapshot(
         &self,
         id: ClientSnapshotId,
-        prefix: String,
-        after: Option<&str>,
-        limit: usize,
-    ) -> Result<FindResult, ApiError> {
-        let from = after.map(|after| Key::new(after.as_bytes()).successor());
-        let mut find = Find { snapshot: Some(id), prefix, limit, from, ..Find::default() };
-        loop {
-            let page = self.find(&find).await?;
-            if !page.found.is_empty() || page.next.is_none() {
-                return Ok(page);
-            }
-            find.from = page.next;
-        }
+        name: &Key,
+    ) -> Result<Option<u64>, ApiError> {
+        let node = self.on_behalf_of(Caller::default());
+        let page = node.snapshot_page(id, ScanSpace::Collections, KeyRange::one(name.clone())).await?;
+        Ok(page.found.first().map(|found| found.item.mod_revision))
     }
 
-    async fn snapshot_page(&self, id: ClientSnapshotId, target: SweepTarget) -> Result<SweepPage, ApiError> {
-        let budget = PageBudget { keys_max: to_u64(SWEEP_KEYS_MAX), bytes_max: to_u64(PAGE_BYTES_MAX) };
-        Ok(self.sweep(SweepQuery { snapshot: Some(id), target, budget }, "").await?.page)
+    async fn snapshot_page(
+        &self,
+        id: ClientSnapshotId,
+        space: ScanSpace,
+        span: KeyRange,
+    ) -> Result<ScanPage, ApiError> {
+        let budget = PageBudget { keys_max: to_u64(NAMED_KEYS_MAX), bytes_max: to_u64(PAGE_BYTES_MAX) };
+        let scan = Scan { shows: Shows::Values, at: At::Snapshot(id), ..Scan::new(space, span, budget) };
+        Ok(self.sweep(scan, "").await?.page)
     }
 }

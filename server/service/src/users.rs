@@ -87,7 +87,7 @@ async fn follow_records(api: &Api) {
 
 /// Whether no partition is being restored, and the node's copy of the ring's own collection is newer than any restore.
 async fn has_copy_of_open_ring(api: &Api) -> bool {
-    api.list_keys("", None, 1, None).await.is_ok() && api.ring_collection.sync().await.is_ok()
+    api.first_keys(1).await.is_ok() && api.ring_collection.sync().await.is_ok()
 }
 
 async fn apply_changes(api: &Api) {

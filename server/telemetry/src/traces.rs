@@ -232,6 +232,7 @@ impl Tracer {
             | AttemptResult::Queried(_)
             | AttemptResult::Keys(_)
             | AttemptResult::Found(_)
+            | AttemptResult::Scanned(..)
             | AttemptResult::History(_)
             | AttemptResult::Backup(_)
             | AttemptResult::Checksum(_)

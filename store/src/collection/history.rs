@@ -78,6 +78,12 @@ impl KeyVersion {
 }
 
 impl<'a> VersionRef<'a> {
+    /// The same version for an item that needs no value, which would have to be copied.
+    #[inline]
+    pub fn without_value(self) -> VersionRef<'a> {
+        self.with_value(None)
+    }
+
     /// The reverse of `item`. An item has no sub-revision, so that is 0.
     #[inline]
     pub(super) fn of(item: &'a CollectionItem) -> VersionRef<'a> {

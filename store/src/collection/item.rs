@@ -180,6 +180,14 @@ impl KeyRange {
         }
     }
 
+    /// Leaves out the keys before `start`.
+    pub fn start_at(&mut self, start: &Key) {
+        if *start > self.from {
+            self.until = self.end().map_or(RangeEnd::Unbounded, RangeEnd::Before);
+            self.from = start.clone();
+        }
+    }
+
     /// Whether all its keys have this prefix.
     pub fn has_prefix(&self, prefix: &[u8]) -> bool {
         if !self.from.as_bytes().starts_with(prefix) {

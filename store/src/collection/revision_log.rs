@@ -97,6 +97,13 @@ impl RevisionLog {
             .flat_map(move |chunk| chunk.changes.range(core::mem::take(&mut offset)..))
     }
 
+    /// The changes before this one, the latest first.
+    pub(super) fn iter_before(&self, end: &ChangedKey) -> impl Iterator<Item = &ChangedKey> + use<'_> {
+        let Place { chunk, offset } = self.locate(end);
+        let last = self.chunks.get(chunk).into_iter().flat_map(move |last| last.changes.range(..offset));
+        self.chunks.range(..chunk).flat_map(|chunk| &chunk.changes).chain(last).rev()
+    }
+
     /// The changes of this and all later revisions.
     pub(super) fn since(&self, revision: Index) -> impl Iterator<Item = &ChangedKey> {
         self.iter_from(&ChangedKey::start_of(revision))
@@ -224,6 +231,7 @@ mod tests {
                     log.insert(change.clone());
                     model.insert(change.clone());
                 }
+                prop_assert!(log.iter_before(&change).eq(model.range(..change.clone()).rev()));
                 prop_assert!(log.since(0).eq(&model) && log.iter_from(&change).eq(model.range(change..)));
                 prop_assert_eq!(log.count(revision), model.iter().filter(|c| c.revision == revision).count());
                 let revisions: Vec<_> = model.iter().filter(|c| c.sub_revision == 0).map(|c| c.revision).collect();

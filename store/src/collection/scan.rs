@@ -149,10 +149,20 @@ impl Collection {
         span: &KeyRange,
         revision: Index,
     ) -> impl Iterator<Item = (&'a Key, Option<VersionRef<'a>>)> + use<'a> {
+        self.versions_in_order(span, revision, false)
+    }
+
+    /// Like [`Collection::versions_at`], in either order.
+    pub fn versions_in_order<'a>(
+        &'a self,
+        span: &KeyRange,
+        revision: Index,
+        is_reversed: bool,
+    ) -> impl Iterator<Item = (&'a Key, Option<VersionRef<'a>>)> + use<'a> {
         let mut scan = self.scan(span, revision);
         core::iter::from_fn(move || {
             loop {
-                if let Scanned::Key(key, version) = scan.step(Direction::Ascending, 0)? {
+                if let Scanned::Key(key, version) = scan.step(Direction::of(is_reversed), 0)? {
                     return Some((key, version));
                 }
             }

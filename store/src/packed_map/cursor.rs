@@ -18,6 +18,12 @@ pub(crate) enum Direction {
     Descending,
 }
 
+impl Direction {
+    pub(crate) fn of(is_reversed: bool) -> Direction {
+        if is_reversed { Direction::Descending } else { Direction::Ascending }
+    }
+}
+
 /// What one step of a scan has passed.
 pub(crate) enum Passed<'a, F> {
     Entry(Stored<'a, F>),

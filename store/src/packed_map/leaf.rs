@@ -151,6 +151,11 @@ impl<F: Copy + Default> Leaf<F> {
     }
 
     #[inline]
+    pub(super) fn key_at(&self, position: usize) -> Option<&Key> {
+        self.slots.get(position).map(|slot| &slot.key)
+    }
+
+    #[inline]
     pub(super) fn entry(&self, position: usize) -> Stored<'_, F> {
         let Slot { key, fields, value, newer } = &self.slots[position];
         let value = match *value {

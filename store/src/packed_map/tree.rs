@@ -149,6 +149,33 @@ impl<F: Fields> Tree<F> {
         }
     }
 
+    /// The lowest key from `start` on.
+    pub(super) fn first_from(&self, start: &Key) -> Option<&Key> {
+        match &self.node {
+            Node::Leaf(leaf) => {
+                let (Ok(position) | Err(position)) = leaf.search(start);
+                leaf.key_at(position)
+            }
+            Node::Inner { bounds, children } => {
+                children[child_for(bounds, start)..].iter().find_map(|child| child.first_from(start))
+            }
+        }
+    }
+
+    /// The highest key before `end`.
+    pub(super) fn last_before(&self, end: Option<&Key>) -> Option<&Key> {
+        match &self.node {
+            Node::Leaf(leaf) => {
+                let (Ok(position) | Err(position)) = end.map_or(Err(leaf.len()), |end| leaf.search(end));
+                leaf.key_at(position.checked_sub(1)?)
+            }
+            Node::Inner { bounds, children } => {
+                let last = end.map_or(bounds.len(), |end| child_for(bounds, end));
+                children[..=last].iter().rev().find_map(|child| child.last_before(end))
+            }
+        }
+    }
+
     /// Lets `edit_leaf` insert, change or remove the entry of `key` in its leaf, and then repairs the tree. `self` is the root.
     pub(super) fn edit(&mut self, key: &Key, edit_leaf: impl FnOnce(&mut Leaf<F>) -> EntryChange) {
         let change = self.edit_subtree(key, edit_leaf);

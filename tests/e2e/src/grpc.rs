@@ -92,7 +92,11 @@ impl Grpc {
     /// Reads any value; `None` if the key does not exist.
     pub fn value(&self, key: &str) -> Res<Option<Kind>> {
         let mut client = KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
-        let answer = self.runtime.block_on(client.get(call(GetRequest { key: key.to_owned(), stale: None })));
+        let answer = self.runtime.block_on(client.get(call(GetRequest {
+            key: key.to_owned(),
+            stale: None,
+            omit_value: false,
+        })));
         match answer {
             Ok(answer) => Ok(answer.into_inner().value.and_then(|v| v.kind)),
             Err(status) if status.code() == Code::NotFound => Ok(None),

@@ -105,8 +105,8 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::LastCopy { .. } => 44,
         Message::ChangePoll { .. } | Message::HistoryPoll(_) => 47,
         Message::ChangePollReply { .. } | Message::HistoryPollReply(_) => 48,
-        Message::Sweep(_) => 49,
-        Message::SweepReply(_) => 50,
+        Message::Scan(..) | Message::Sweep(_) => 49,
+        Message::ScanReply(..) | Message::SweepReply(_) => 50,
         Message::Cut(_) => 51,
         Message::Verify(_) => 52,
         Message::Log { message, .. } => match message.body {

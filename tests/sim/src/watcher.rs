@@ -6,8 +6,8 @@
 
 use crate::history::{ClientAction, ClientOutcome, History};
 use dht::Config;
-use messages::find::{FindPage, FindQuery, FindScope};
 use messages::key_watch::{KeyWatch, WatchPosition, WatchSource};
+use messages::scan::{Scan, ScanPage, ScanSpace, Shows};
 use messages::{Reply, Request};
 use paxos::Index;
 use ring::{PartitionId, Partitions, Space};
@@ -76,13 +76,13 @@ impl Watcher {
     /// Its next request. That stays the same until it is answered.
     pub(crate) fn request(&self) -> Request {
         if let Some((partition, from)) = self.unlisted.last() {
-            Request::Find(Box::new(FindQuery {
-                scope: FindScope::Plain(*partition),
-                span: KeyRange { from: from.clone(), ..KeyRange::all() },
-                filter: None,
-                include_values: true,
-                budget: PageBudget { keys_max: 7, bytes_max: 1 << 10 },
-            }))
+            let span = KeyRange { from: from.clone(), ..KeyRange::all() };
+            let scan = Scan::new(
+                ScanSpace::Partition(*partition),
+                span,
+                PageBudget { keys_max: 7, bytes_max: 1 << 10 },
+            );
+            Request::ScanKeys(Box::new(Scan { shows: Shows::Values, ..scan }))
         } else if let Some(key) = self.unread.first() {
             Request::Get { key: key.clone() }
         } else {
@@ -116,7 +116,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn on_page(&mut self, page: FindPage) -> Result<(), String> {
+    fn on_page(&mut self, page: ScanPage) -> Result<(), String> {
         let rest = self.unlisted.pop().map(|(partition, _)| partition).zip(page.next);
         self.unlisted.extend(rest);
         for found in page.found {

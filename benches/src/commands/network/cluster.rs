@@ -69,7 +69,9 @@ impl System {
         if self != System::Kvnode {
             return etcd_calls::get(channel, key).await.map(drop);
         }
-        let read = v1::kv_client::KvClient::new(channel).get(v1::GetRequest { key, stale: None }).await;
+        let read = v1::kv_client::KvClient::new(channel)
+            .get(v1::GetRequest { key, stale: None, omit_value: false })
+            .await;
         read.map(drop).map_err(|status| status.message().to_owned())
     }
 }

@@ -57,6 +57,7 @@ EFFECTS: dict[str, str] = {
     "documents/watch_keys": "READ",
     "documents/watch_changes": "READ",
     "documents/history": "READ",
+    "documents/revisions": "READ",
     "documents/undo": "WRITE",
     "documents/add_index": "IDEMPOTENT",
     "documents/remove_index": "IDEMPOTENT",

@@ -3,8 +3,9 @@
 use crate::Message;
 use crate::balance::BalanceMessage;
 use crate::collections::{CollectionSummary, QueryResult};
-use crate::find::FindPage;
 use crate::message::{AttemptResult, PartitionOp};
+use crate::previous_scans::FindPage;
+use crate::scan::ScanPage;
 use crate::stale::StaleAnswer;
 use paxos::{Entry, EntryPayload, PaxosBody};
 use ring::ChordMessage;
@@ -36,6 +37,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 PartitionOp::Point(read) => read.size_bytes(),
                 PartitionOp::Keys(query) => query.size_bytes(),
                 PartitionOp::Find(query) => query.size_bytes(),
+                PartitionOp::Scan(_, scan) => scan.size_bytes(),
                 PartitionOp::Backup(op) => op.size_bytes(),
                 PartitionOp::History(op) => op.size_bytes(),
                 PartitionOp::TxStatus(_)
@@ -68,6 +70,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 AttemptResult::Keys(page) => page.size_bytes(),
                 AttemptResult::History(answer) => answer.size_bytes(),
                 AttemptResult::Found(found) => found.as_ref().as_ref().map_or(0, FindPage::size_bytes),
+                AttemptResult::Scanned(_, page) => page.as_ref().as_ref().map_or(0, ScanPage::size_bytes),
                 AttemptResult::Applied(_)
                 | AttemptResult::TxStatus(_)
                 | AttemptResult::ValueOmitted { .. }
@@ -98,6 +101,8 @@ pub fn size_estimate(message: &Message) -> usize {
             Message::HistoryPollReply(reply) => reply.size_bytes(),
             Message::Sweep(request) => request.partitions.size_bytes() + request.query.size_bytes(),
             Message::SweepReply(reply) => reply.size_bytes(),
+            Message::Scan(_, request) => request.partitions.size_bytes() + request.scan.size_bytes(),
+            Message::ScanReply(_, reply) => reply.size_bytes(),
             Message::Verify(message) => message.size_bytes(),
             Message::Cut(message) => message.size_bytes(),
             Message::NoRoom { partitions } => partitions.len() * 2,

@@ -12,6 +12,7 @@ mod tests;
 use super::{AttemptResult, Message, PartitionOp};
 use crate::collections::Query;
 use crate::compat::{Capability, LevelMin, Protocol};
+use crate::stale::{StaleAnswer, StaleData, StaleTarget};
 use paxos::{Entry, EntryPayload, PaxosBody};
 use store::Command;
 
@@ -57,6 +58,15 @@ impl Wire for Message {
             Self::AttemptReply { result: AttemptResult::Checksum(_), .. } => {
                 Capability::CheckedReads.protocol()
             }
+            Self::Scan(..)
+            | Self::ScanReply(..)
+            | Self::AttemptReply { result: AttemptResult::Scanned(..), .. }
+            | Self::StaleReadReply { answer: StaleAnswer::Data(StaleData::Scanned(_), _), .. } => {
+                Capability::Scan.protocol()
+            }
+            Self::StaleRead { target, .. } if matches!(**target, StaleTarget::Scan(_)) => {
+                Capability::Scan.protocol()
+            }
             Self::Relay { messages, .. } => all(messages),
             Self::OlderRing { .. } => Capability::Yielding.protocol(),
             _ => Protocol::OLDEST,
@@ -92,6 +102,7 @@ impl Wire for PartitionOp {
         match self {
             Self::Query(_, query) => query.needs(),
             Self::ReadOrChecksum(_) | Self::QueryOrChecksum(..) => Capability::CheckedReads.protocol(),
+            Self::Scan(..) => Capability::Scan.protocol(),
             Self::Execute(_, action) => action.level_min().protocol_min(),
             _ => Protocol::OLDEST,
         }
@@ -101,6 +112,7 @@ impl Wire for PartitionOp {
 impl Wire for Query {
     fn needs(&self) -> Protocol {
         match self {
+            Self::Revisions(..) => Capability::Scan.protocol(),
             Self::Txn(txn) => txn.level_min().protocol_min(),
             _ => Protocol::OLDEST,
         }

@@ -5,12 +5,9 @@ use super::revisions::new_revision;
 use messages::api::backup::{BackupError, BackupRequest};
 use messages::api::{RemoveOutcome, TxOutcome, TxRequest};
 use messages::collections::Query;
-use messages::find::FindScope;
-use messages::keys::KeyQuery;
+use messages::scan::{Scan, ScanSpace};
 use messages::stale::StaleTarget;
-use messages::sweep::SweepTarget;
 use messages::{Failure, Reply, Request};
-use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::admin::AdminStep;
 use store::collection::{KeyRange, Op, Put, RangeEnd, Txn, TxnOpResult, TxnResult};
@@ -25,35 +22,25 @@ pub(super) fn listing(request: &Request) -> Option<Entry<'_>> {
         Request::Query { collection, query: Query::Page(range, _) } => {
             range_listing(Some(collection), &range.span)
         }
-        Request::Keys(query) => plain_listing(query),
-        Request::Find(query) if !matches!(query.scope, FindScope::Plain(PartitionId(1..))) => {
-            range_listing(query.collection(), &query.span)
-        }
-        Request::Sweep(query) => swept_listing(&query.target),
-        Request::LocalSweep(sweep) if sweep.part == 0 => swept_listing(&sweep.query.target),
+        Request::ScanKeys(scan) => scan_listing(scan),
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, range, _) => range_listing(Some(collection), &range.span),
-            StaleTarget::Keys(query) => plain_listing(query),
-            StaleTarget::Key(_) | StaleTarget::Leases(_) | StaleTarget::LeasesAfter(..) => None,
+            StaleTarget::Scan(scan) => scan_listing(scan),
+            StaleTarget::Key(_)
+            | StaleTarget::Keys(_)
+            | StaleTarget::Leases(_)
+            | StaleTarget::LeasesAfter(..) => None,
         },
         _ => None,
     }
 }
 
-fn swept_listing(target: &SweepTarget) -> Option<Entry<'_>> {
-    match target {
-        SweepTarget::Listing { prefix, .. } | SweepTarget::ReverseListing { prefix, .. } => {
-            Some(Entry::of_prefix("list", prefix.as_bytes()))
-        }
-        SweepTarget::Range { span, .. } | SweepTarget::Count(span) => range_listing(None, span),
-        SweepTarget::Keys(_) | SweepTarget::Collections(_) => None,
+/// A single partition is read only after a sweep, which stands for it.
+fn scan_listing(scan: &Scan) -> Option<Entry<'_>> {
+    match scan.space {
+        ScanSpace::Plain | ScanSpace::Collection { .. } => range_listing(scan.collection(), &scan.span),
+        ScanSpace::Partition(_) | ScanSpace::Named(_) | ScanSpace::Collections => None,
     }
-}
-
-/// A page asks every partition, so the first stands for all.
-fn plain_listing(query: &KeyQuery) -> Option<Entry<'_>> {
-    matches!(query.page_start(), Some((PartitionId(0), _)))
-        .then(|| Entry::of_prefix("list", query.prefix().as_bytes()))
 }
 
 fn range_listing<'a>(collection: Option<&'a Key>, span: &'a KeyRange) -> Option<Entry<'a>> {
@@ -132,10 +119,8 @@ pub(super) fn describe(request: &Request, reply: Option<&Reply>, record: Record<
         | Request::Point(_)
         | Request::Query { .. }
         | Request::Keys(_)
-        | Request::Find(_)
+        | Request::ScanKeys(_)
         | Request::History(_)
-        | Request::Sweep(_)
-        | Request::LocalSweep(_)
         | Request::ClientSnapshot(_)
         | Request::WatchKeys(_)
         | Request::ReadStale { .. }

@@ -38,19 +38,18 @@ pub(super) fn key_space_of(request: &Request) -> Option<u64> {
         Request::Edit { collection, .. } | Request::Query { collection, .. } => of(collection),
         Request::Transact(txn) => txn.collection().map_or(PLAIN_KEYS, |part| of(&part.name)),
         Request::Point(point) if point.is_collection => of(&point.decider),
-        Request::Find(query) => query.collection().map_or(PLAIN_KEYS, of),
+        Request::ScanKeys(scan) => scan.collection().map_or(PLAIN_KEYS, of),
         Request::ReadStale { target, .. } => match &**target {
             StaleTarget::Page(collection, ..)
             | StaleTarget::Leases(collection)
             | StaleTarget::LeasesAfter(collection, _) => of(collection),
+            StaleTarget::Scan(scan) => scan.collection().map_or(PLAIN_KEYS, of),
             StaleTarget::Key(_) | StaleTarget::Keys(_) => PLAIN_KEYS,
         },
         Request::Get { .. }
         | Request::Change { .. }
         | Request::Point(_)
         | Request::Keys(_)
-        | Request::Sweep(_)
-        | Request::LocalSweep(_)
         | Request::ClientSnapshot(_)
         | Request::Scan { .. } => PLAIN_KEYS,
         _ => return None,

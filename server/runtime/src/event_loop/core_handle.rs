@@ -40,9 +40,7 @@ fn may_write(request: &Request) -> bool {
         Request::Get { .. }
             | Request::Query { .. }
             | Request::Keys(_)
-            | Request::Find(_)
-            | Request::Sweep(_)
-            | Request::LocalSweep(_)
+            | Request::ScanKeys(_)
             | Request::ClientSnapshot(_)
             | Request::History(_)
             | Request::WatchKeys(_)

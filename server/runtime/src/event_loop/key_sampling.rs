@@ -38,6 +38,7 @@ pub(super) fn record_keys(hot: &HotKeys, request: &Request, kind: OperationKind)
         _ if kind == OperationKind::Probe => {}
         Request::Get { key } | Request::Change { key, .. } => plain(key),
         Request::Keys(query) if let KeyQuery::One(key) = &**query => plain(key),
+        Request::ScanKeys(scan) if let Some(key) = scan.single_key() => plain(key),
         Request::Transact(t) => {
             t.steps.iter().for_each(|step| plain(&step.key));
             if let Some(part) = t.collection()

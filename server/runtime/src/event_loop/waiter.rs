@@ -88,8 +88,7 @@ pub(super) fn request_bytes(request: &Request) -> usize {
         Request::Edit { edit, .. } => edit.size_bytes(),
         Request::Query { query: Query::Page(range, _), .. } => range.span.size_bytes(),
         Request::Keys(query) => query.size_bytes(),
-        Request::Sweep(query) => query.size_bytes(),
-        Request::Find(query) => query.size_bytes(),
+        Request::ScanKeys(scan) => scan.size_bytes(),
         Request::ReadStale { target, .. } => target.size_bytes(),
         Request::Transact(transaction) => {
             let steps = transaction
@@ -136,8 +135,9 @@ pub(super) fn operation_kind(request: &Request) -> Option<OperationKind> {
         }
         Request::Query { collection, .. } if collection.is_ring_collection() => Some(OperationKind::Probe),
         Request::Query { query: Query::Summary, .. } => Some(OperationKind::Probe),
+        Request::ScanKeys(scan) if scan.single_key().is_some() => Some(OperationKind::Get),
         // A listing or a find reads every partition, and would look like a burst of reads.
-        Request::Find(_) | Request::Sweep(_) | Request::LocalSweep(_) | Request::ClientSnapshot(_) => None,
+        Request::ScanKeys(_) | Request::ClientSnapshot(_) => None,
         Request::Keys(query) if !matches!(**query, KeyQuery::One(_)) => None,
         Request::ReadStale { target, .. }
             if matches!(

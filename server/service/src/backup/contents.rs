@@ -54,8 +54,11 @@ impl Api {
     }
 
     async fn some_plain_keys(&self) -> Option<String> {
-        let page = self.list_keys("", None, NAMES_MAX + 1, None).await.ok()?.value;
-        listed("plain key", page.keys.iter().map(|found| quoted(&found.key)))
+        let page = self.first_keys(NAMES_MAX + 1).await.ok()?;
+        listed(
+            "plain key",
+            page.found.iter().map(|found| quoted(&String::from_utf8_lossy(found.item.key.as_bytes()))),
+        )
     }
 
     async fn some_collections(&self) -> Option<String> {

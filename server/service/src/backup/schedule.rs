@@ -201,7 +201,7 @@ impl Schedule<'_> {
             }
             // After a restart, the status does not show an unfinished restore at once. A listing fails until its end.
             let is_in_doubt = seen.record.success.is_none() && status.availability.closure.is_none();
-            if is_in_doubt && self.api.list_keys("", None, 1, None).await.is_err() {
+            if is_in_doubt && self.api.first_keys(1).await.is_err() {
                 continue;
             }
             let claim = seen.record.claimed(node, auth::now_s());

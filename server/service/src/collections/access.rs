@@ -123,6 +123,7 @@ impl Collections {
             | Query::Txn(_)
             | Query::Summary
             | Query::JointRevisions(_)
+            | Query::Revisions(..)
             | Query::Versions(..) => false,
         }
     }

@@ -13,11 +13,13 @@ use store::Key;
 use store::collection::{Projection, RangeEnd};
 
 /// A page of at most this many keys costs about as much as a single key.
-const NARROW_KEYS_MAX: u64 = 16;
+pub(crate) const NARROW_KEYS_MAX: u64 = 16;
 
 /// Whether the reply to a query may be a page of many keys, which needs a slot of [`Work::Page`].
 pub fn needs_slot(query: &Query) -> bool {
-    let Query::Page(range, budget) = query else { return matches!(query, Query::Versions(..)) };
+    let Query::Page(range, budget) = query else {
+        return matches!(query, Query::Versions(..) | Query::Revisions(..));
+    };
     range.span.until != RangeEnd::SingleKey
         && range.projection != Projection::Count
         && budget.keys_max > NARROW_KEYS_MAX
@@ -26,9 +28,19 @@ pub fn needs_slot(query: &Query) -> bool {
 impl Collections {
     /// Waits for a slot for reading a collection.
     pub async fn enter(&self, work: Work, collection: &Key) -> Result<Slot, CollectionError> {
+        self.enter_for(work, collection, self.staleness.is_some()).await
+    }
+
+    /// Like [`Collections::enter`], for a read that may be stale.
+    pub(crate) async fn enter_for(
+        &self,
+        work: Work,
+        collection: &Key,
+        is_stale: bool,
+    ) -> Result<Slot, CollectionError> {
         self.account().charge_to_collection(collection);
         loop {
-            let busy = match self.account().enter(work, self.staleness.is_some()).await {
+            let busy = match self.account().enter(work, is_stale).await {
                 Ok(slot) => return Ok(slot),
                 Err(busy) => busy,
             };

@@ -4,8 +4,8 @@
 //! between the last three. Data directories and backups contain it, so this is a stored format. Release 0.9
 //! cannot parse the text of several fields, so it keeps, lists and copies such a record, but builds no index.
 
-use super::document_filter::syntax_error;
 use crate::Api;
+use crate::document_filter::syntax_error;
 use crate::ring_collection::{INDEX_PREFIX, RecordWrite, RingRecords};
 use auth::Permission;
 use core::time::Duration;

@@ -5,16 +5,18 @@
 //! 2. No key goes back in time, not even behind the listing.
 //! 3. Every watch has asked the leaders before it first says how many partitions are unreachable.
 
+use super::DocumentFilter;
 use super::given_keys::GivenKeys;
 use super::key_cursor::{Advance, Cursor, KeyEvents, Step};
 use super::watch_errors::is_busy;
-use super::{DocumentFilter, Find};
 use crate::Api;
 use crate::error::{closed, failure, unexpected};
+use crate::scan::{Fill, ScanQuery};
 use crate::watcher_count::CountedWatcher;
 use core::time::Duration;
 use errors::Diagnostic;
 use messages::key_watch::{KeyChanges, KeyWatch, PositionLoss, WatchSource};
+use messages::scan::Shows;
 use messages::{Reply, Request};
 use proto::error::ApiError;
 use proto::tokens::{decode_position, encode_position};
@@ -59,7 +61,7 @@ pub struct KeyWatchBatch {
 pub struct KeyWatcher {
     api: Api,
     /// The watched keys, and how far they have been listed.
-    find: Find,
+    find: ScanQuery,
     is_listing: bool,
     /// Its prefixes are those that the caller could read when the watch began.
     cursor: Arc<Cursor>,
@@ -121,12 +123,13 @@ impl Api {
         };
         let mut watcher = KeyWatcher {
             api: self.clone(),
-            find: Find {
+            find: ScanQuery {
                 prefix: prefix.to_owned(),
                 filter,
                 limit: usize::MAX,
-                include_values: true,
-                ..Find::default()
+                shows: Shows::Values,
+                fill: Fill::Quick,
+                ..ScanQuery::default()
             },
             is_listing,
             cursor: Cursor::at(self, prefixes, position, current.unreachable.into_iter().collect()),
@@ -218,8 +221,8 @@ impl KeyWatcher {
     }
 
     async fn list(&mut self) -> Result<Arc<KeyEvents>, ApiError> {
-        let page = self.api.find(&self.find).await?;
-        (self.is_listing, self.find.from) = (page.next.is_some(), page.next);
+        let page = self.api.scan(&self.find).await?;
+        (self.is_listing, self.find.page) = (page.next.is_some(), page.next);
         (self.last_read, self.delivered_page) = (self.api.key_cursors.now(), Some(page.memory));
         let items = page.found.into_iter().map(|found| found.item);
         let states: Vec<_> = items.map(|item| (item.key, item.value.zip(Some(item.mod_revision)))).collect();

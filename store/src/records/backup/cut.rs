@@ -19,11 +19,11 @@
 
 use super::{Pin, Records};
 use crate::backup::{BackupEntry, BackupPosition, PinId, PinSummary};
+use crate::collection::KeyRange;
 use crate::collections::is_of_clients;
-use crate::key::Key;
+use crate::key::{Key, compare_in_order, in_order};
 use crate::record::{Index, RecordRef};
 use crate::transaction::TxId;
-use core::ops::Bound;
 
 /// The memory of a pin that has saved nothing.
 pub const PIN_BYTES: usize = size_of::<Pin>();
@@ -127,25 +127,35 @@ impl<'a> CutView<'a> {
         if let BackupEntry::Key { ttl_ms, .. } = entry { *ttl_ms } else { None }
     }
 
-    /// The keys from `start` on whose pinned state may differ from their current one, in order.
-    pub fn changed_from(
+    /// The keys of a range whose pinned state may differ from their current one, in order.
+    pub fn changed_in(
         self,
-        start: &Key,
+        span: &KeyRange,
+        is_reversed: bool,
     ) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
-        self.pin.saved.range(BackupPosition::Key(start.clone())..).map_while(|(position, entry)| {
+        let after_plain_keys = BackupPosition::Item(Key::new(b""), Key::new(b""));
+        let end = span.end().map_or(after_plain_keys, |end| BackupPosition::Key(end.max(span.from.clone())));
+        let saved = self.pin.saved.range(BackupPosition::Key(span.from.clone())..end);
+        in_order(saved, is_reversed).map_while(|(position, entry)| {
             let BackupPosition::Key(key) = position else { return None };
             Some((key, saved_record(entry.as_ref())))
         })
     }
 
-    /// The plain keys from `start` on, in order, with their records at the cut. A key that was created later is yielded with
-    /// `None` instead of being skipped, so that one call of `next` never has to pass over many keys.
-    pub fn keys_from(self, start: &Key) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
-        let mut changed = self.changed_from(start).peekable();
-        let mut current = self.records.records_from(Bound::Included(start)).peekable();
+    /// The plain keys of a range, in order, with their records at the cut. A key that was created later is
+    /// yielded with `None` instead of being skipped, so that one call of `next` never passes over many keys.
+    pub fn keys_in(
+        self,
+        span: &KeyRange,
+        is_reversed: bool,
+    ) -> impl Iterator<Item = (&'a Key, Option<RecordRef<'a>>)> + use<'a> {
+        let mut changed = self.changed_in(span, is_reversed).peekable();
+        let mut current = self.records.records_in(span, is_reversed).peekable();
         // This merges two ordered lists. If a key is in both, its saved state counts.
         core::iter::from_fn(move || {
-            let next_saved = changed.next_if(|(key, _)| current.peek().is_none_or(|(next, _)| key <= next));
+            let next_saved = changed.next_if(|(key, _)| {
+                current.peek().is_none_or(|(next, _)| compare_in_order(key, next, is_reversed).is_le())
+            });
             let Some((saved_key, saved_state)) = next_saved else {
                 return current.next().map(|(key, record)| (key, Some(record)));
             };

@@ -135,6 +135,9 @@ fn keys_in_descending_order_include_those_that_a_transaction_creates() {
         let all = log.records.keys_from(core::ops::Bound::Unbounded);
         let mut expected: Vec<_> = all.filter(|(key, _)| end.as_ref().is_none_or(|end| *key < end)).collect();
         expected.reverse();
-        assert_eq!(log.records.keys_before(end.as_ref()).collect::<Vec<_>>(), expected);
+        let mut span = crate::collection::KeyRange::all();
+        end.iter().for_each(|end| span.end_before(end));
+        assert_eq!(log.records.keys_in(&span, true).collect::<Vec<_>>(), expected);
+        assert_eq!(log.records.first_key(&span, true), expected.first().map(|(key, _)| *key));
     }
 }

@@ -35,7 +35,7 @@ fn keys() -> impl Iterator<Item = String> {
 fn routes() -> Vec<(&'static str, Call, usize)> {
     let each = |operation: fn(String) -> Json| keys().map(operation).collect::<Vec<_>>();
     let gets = each(|key| json!({ "get": { "key": key } }));
-    let get_of = |key| OperationKind::Get(v1::GetRequest { key, stale: None }).into();
+    let get_of = |key| OperationKind::Get(v1::GetRequest { key, stale: None, omit_value: false }).into();
     let operations: Vec<v1::Operation> = keys().map(get_of).collect();
     let batch = v1::BatchRequest { operations: operations.clone() };
     let execute = v1::ExecuteRequest { operations, only_reads: true, ..Default::default() };

@@ -79,7 +79,7 @@ impl<M: Machine> Run<M> {
 
     /// Sometimes holds back a repetition or the read of a snapshot, while its client goes on with other transactions.
     pub(super) fn hold_or_return(&mut self, mut next: (PendingTx, Request)) -> Option<(PendingTx, Request)> {
-        let may_be_late = next.0.is_in_doubt() || matches!(next.1, Request::Sweep(_));
+        let may_be_late = next.0.is_in_doubt() || matches!(next.1, Request::ScanKeys(_));
         if !may_be_late || !self.disturbs_clients(600) {
             return Some(next);
         }

@@ -107,25 +107,25 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
-    check::<Message>(MESSAGES_RELEASED, &["OlderRing"]);
-    check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum"]);
-    check::<crate::message::AttemptResult>(14, &["Checksum"]);
+    check::<Message>(MESSAGES_RELEASED, &["OlderRing", "Scan", "ScanReply"]);
+    check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum", "Scan"]);
+    check::<crate::message::AttemptResult>(14, &["Checksum", "Scanned"]);
     check::<crate::message::Rejection>(7, &[]);
     check::<crate::message::JoinRefusal>(5, &[]);
     check::<crate::message::ReplicaKeyState>(4, &[]);
     check::<crate::backup::BackupOp>(9, &[]);
     check::<crate::backup::BackupOpResult>(11, &[]);
     check::<crate::balance::BalanceMessage>(6, &[]);
-    check::<crate::collections::Query>(13, &[]);
-    check::<crate::collections::QueryData>(12, &[]);
+    check::<crate::collections::Query>(13, &["Revisions"]);
+    check::<crate::collections::QueryData>(12, &["Revisions"]);
     check::<crate::cut::CutMessage>(14, &[]);
-    check::<crate::find::FindScope>(2, &[]);
+    check::<crate::previous_scans::FindScope>(2, &[]);
     check::<crate::greeting::Willingness>(3, &[]);
     check::<crate::keys::KeyQuery>(3, &[]);
     check::<crate::stale::StaleAnswer>(3, &[]);
-    check::<crate::stale::StaleData>(3, &[]);
-    check::<crate::stale::StaleTarget>(5, &[]);
-    check::<crate::sweep::SweepTarget>(6, &[]);
+    check::<crate::stale::StaleData>(3, &["Scanned"]);
+    check::<crate::stale::StaleTarget>(5, &["Scan"]);
+    check::<crate::previous_scans::SweepTarget>(6, &[]);
     check::<crate::verify::VerifyMessage>(14, &[]);
     check::<paxos::EntryPayload<store::Command>>(3, &[]);
     check::<paxos::PaxosBody<store::Command>>(12, &[]);

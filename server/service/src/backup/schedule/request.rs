@@ -87,7 +87,7 @@ impl Api {
             return Err(refused(errors::SETTING_INVALID, "this node has no --backup-to", fix));
         }
         // This fails outside a ring, and while the ring is closed for a restore.
-        self.list_keys("", None, 1, None).await?;
+        self.first_keys(1).await?;
         if !self.has_held_data(&*self.ring_collection.sync().await?).await? && !self.has_contents().await {
             let fix = "write something first; if you expected data, check --endpoint";
             return Err(refused(errors::BACKUP_NOT_FOUND, "the ring has never held any data", fix));

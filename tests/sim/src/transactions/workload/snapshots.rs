@@ -3,9 +3,9 @@
 use super::{Next, PendingTx, TxClients};
 use crate::transactions::history::ObservedOutcome;
 use messages::cut::ClientSnapshotReply;
-use messages::sweep::{SweepQuery, SweepTarget};
+use messages::scan::{At, Scan, ScanSpace, Shows};
 use messages::{Reply, Request};
-use store::collection::PageBudget;
+use store::collection::{KeyRange, PageBudget};
 
 /// More than all keys of the workload.
 const BUDGET: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
@@ -16,10 +16,10 @@ impl TxClients {
             (Some(Reply::ClientSnapshot(ClientSnapshotReply::Opened(id))), _) => {
                 open.txn.completed = Some(at);
                 open.keys.sort();
-                let target = SweepTarget::Keys(open.keys.clone());
+                let named = Scan::new(ScanSpace::Named(open.keys.clone()), KeyRange::all(), BUDGET);
                 Some((
                     open,
-                    Request::Sweep(Box::new(SweepQuery { snapshot: Some(id), target, budget: BUDGET })),
+                    Request::ScanKeys(Box::new(Scan { shows: Shows::Values, at: At::Snapshot(id), ..named })),
                 ))
             }
             (Some(Reply::Swept(swept)), Some(opened_at)) => {

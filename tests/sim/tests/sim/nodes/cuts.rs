@@ -1,6 +1,6 @@
 //! A client's snapshot shows one instant or is lost, and takes little time and no memory from writes.
 
-use super::sweeps::sweep;
+use super::sweeps::in_snapshot;
 use core::time::Duration;
 use dht::Config;
 use messages::api::layout::LayoutChange;
@@ -8,14 +8,14 @@ use messages::api::{TxOutcome, TxRequest};
 use messages::cut::{
     CUTS_MAX, ClientSnapshotId, ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms, CutObstacle,
 };
-use messages::sweep::SweepTarget;
+use messages::scan::ScanSpace;
 use messages::tx::Step;
 use messages::{Failure, Reply, Request};
 use ring::layout::PlacementRule;
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
 use std::collections::{BTreeMap, BTreeSet};
-use store::collection::{KeyRange, Op, Put, Txn};
+use store::collection::{Op, Put, Txn};
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const OPEN: Request = open_as(None);
@@ -67,19 +67,19 @@ fn release(h: &mut Hosts, id: ClientSnapshotId) {
     h.submit(1, Request::ClientSnapshot(ClientSnapshotRequest::Release(id)));
 }
 
-fn read(h: &mut Hosts, host: u16, id: ClientSnapshotId, target: SweepTarget) -> Result<Entries, Reply> {
-    let reply = h.call(host, sweep(Some(id), target));
+fn read(h: &mut Hosts, host: u16, id: ClientSnapshotId, space: ScanSpace) -> Result<Entries, Reply> {
+    let reply = h.call(host, in_snapshot(id, space));
     let Reply::Swept(swept) = reply else { return Err(reply) };
     assert!(swept.missing.is_empty() && swept.page.next.is_none());
     Ok(swept.page.found.into_iter().map(|f| (f.item.key, f.item.value.expect("it is resolved"))).collect())
 }
 
 fn scan(h: &mut Hosts, host: u16, id: ClientSnapshotId) -> Result<Entries, Reply> {
-    read(h, host, id, SweepTarget::Range { span: KeyRange::all(), filter: None, include_values: true })
+    read(h, host, id, ScanSpace::Plain)
 }
 
 fn get(h: &mut Hosts, host: u16, id: ClientSnapshotId, count: i64) -> Result<Entries, Reply> {
-    read(h, host, id, SweepTarget::Keys((0..count).map(key).collect()))
+    read(h, host, id, ScanSpace::Named((0..count).map(key).collect()))
 }
 
 fn all(count: i64, value: i64) -> Result<Entries, Reply> {

@@ -4,7 +4,8 @@ use core::time::Duration;
 use dht::Config;
 use filter::{Filter, FilterSource};
 use messages::api::{TxOutcome, TxRequest};
-use messages::find::{FindPage, FindQuery, FindScope, IndexDefinition};
+use messages::find::IndexDefinition;
+use messages::scan::{Scan, ScanPage, ScanSpace, Shows};
 use messages::tx::Step;
 use messages::{Reply, Request};
 use proptest::prelude::*;
@@ -13,6 +14,7 @@ use ring::PartitionId;
 use sim::hosts::Hosts;
 use std::collections::BTreeMap;
 use store::collection::{KeyRange, Op, PageBudget, Put, Txn};
+use store::key::in_order;
 use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const PARTITIONS: u32 = 2;
@@ -103,34 +105,34 @@ fn edit(h: &mut Hosts, name: &Key, documents: &mut Documents, writes: Writes) {
     apply(documents, writes);
 }
 
-fn page(h: &mut Hosts, scope: FindScope, from: &Key, expression: &str) -> FindPage {
-    let (span, filter) = (
-        KeyRange { from: from.clone(), ..KeyRange::prefix(b"d/") },
-        Some(FilterSource::new(expression).into()),
-    );
-    let budget = PageBudget { keys_max: 2, bytes_max: 1 << 20 };
-    match h.call(2, Request::Find(Box::new(FindQuery { scope, span, filter, include_values: true, budget })))
-    {
+/// Asks for the first two documents that match.
+fn scan_of(space: ScanSpace, expression: &str, is_reversed: bool) -> Scan {
+    let all = Scan::new(space, KeyRange::prefix(b"d/"), PageBudget { keys_max: 2, bytes_max: 1 << 20 });
+    Scan { filter: Some(FilterSource::new(expression).into()), shows: Shows::Values, is_reversed, ..all }
+}
+
+fn page(h: &mut Hosts, scan: &Scan) -> ScanPage {
+    match h.call(2, Request::ScanKeys(Box::new(scan.clone()))) {
         Reply::Found(page) => page.expect("the revision is kept"),
         other => panic!("a find was answered {other:?}"),
     }
 }
 
 /// Checks a page against the documents, among which a scan would look. It resolves locked keys as a gateway does.
-fn check(page: &FindPage, from: &Key, expression: &str, documents: &Documents) {
-    let filter = Filter::compile(&FilterSource::new(expression)).expect("valid");
+fn check(page: &ScanPage, scan: &Scan, documents: &Documents) {
+    let filter = Filter::compile(scan.filter.as_ref().expect("it has one")).expect("valid");
     let value = |found: &messages::find::Found| match found.is_unresolved {
         true => documents.get(&found.item.key).filter(|value| filter.matches(*value)).cloned(),
         false => found.item.value.clone(),
     };
     let found: Vec<_> =
         page.found.iter().filter_map(|found| Some((found.item.key.clone(), value(found)?))).collect();
-    let searched = documents
-        .range(from.clone()..)
-        .take_while(|(key, _)| page.next.as_ref().is_none_or(|next| *key < next));
-    let scanned: Vec<_> =
-        searched.filter(|(_, value)| filter.matches(*value)).map(|(k, v)| (k.clone(), v.clone())).collect();
-    assert_eq!(found, scanned, "{expression} from {from:?}: {page:?}");
+    let mut searched = scan.clone();
+    page.next.iter().for_each(|next| searched.end_at(next));
+    let matches =
+        documents.iter().filter(|(key, value)| searched.span.contains(key) && filter.matches(*value));
+    let scanned: Vec<_> = in_order(matches, scan.is_reversed).map(|(k, v)| (k.clone(), v.clone())).collect();
+    assert_eq!(found, scanned, "{scan:?}: {page:?}");
 }
 
 proptest! {
@@ -140,16 +142,18 @@ proptest! {
     fn a_find_of_plain_keys_equals_a_scan(seed in 0..1000_u64, rounds in prop::collection::vec((writes(), expression()), 30)) {
         let (mut h, mut documents, mut indexed) = (ring(seed, None), Documents::new(), 0);
         let partitions = ring::Partitions::new(ring::Space::new(3).unwrap(), PARTITIONS).unwrap();
-        let mut starts = [Key::new(b"d/"), Key::new(b"d/")];
+        let mut starts = [None, None];
         for (writes, expression) in rounds {
             transact(&mut h, &mut documents, writes);
             for (partition, from) in (0..).map(PartitionId).zip(&mut starts) {
                 let mut own = documents.clone();
                 own.retain(|key, _| partitions.locate(key.as_bytes()).0 == partition);
-                let page = page(&mut h, FindScope::Plain(partition), from, expression);
-                check(&page, from, expression, &own);
-                indexed += usize::from(page.index.is_some());
-                *from = page.next.unwrap_or_else(|| Key::new(b"d/"));
+                let mut scan = scan_of(ScanSpace::Partition(partition), expression, seed % 2 == 1);
+                from.iter().for_each(|from| scan.advance_to(from));
+                let page = page(&mut h, &scan);
+                check(&page, &scan, &own);
+                indexed += usize::from(page.plan.indexed_reads > 0);
+                *from = page.next;
             }
         }
         prop_assert!(indexed > 20, "{indexed}");
@@ -162,11 +166,16 @@ proptest! {
         let mut open = None;
         for (writes, next_expression) in rounds {
             edit(&mut h, &name, &mut documents, writes);
-            let (expression, revision, from, then) = open.take().unwrap_or_else(|| (next_expression, 0, Key::new(b"d/"), documents.clone()));
-            let page = page(&mut h, FindScope::Collection { name: name.clone(), revision }, &from, expression);
-            check(&page, &from, expression, &then);
-            indexed += usize::from(page.index.is_some());
-            open = page.next.map(|from| (expression, page.revision, from, then));
+            let at = |revision| ScanSpace::Collection { name: name.clone(), revision, hides_records: false };
+            let (mut scan, then) = open.take().unwrap_or_else(|| (scan_of(at(0), next_expression, seed % 2 == 1), documents.clone()));
+            let page = page(&mut h, &scan);
+            check(&page, &scan, &then);
+            indexed += usize::from(page.plan.indexed_reads > 0);
+            scan.space = at(page.revision);
+            open = page.next.map(|next| {
+                scan.advance_to(&next);
+                (scan, then)
+            });
         }
         prop_assert!(indexed > 10, "{indexed}");
     }
@@ -179,14 +188,8 @@ fn a_scan_pauses_only_beside_other_operations() {
             .formed(1);
     (0..100).for_each(|number| h.write(1, &format!("d/{number}")));
     let scan = |h: &mut Hosts| {
-        let query = FindQuery {
-            scope: FindScope::Plain(PartitionId(0)),
-            span: KeyRange::prefix(b"d/"),
-            filter: Some(FilterSource::new("a == 1").into()),
-            include_values: true,
-            budget: PageBudget { keys_max: 2, bytes_max: 1 << 20 },
-        };
-        let id = h.submit(1, Request::Find(Box::new(query)));
+        let scan = scan_of(ScanSpace::Partition(PartitionId(0)), "a == 1", false);
+        let id = h.submit(1, Request::ScanKeys(Box::new(scan)));
         h.advance_ms(2);
         let is_done = h.take(id).is_some();
         h.advance_ms(100);

@@ -2,12 +2,12 @@
 
 use messages::api::{TxOutcome, TxRequest};
 use messages::keys::{KeyInfo, KeyQuery};
-use messages::sweep::SweepTarget;
+use messages::scan::{Scan, Shows};
 use messages::tx::Step;
 use messages::{Reply, Request};
 use ring::PartitionId;
 use sim::hosts::{Hosts, PARTITIONS};
-use store::collection::{KeyRange, PageBudget};
+use store::collection::PageBudget;
 use store::{Change, Condition, Key, Value};
 
 /// The keys of all partitions, which are asked at the same instant.
@@ -39,14 +39,14 @@ fn the_keys_of_an_acknowledged_transaction_are_listed_and_counted_while_they_are
         assert!(
             matches!(h.reply(id), Some(Reply::Transacted(done)) if matches!(done.outcome, TxOutcome::Committed(_)))
         );
-        let span = KeyRange::prefix(format!("{round}/").as_bytes());
-        let count = h.submit(2, super::sweeps::sweep(None, SweepTarget::Count(span)));
+        let count = Scan { shows: Shows::Count, ..super::sweeps::of_prefix(&format!("{round}/")) };
+        let count = h.submit(2, Request::ScanKeys(Box::new(count)));
         let keys = list(&mut h, 2, &format!("{round}/"));
         assert_eq!(keys.len(), 6, "{keys:?}");
         only_locked += keys.iter().filter(|key| key.is_locked && key.version == 0).count();
         let Some(Reply::Swept(swept)) = h.reply(count) else { panic!("the count has failed") };
         if swept.missing.is_empty() {
-            assert_eq!(swept.page.plan.keys_read + ring::to_u64(swept.page.found.len()), 6, "{swept:?}");
+            assert_eq!(swept.page.count + ring::to_u64(swept.page.found.len()), 6, "{swept:?}");
             uncertain += swept.page.found.len();
         }
     }

@@ -3,7 +3,8 @@
 use dht::Config;
 use filter::FilterSource;
 use messages::collections::{Query, QueryData};
-use messages::find::{FindPage, FindQuery, FindScope, IndexDefinition};
+use messages::find::IndexDefinition;
+use messages::scan::{Scan, ScanPage, ScanSpace};
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use store::collection::{Compare, CompareOperand, KeyRange, Op, PageBudget, Put, Relation, Txn};
@@ -51,15 +52,11 @@ fn records(h: &Hosts, host: u16) -> &Records {
     &h.replica(host).expect("a replica").records
 }
 
-fn find(h: &mut Hosts, expression: &str, revision: u64) -> FindPage {
-    let query = FindQuery {
-        scope: FindScope::Collection { name: collection(), revision },
-        span: KeyRange::all(),
-        filter: Some(FilterSource::new(expression).into()),
-        include_values: false,
-        budget: PageBudget { keys_max: 1000, bytes_max: 1 << 20 },
-    };
-    let Reply::Found(page) = h.call(1, Request::Find(Box::new(query))) else { panic!("the find failed") };
+fn find(h: &mut Hosts, expression: &str, revision: u64) -> ScanPage {
+    let space = ScanSpace::Collection { name: collection(), revision, hides_records: false };
+    let all = Scan::new(space, KeyRange::all(), PageBudget { keys_max: 1000, bytes_max: 1 << 20 });
+    let query = Scan { filter: Some(FilterSource::new(expression).into()), ..all };
+    let Reply::Found(page) = h.call(1, Request::ScanKeys(Box::new(query))) else { panic!("the find failed") };
     page.expect("the revision is kept")
 }
 
@@ -101,7 +98,7 @@ fn a_find_sees_the_keys_that_wait_to_be_indexed_or_deleted() {
     for pause_ms in [0, 2000] {
         h.advance_ms(pause_ms);
         let page = find(&mut h, "7 in a", 0);
-        assert_eq!((page.found.len(), page.index.is_some()), (200, true));
+        assert_eq!((page.found.len(), page.plan.indexed_reads > 0), (200, true));
     }
     edit(&mut h, CollectionEdit::Revoke { lease: LEASE });
     assert_eq!([0, written].map(|revision| find(&mut h, "7 in a", revision).found.len()), [0, 200]);

@@ -1,6 +1,6 @@
 //! Messages that arrive seconds late must not make an answer outdated. Schedules with a mutation run with and without it.
 
-use super::sweeps::sweep;
+use super::sweeps::in_snapshot;
 use super::txn_support::{change, get, is_committed, one_call, put};
 use core::time::Duration;
 use dht::Config;
@@ -8,7 +8,7 @@ use dht::partition::Partition;
 use messages::api::TxRequest;
 use messages::cut::{ClientSnapshotReply, ClientSnapshotRequest, ClientSnapshotTerms};
 use messages::message::{AttemptResult, PartitionOp};
-use messages::sweep::SweepTarget;
+use messages::scan::ScanSpace;
 use messages::tx::Step;
 use messages::{Message, Reply, Request, RequestId};
 use paxos::PaxosBody;
@@ -211,7 +211,7 @@ fn read_the_cut_of_a_deposed_leader<M: Machine>(hosts: Hosts<M>) -> Option<Value
     let Some(Reply::ClientSnapshot(ClientSnapshotReply::Opened(id))) = h.reply(opening) else {
         panic!("no snapshot")
     };
-    let reply = h.call(leader, sweep(Some(id), SweepTarget::Keys(vec![Key::new(b"k")])));
+    let reply = h.call(leader, in_snapshot(id, ScanSpace::Named(vec![Key::new(b"k")])));
     let Reply::Swept(mut swept) = reply else { panic!("{reply:?}") };
     swept.page.found.pop()?.item.value
 }

@@ -3,7 +3,8 @@
 use core::time::Duration;
 use dht::Config;
 use messages::cut::ClientSnapshotId;
-use messages::sweep::{LOCAL_SWEEP_PARTS, LocalSweep, SweepQuery, SweepTarget, Swept};
+use messages::scan::{At, Folders, Scan, ScanSpace, Shows};
+use messages::sweep::Swept;
 use messages::{Reply, Request};
 use sim::hosts::Hosts;
 use sim::network::NetworkConditions;
@@ -11,19 +12,30 @@ use std::collections::BTreeSet;
 use store::Key;
 use store::collection::{KeyRange, PageBudget};
 
-pub(super) fn sweep(snapshot: Option<ClientSnapshotId>, target: SweepTarget) -> Request {
-    let budget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
-    Request::Sweep(Box::new(SweepQuery { snapshot, target, budget }))
+const BUDGET: PageBudget = PageBudget { keys_max: 1000, bytes_max: 1 << 20 };
+
+/// Reads keys with their values in a snapshot.
+pub(super) fn in_snapshot(id: ClientSnapshotId, space: ScanSpace) -> Request {
+    let scan = Scan::new(space, KeyRange::all(), BUDGET);
+    Request::ScanKeys(Box::new(Scan { shows: Shows::Values, at: At::Snapshot(id), ..scan }))
+}
+
+pub(super) fn of_prefix(prefix: &str) -> Scan {
+    Scan::new(ScanSpace::Plain, KeyRange::prefix(prefix.as_bytes()), BUDGET)
 }
 
 fn listing() -> Request {
-    sweep(None, SweepTarget::Listing { prefix: Key::new(b"k/"), after: None })
+    Request::ScanKeys(Box::new(of_prefix("k/")))
+}
+
+fn sweep(h: &mut Hosts, host: u16, scan: Scan) -> Swept {
+    let reply = h.call(host, Request::ScanKeys(Box::new(scan)));
+    let Reply::Swept(swept) = reply else { panic!("a scan was answered {reply:?}") };
+    *swept
 }
 
 pub(super) fn list(h: &mut Hosts, host: u16) -> Swept {
-    let reply = h.call(host, listing());
-    let Reply::Swept(swept) = reply else { panic!("a listing was answered {reply:?}") };
-    *swept
+    sweep(h, host, of_prefix("k/"))
 }
 
 fn write_keys(h: &mut Hosts, host: u16, count: usize) {
@@ -58,18 +70,10 @@ fn a_node_that_is_cut_off_sweeps_its_own_replicas_unless_they_are_too_old() {
     h.isolate(2);
     h.advance_ms(5000);
     for age_max in [None, Some(Duration::from_secs(1))] {
-        let (mut keys, mut missing, mut partitions) = (0, 0, 0);
-        for part in 0..LOCAL_SWEEP_PARTS {
-            let Request::Sweep(query) = listing() else { panic!("a listing is a sweep") };
-            let reply = h.call(2, Request::LocalSweep(Box::new(LocalSweep { query: *query, part, age_max })));
-            let (Reply::Stale { age, .. }, Reply::Swept(swept)) = (&reply, reply.without_age()) else {
-                panic!("a local sweep was answered {reply:?}")
-            };
-            assert!(swept.page.found.is_empty() || *age >= Some(Duration::from_secs(5)), "{reply:?}");
-            keys += swept.page.found.len();
-            missing += swept.missing.iter().count();
-            partitions = swept.partitions;
-        }
+        let Swept { page, missing, partitions, age } =
+            sweep(&mut h, 2, Scan { at: At::Stale(age_max), ..of_prefix("k/") });
+        assert!(page.found.is_empty() || age >= Some(Duration::from_secs(5)), "{age:?}");
+        let (keys, missing) = (page.found.len(), missing.iter().count());
         assert_eq!((keys, missing), if age_max.is_none() { (11, 0) } else { (0, partitions) });
     }
 }
@@ -82,13 +86,10 @@ fn a_page_reads_few_keys_that_it_does_not_return() {
     list(&mut h, 2);
     let mut names = Vec::from_iter((0..600).map(|n| Key::new(format!("k/{n}").as_bytes())));
     names.sort();
-    let (prefix, budget) = (Key::new(b"k/"), PageBudget { keys_max: 20, bytes_max: 1 << 20 });
-    for target in [
-        SweepTarget::Range { span: KeyRange::prefix(b"k/"), filter: None, include_values: true },
-        SweepTarget::ReverseListing { prefix, after: None },
-    ] {
-        let reply = h.call(2, Request::Sweep(Box::new(SweepQuery { snapshot: None, target, budget })));
-        let Reply::Swept(swept) = reply else { panic!("a listing was answered {reply:?}") };
+    let budget = PageBudget { keys_max: 20, ..BUDGET };
+    for is_reversed in [false, true] {
+        let swept = sweep(&mut h, 2, Scan { is_reversed, shows: Shows::Values, budget, ..of_prefix("k/") });
+        assert!(swept.page.found.iter().all(|found| found.item.value.is_some()), "{swept:?}");
         assert!(swept.page.found.iter().map(|found| &found.item.key).eq(&names[..20]), "{swept:?}");
         assert!(swept.page.plan.keys_read <= 3 * 20, "{:?}", swept.page.plan);
         names.reverse();
@@ -101,9 +102,25 @@ fn a_count_returns_no_keys() {
     write_keys(&mut h, 1, 40);
     h.advance_ms(5000);
     list(&mut h, 2);
-    let reply = h.call(2, sweep(None, SweepTarget::Count(KeyRange::prefix(b"k/1"))));
-    let Reply::Swept(swept) = reply else { panic!("a count was answered {reply:?}") };
-    assert_eq!((swept.page.plan.keys_read, swept.page.found.len(), swept.missing.is_empty()), (11, 0, true));
+    let swept = sweep(&mut h, 2, Scan { shows: Shows::Count, ..of_prefix("k/1") });
+    let (count, keys_read) = (swept.page.count, swept.page.plan.keys_read);
+    assert_eq!((count, keys_read, swept.page.found.len(), swept.missing.is_empty()), (11, 0, 0, true));
+}
+
+#[test]
+fn the_leaders_skip_the_rest_of_a_folder_in_both_directions() {
+    let mut h = Hosts::ring(9, 3);
+    (0..300).for_each(|n| h.write(1, &format!("k/{}/{n}", n % 3)));
+    h.advance_ms(5000);
+    list(&mut h, 2);
+    for (is_reversed, expected) in [(false, ["k/0/", "k/1/", "k/2/"]), (true, ["k/2/", "k/1/", "k/0/"])] {
+        let folders = Some(Folders { prefix: Key::new(b"k/"), delimiter: Key::new(b"/") });
+        let scan = Scan { folders, is_reversed, ..of_prefix("k/") };
+        let page = sweep(&mut h, 2, scan.clone()).page;
+        let found: Vec<_> = page.found.iter().filter_map(|found| scan.folder_of(&found.item.key)).collect();
+        assert_eq!((found, &page.next), (expected.map(str::as_bytes).to_vec(), &None));
+        assert!(page.plan.keys_read <= 3 * u64::from(sim::hosts::PARTITIONS), "{:?}", page.plan);
+    }
 }
 
 #[test]

@@ -33,7 +33,7 @@ struct Compiled {
 }
 
 /// The error for a mistake in `text`, which is an expression or a field.
-pub(super) fn syntax_error(what: &str, text: &str, error: &SyntaxError) -> Diagnostic {
+pub(crate) fn syntax_error(what: &str, text: &str, error: &SyntaxError) -> Diagnostic {
     let (before, after) = text.split_at_checked(error.offset).unwrap_or((text, ""));
     let offset = before.chars().count();
     let shown_before: String = before.chars().skip(offset.saturating_sub(CONTEXT_CHARS)).collect();
@@ -88,12 +88,12 @@ impl Api {
 }
 
 impl DocumentFilter {
-    pub(super) fn source(&self) -> Arc<FilterSource> {
+    pub(crate) fn source(&self) -> Arc<FilterSource> {
         Arc::clone(&self.0.source)
     }
 
     /// Whether a value matches. A large one is filtered on another thread.
-    pub(super) async fn matches(
+    pub(crate) async fn matches(
         &self,
         account: &Account,
         key: &Key,

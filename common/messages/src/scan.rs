@@ -1,0 +1,293 @@
+//! The one question with which many keys are read, and the page that answers it.
+//!
+//! A page ends at a bound, which lies between two keys and is written as the higher one. So the keys after a
+//! bound are those from it on or, in reverse, those below it.
+//!
+//! Invariants:
+//! 1. A page covers every match up to its `next` bound: it has the key, or has counted it, or has an earlier
+//!    key of the same folder that is not unresolved.
+//! 2. A page may have more than that asks for, so its receiver folds, counts and hides keys itself too.
+//!
+//! Source: `docs/design/reads.md`, "Scans".
+
+use crate::cut::ClientSnapshotId;
+use crate::find::Found;
+use core::time::Duration;
+use filter::FilterSource;
+use paxos::Index;
+use ring::{PartitionId, to_u64};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use store::Key;
+use store::collection::{KeyRange, PageBudget};
+
+/// The most keys in a [`ScanSpace::Named`].
+pub const NAMED_KEYS_MAX: usize = 1000;
+/// What an entry takes from a page's budget besides its key and its value.
+const ENTRY_BYTES: u64 = 40;
+
+/// The keys among which a scan looks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScanSpace {
+    /// The plain keys.
+    Plain,
+    /// The plain keys of one partition. It cannot be read in a snapshot.
+    Partition(PartitionId),
+    /// A collection. In a snapshot, it is read at the revision that [`ScanSpace::Collections`] gives.
+    Collection {
+        /// Its name.
+        name: Key,
+        /// The revision to read at; 0 means the latest.
+        revision: Index,
+        /// Whether to leave out the keys with a zero byte, which are the records of Consul's layout.
+        hides_records: bool,
+    },
+    /// These plain keys. A snapshot returns their values. Outside a snapshot, there is only one.
+    Named(Vec<Key>),
+    /// In a snapshot only: the names of the collections. The version of each is the revision to read it at.
+    Collections,
+}
+
+/// What a scan returns of its matches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Shows {
+    /// The keys, with their versions, sizes and TTLs.
+    #[default]
+    Keys,
+    /// Their values too.
+    Values,
+    /// Their number. Only the unresolved keys are returned, and those are not counted.
+    Count,
+}
+
+/// The state that a scan reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum At {
+    /// The latest, by a linearizable read of each partition.
+    Current,
+    /// That of any replica within this age. It ignores locks.
+    Stale(Option<Duration>),
+    /// That of a client's snapshot.
+    Snapshot(ClientSnapshotId),
+}
+
+/// How keys are grouped into folders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Folders {
+    /// The prefix of the listing. A key without it is in no folder.
+    pub prefix: Key,
+    /// What ends the name of a folder. It is not empty.
+    pub delimiter: Key,
+}
+
+/// Asks for the first matches in a range.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scan {
+    /// The key space.
+    pub space: ScanSpace,
+    /// The keys that have yet to be read.
+    pub span: KeyRange,
+    /// Whether the order is descending.
+    pub is_reversed: bool,
+    /// Without a filter, every key matches.
+    pub filter: Option<Arc<FilterSource>>,
+    /// If set, the first match in a folder stands for that folder. A count has none.
+    pub folders: Option<Folders>,
+    /// What to return.
+    pub shows: Shows,
+    /// The state to read.
+    pub at: At,
+    /// The limits of the page. A value that alone exceeds the limit on bytes is left unresolved.
+    pub budget: PageBudget,
+}
+
+impl Scan {
+    /// Lists the current keys of a range, in ascending order.
+    pub fn new(space: ScanSpace, span: KeyRange, budget: PageBudget) -> Scan {
+        let (shows, at) = (Shows::Keys, At::Current);
+        Scan { space, span, is_reversed: false, filter: None, folders: None, shows, at, budget }
+    }
+
+    /// The collection that it reads, if any.
+    pub fn collection(&self) -> Option<&Key> {
+        if let ScanSpace::Collection { name, .. } = &self.space { Some(name) } else { None }
+    }
+
+    /// The snapshot that it reads, if any.
+    pub fn snapshot(&self) -> Option<ClientSnapshotId> {
+        if let At::Snapshot(id) = self.at { Some(id) } else { None }
+    }
+
+    /// The plain key that it reads outside a snapshot, if it names only one.
+    pub fn single_key(&self) -> Option<&Key> {
+        let (ScanSpace::Named(keys), None) = (&self.space, self.snapshot()) else { return None };
+        keys.first()
+    }
+
+    /// Whether it filters or returns values.
+    pub fn needs_values(&self) -> bool {
+        self.filter.is_some() || self.shows == Shows::Values
+    }
+
+    /// Whether it is a count that a replica can take from the sizes of its subtrees, without visiting keys.
+    pub fn counts_subtrees(&self) -> bool {
+        self.shows == Shows::Count
+            && self.filter.is_none()
+            && self.snapshot().is_none()
+            && !matches!(self.space, ScanSpace::Collection { hides_records: true, .. })
+    }
+
+    /// Whether clients must not see a key. None of them can name a plain key that is not UTF-8.
+    #[inline]
+    pub fn hides(&self, key: &Key) -> bool {
+        match &self.space {
+            ScanSpace::Collection { hides_records, .. } => *hides_records && key.as_bytes().contains(&0),
+            ScanSpace::Plain | ScanSpace::Partition(_) => str::from_utf8(key.as_bytes()).is_err(),
+            ScanSpace::Named(_) | ScanSpace::Collections => false,
+        }
+    }
+
+    /// The folder in which a key lies, if any. The work is linear in the length of the key.
+    #[inline]
+    pub fn folder_of<'a>(&self, key: &'a Key) -> Option<&'a [u8]> {
+        let Folders { prefix, delimiter } = self.folders.as_ref()?;
+        let (key, prefix, delimiter) = (key.as_bytes(), prefix.as_bytes(), delimiter.as_bytes());
+        // A search first reads the whole delimiter, however short the name is.
+        let name = key.strip_prefix(prefix).filter(|name| name.len() >= delimiter.len())?;
+        key.get(..prefix.len() + memchr::memmem::find(name, delimiter)? + delimiter.len())
+    }
+
+    /// What an entry takes from the budget of a page. An unresolved one counts with the value that it will get.
+    #[inline]
+    pub fn entry_bytes(&self, found: &Found) -> u64 {
+        let has_value = self.shows == Shows::Values && self.folder_of(&found.item.key).is_none();
+        let value_bytes = if has_value { found.value_bytes } else { 0 };
+        value_bytes.saturating_add(ENTRY_BYTES + to_u64(found.item.key.as_bytes().len()))
+    }
+
+    /// The bound that a listing reaches just before a key.
+    pub fn bound_before(&self, key: &Key) -> Key {
+        if self.is_reversed { key.successor() } else { key.clone() }
+    }
+
+    /// The bound that a listing reaches just after a key.
+    pub fn bound_after(&self, key: &Key) -> Key {
+        if self.is_reversed { key.clone() } else { key.successor() }
+    }
+
+    /// The bounds before and after a key's folder, or the key itself if it is in none.
+    fn bounds_around(&self, key: &Key) -> (Key, Key) {
+        let low = self.folder_of(key).map(Key::new);
+        // A delimiter is UTF-8, so it has a byte below 0xff, and a folder has an end.
+        let high = low.as_ref().and_then(|folder| KeyRange::prefix(folder.as_bytes()).end());
+        let (low, high) = (low.unwrap_or_else(|| key.clone()), high.unwrap_or_else(|| key.successor()));
+        if self.is_reversed { (high, low) } else { (low, high) }
+    }
+
+    /// The bound at which the unread keys begin. It is `None` if there are none, or if a reverse scan of an
+    /// unbounded range has not begun.
+    pub fn start(&self) -> Option<Key> {
+        match (self.span.is_empty(), self.is_reversed) {
+            (true, _) => None,
+            (false, true) => self.span.end(),
+            (false, false) => Some(self.span.from.clone()),
+        }
+    }
+
+    /// Leaves out the keys up to a bound.
+    pub fn advance_to(&mut self, bound: &Key) {
+        if self.is_reversed { self.span.end_before(bound) } else { self.span.start_at(bound) }
+    }
+
+    /// Leaves out the keys after a bound.
+    pub fn end_at(&mut self, bound: &Key) {
+        if self.is_reversed { self.span.start_at(bound) } else { self.span.end_before(bound) }
+    }
+
+    /// Leaves out the keys up to this one, with that key and the rest of its folder.
+    pub fn pass(&mut self, key: &Key) {
+        let (_, after) = self.bounds_around(key);
+        self.advance_to(&after);
+    }
+
+    /// Leaves out the keys from this one on, with its whole folder.
+    pub fn stop_before(&mut self, key: &Key) {
+        let (before, _) = self.bounds_around(key);
+        self.end_at(&before);
+    }
+
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        let bytes = |key: &Key| 2 + key.as_bytes().len();
+        let named = if let ScanSpace::Named(keys) = &self.space { keys.iter().map(bytes).sum() } else { 0 };
+        named
+            + self.collection().map_or(0, bytes)
+            + self.span.size_bytes()
+            + self.filter.as_deref().map_or(0, FilterSource::size_bytes)
+            + self.folders.as_ref().map_or(0, |folders| bytes(&folders.prefix) + bytes(&folders.delimiter))
+    }
+}
+
+/// The work that the replicas have done for a page. The messages of release 0.9 contain it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanPlan {
+    /// The number of keys that were read.
+    pub keys_read: u64,
+    /// The number of partitions that used an index.
+    pub indexed_reads: u32,
+    /// The number of partitions that read their range instead.
+    pub scans: u32,
+    /// The fields of those indexes.
+    pub indexes: Vec<String>,
+}
+
+impl ScanPlan {
+    /// Adds the work of other partitions.
+    pub fn add(&mut self, mut other: ScanPlan) {
+        self.keys_read = self.keys_read.saturating_add(other.keys_read);
+        self.indexed_reads = self.indexed_reads.saturating_add(other.indexed_reads);
+        self.scans = self.scans.saturating_add(other.scans);
+        other.indexes.retain(|field| !self.indexes.contains(field));
+        self.indexes.extend(other.indexes);
+    }
+}
+
+/// The first matches of a [`Scan`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScanPage {
+    /// The keys, in the order of the scan.
+    pub found: Vec<Found>,
+    /// The bound from which the span has not been read.
+    pub next: Option<Key>,
+    /// The matches that were counted instead. If a page of several partitions has a `next` bound, some of
+    /// them may have counted beyond it.
+    pub count: u64,
+    /// The revision at which a collection was read.
+    pub revision: Index,
+    /// How the keys were found.
+    pub plan: ScanPlan,
+}
+
+impl ScanPage {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        self.found.iter().map(|found| 16 + found.item.size_bytes()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A search that compares the delimiter at each place would pass 10^12 bytes, and never end.
+    #[test]
+    fn a_long_delimiter_that_nearly_matches_everywhere_is_found_in_linear_time() {
+        let delimiter = Key::new(("a".repeat(1 << 20) + "/").as_bytes());
+        let scan = Scan {
+            folders: Some(Folders { prefix: Key::new(b""), delimiter }),
+            ..Scan::new(ScanSpace::Plain, KeyRange::all(), PageBudget { keys_max: 1, bytes_max: 1 })
+        };
+        let folder = "a".repeat(2 << 20) + "/";
+        assert!(scan.folder_of(&Key::new(format!("{folder}k").as_bytes())) == Some(folder.as_bytes()));
+    }
+}

@@ -1,0 +1,470 @@
+//! Reads a scan from a group of local replicas, in slices.
+//!
+//! This is a k-way merge: a heap has the next key of each replica, and the page always takes the first. So it
+//! reads hardly any key that is not in the page, and opens a cursor only in the replicas that have such a key.
+//! A group with a filter, or of a collection, has one replica, whose index may supply the keys instead.
+//!
+//! Work is counted in bytes, so that stepping to a key and filtering a value have one measure.
+//!
+//! Invariants:
+//! 1. The page covers every match of the group up to its `next` bound, as `messages::scan` defines it.
+//! 2. Each slice moves that bound.
+//! 3. A key that a committed transaction has written is unresolved until its lock is released, except in a
+//!    stale read.
+
+use super::Partition;
+use super::candidates::{CompiledFilter, STEP_WORK_BYTES};
+use super::index::Candidates;
+use crate::context::Context;
+use core::cmp::Ordering;
+use core::iter::Peekable;
+use core::time::Duration;
+use messages::find::Found;
+use messages::scan::{At, Scan, ScanPage, ScanSpace, Shows};
+use ring::to_u64;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+use store::collection::{CollectionItem, KeyRange, PageBudget, Projection, RangeQuery, VersionRef};
+use store::key::{RESERVED, compare_in_order, in_order};
+use store::{Collection, CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
+
+/// A value that would take more than this many slices to filter is left unresolved. The gateway filters it on
+/// another thread.
+const VALUE_SLICES_MAX: usize = 64;
+/// The work of looking up a key that an index has supplied.
+const LOOKUP_WORK_BYTES: usize = 512;
+/// A sweep runs at all nodes at once, so it delays another operation at each of its hops. The work of reading a
+/// range of plain keys therefore counts this many times, which makes its slices shorter.
+pub(crate) const PLAIN_WEIGHT: usize = 4;
+
+/// A key as a scan sees it.
+enum Visited<'a> {
+    Plain(KeyView<'a>),
+    Collection(Option<VersionRef<'a>>),
+}
+
+impl Visited<'_> {
+    /// A plain key at a cut, where the locks are resolved.
+    fn pinned(record: Option<RecordRef<'_>>) -> Visited<'_> {
+        Visited::Plain(KeyView { record, lock: None, removed: 0 })
+    }
+
+    fn value(&self) -> Option<ValueRef<'_>> {
+        match self {
+            Visited::Plain(state) => state.record?.value,
+            Visited::Collection(version) => (*version)?.value(),
+        }
+    }
+
+    /// The key's item. An absent key has the version 0.
+    fn item(&self, key: &Key, with_value: bool) -> CollectionItem {
+        match self {
+            Visited::Collection(Some(version)) if with_value => version.item(key),
+            Visited::Collection(Some(version)) => version.without_value().item(key),
+            Visited::Plain(KeyView { record: Some(record), .. }) => Found::plain_item(
+                key.clone(),
+                record.version,
+                if with_value { record.to_value() } else { None },
+            ),
+            Visited::Plain(_) | Visited::Collection(None) => Found::plain_item(key.clone(), 0, None),
+        }
+    }
+}
+
+/// The next key of one replica. The first in the order of the scan is the greatest, as the heap needs it.
+struct Head<'a> {
+    key: &'a Key,
+    is_reversed: bool,
+    replica: &'a Partition,
+    /// The position of the replica's cursor, once it has one.
+    cursor: Option<usize>,
+}
+
+impl Ord for Head<'_> {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        compare_in_order(other.key, self.key, self.is_reversed)
+    }
+}
+
+impl PartialOrd for Head<'_> {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Head<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+}
+
+impl Eq for Head<'_> {}
+
+/// Where the keys come from.
+#[derive(Debug)]
+enum Source {
+    /// The next slice looks for an index.
+    Unchosen,
+    /// All keys of the span.
+    Range,
+    /// These keys, which are sorted.
+    Index(Candidates),
+}
+
+/// What one slice reads with.
+struct Slice<'a> {
+    ctx: &'a Context,
+    filter: &'a CompiledFilter,
+    /// The work of one key, without that of filtering it.
+    step_work_bytes: usize,
+    work_left: usize,
+}
+
+/// A page under construction, between its slices.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    /// Its span has the keys that are still unread.
+    scan: Scan,
+    page: ScanPage,
+    page_bytes: u64,
+    source: Source,
+    has_read_all: bool,
+    /// The work of its slices so far.
+    pub(crate) work_bytes: usize,
+}
+
+impl Reader {
+    pub(crate) fn new(scan: Scan) -> Reader {
+        let (page, source) = (ScanPage::default(), Source::Unchosen);
+        Reader { scan, page, page_bytes: 0, source, has_read_all: false, work_bytes: 0 }
+    }
+
+    pub(crate) fn scan(&self) -> &Scan {
+        &self.scan
+    }
+
+    fn is_full(&self) -> bool {
+        let PageBudget { keys_max, bytes_max } = self.scan.budget;
+        !self.page.found.is_empty()
+            && (to_u64(self.page.found.len()) >= keys_max || self.page_bytes >= bytes_max)
+    }
+
+    /// Whether another slice would add nothing.
+    pub(crate) fn is_done(&self) -> bool {
+        self.has_read_all || self.is_full()
+    }
+
+    /// The memory that it keeps between its slices.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let candidates =
+            if let Source::Index(candidates) = &self.source { candidates.keys.capacity() } else { 0 };
+        self.page.found.len() * size_of::<Found>()
+            + usize::try_from(self.page_bytes).unwrap_or(0)
+            + candidates * size_of::<Key>()
+    }
+
+    /// The page, after at least one slice.
+    pub(crate) fn finish(self) -> ScanPage {
+        ScanPage { next: if self.has_read_all { None } else { self.scan.start() }, ..self.page }
+    }
+
+    /// Reads until the keys end, the page is full or the work is used up. [`Partition::can_scan`] must hold for
+    /// each replica of the group, which is the same in every slice.
+    pub(crate) fn read_slice(
+        &mut self,
+        ctx: &Context,
+        group: &[&Partition],
+        filter: &mut CompiledFilter,
+        work_left: &mut usize,
+    ) -> Result<(), StoreError> {
+        let work_before = *work_left;
+        let collection =
+            self.scan.collection().zip(group.first()).map(|(name, p)| p.records.collections().get(name));
+        if let (ScanSpace::Collection { revision, .. }, Some(collection)) =
+            (&mut self.scan.space, &collection)
+        {
+            collection.check_revision(*revision)?;
+            // The first slice fixes the latest revision, so that all slices read the same state.
+            if *revision == 0 {
+                *revision = collection.revision();
+            }
+            self.page.revision = *revision;
+        }
+        if self.scan.counts_subtrees() && self.count_subtrees(ctx, group, collection.as_deref(), work_left) {
+            self.has_read_all = true;
+        } else {
+            self.choose_source(ctx, group, filter, work_left);
+            self.read_source(ctx, group, collection.as_deref(), filter, work_left);
+        }
+        self.work_bytes += work_before.saturating_sub(*work_left);
+        Ok(())
+    }
+
+    /// Counts the whole span in one step. Returns false if it has to be visited instead, because too many of its
+    /// keys are locked, or have changed since the revision.
+    fn count_subtrees(
+        &mut self,
+        ctx: &Context,
+        group: &[&Partition],
+        collection: Option<&Collection>,
+        work_left: &mut usize,
+    ) -> bool {
+        let mut span = self.scan.span.clone();
+        if let Some(collection) = collection {
+            let visits_max = to_u64(ctx.config.find_slice_bytes() / STEP_WORK_BYTES).max(1);
+            let range = RangeQuery {
+                revision: self.page.revision,
+                projection: Projection::Count,
+                ..RangeQuery::of(span)
+            };
+            let counted = collection.page(&range, PageBudget { keys_max: visits_max, bytes_max: u64::MAX });
+            let Some(counted) = counted.ok().filter(|counted| counted.next.is_none()) else { return false };
+            *work_left = work_left.saturating_sub(LOOKUP_WORK_BYTES);
+            self.page.count += counted.count;
+            return true;
+        }
+        span.end_before(&Key::new(&[RESERVED]));
+        let (end, mut count, mut uncertain) = (span.end(), 0, Vec::new());
+        for p in group {
+            count += p.records.count_records(&span.from, end.as_ref());
+            if self.scan.at != At::Current {
+                continue;
+            }
+            for (key, lock) in p.records.locks_in(&span) {
+                *work_left = work_left.saturating_sub(STEP_WORK_BYTES);
+                let exists = p.records.lookup(key).record.is_some();
+                // Only a put of a missing key and the deletion of an existing one can change the count.
+                if lock.intent != Intent::Keep && lock.intent.value().is_some() != exists {
+                    count -= usize::from(exists);
+                    uncertain.push(Found::unresolved(key.clone()));
+                }
+            }
+        }
+        *work_left = work_left.saturating_sub(STEP_WORK_BYTES * group.len());
+        if uncertain.iter().map(|found| self.scan.entry_bytes(found)).sum::<u64>()
+            > self.scan.budget.bytes_max
+        {
+            return false;
+        }
+        uncertain.sort_unstable_by(|a, b| compare_in_order(&a.item.key, &b.item.key, self.scan.is_reversed));
+        self.page.found.extend(uncertain);
+        self.page.count += to_u64(count);
+        true
+    }
+
+    fn choose_source(
+        &mut self,
+        ctx: &Context,
+        group: &[&Partition],
+        filter: &mut CompiledFilter,
+        work_left: &mut usize,
+    ) {
+        let Source::Unchosen = self.source else { return };
+        let plan = &mut self.page.plan;
+        if let [p] = group
+            && let Some(candidates) = filter.candidates(ctx, p, &self.scan, plan, work_left)
+        {
+            self.source = Source::Index(candidates);
+            plan.indexed_reads += 1;
+        } else {
+            self.source = Source::Range;
+            plan.scans += u32::try_from(group.len()).unwrap_or(u32::MAX);
+        }
+    }
+
+    fn read_source(
+        &mut self,
+        ctx: &Context,
+        group: &[&Partition],
+        collection: Option<&Collection>,
+        filter: &CompiledFilter,
+        work_left: &mut usize,
+    ) {
+        let (is_reversed, revision) = (self.scan.is_reversed, self.page.revision);
+        let cut = self.scan.snapshot().map(|id| id.cut);
+        let source = core::mem::replace(&mut self.source, Source::Range);
+        let is_indexed = matches!(source, Source::Index(_));
+        let weight = if is_indexed || collection.is_some() { 1 } else { PLAIN_WEIGHT };
+        let step_work_bytes = if is_indexed { LOOKUP_WORK_BYTES } else { STEP_WORK_BYTES };
+        let slice = &mut Slice { ctx, filter, step_work_bytes, work_left: work_left.div_ceil(weight) };
+        if let Source::Index(candidates) = source {
+            let has_read_candidates = self.merge_cursors(slice, group, |p, span| {
+                let view = cut.and_then(|cut| p.at_cut(cut));
+                in_order(candidates.within(span).iter(), is_reversed).map(move |key| {
+                    match (collection, view) {
+                        (Some(collection), _) => {
+                            (key, Visited::Collection(collection.version_at(key, revision)))
+                        }
+                        (None, Some(view)) => (key, Visited::pinned(view.get(key))),
+                        (None, None) => (key, Visited::Plain(p.records.lookup(key))),
+                    }
+                })
+            });
+            match &candidates.end {
+                _ if !has_read_candidates => self.source = Source::Index(candidates),
+                None => self.has_read_all = true,
+                // The list was cut short.
+                Some(end) => {
+                    self.scan.advance_to(end);
+                    self.source = Source::Unchosen;
+                }
+            }
+        } else if let Some(collection) = collection {
+            self.has_read_all = self.merge_cursors(slice, group, |_, span| {
+                let versions = collection.versions_in_order(span, revision, is_reversed);
+                versions.map(|(key, version)| (key, Visited::Collection(version)))
+            });
+        } else if let Some(cut) = cut {
+            self.has_read_all = self.merge_cursors(slice, group, |p, span| {
+                let pinned = p.at_cut(cut).map(|view| view.keys_in(span, is_reversed));
+                pinned.into_iter().flatten().map(|(key, record)| (key, Visited::pinned(record)))
+            });
+        } else {
+            // Lets the CPU's cache misses of all replicas overlap.
+            group.iter().for_each(|p| p.records.prefetch_for_read());
+            let heads = self.heads(group, |p, span| p.records.first_key(span, is_reversed));
+            self.has_read_all = self.merge(slice, heads, |p, span| {
+                p.records.keys_in(span, is_reversed).map(|(key, state)| (key, Visited::Plain(state)))
+            });
+        }
+        self.has_read_all |= self.scan.span.is_empty();
+        // The search for the heads counts only now, so that it cannot use up the slice before any key is read.
+        *work_left = (slice.work_left * weight).min(*work_left).saturating_sub(STEP_WORK_BYTES * group.len());
+    }
+
+    fn heads<'a>(
+        &self,
+        group: &[&'a Partition],
+        first_key: impl Fn(&'a Partition, &KeyRange) -> Option<&'a Key>,
+    ) -> BinaryHeap<Head<'a>> {
+        let Scan { span, is_reversed, .. } = &self.scan;
+        let head = |&replica: &&'a Partition| {
+            Some(Head { key: first_key(replica, span)?, is_reversed: *is_reversed, replica, cursor: None })
+        };
+        group.iter().filter_map(head).collect()
+    }
+
+    /// Like `merge`, for keys whose heads are found by opening a cursor.
+    fn merge_cursors<'a, I: Iterator<Item = (&'a Key, Visited<'a>)>>(
+        &mut self,
+        slice: &mut Slice<'_>,
+        group: &[&'a Partition],
+        open: impl Fn(&'a Partition, &KeyRange) -> I,
+    ) -> bool {
+        let heads = self.heads(group, |p, span| open(p, span).next().map(|(key, _)| key));
+        self.merge(slice, heads, open)
+    }
+
+    /// Visits the keys that `open` yields for each replica in one order. Returns whether it has visited all.
+    fn merge<'a, I: Iterator<Item = (&'a Key, Visited<'a>)>>(
+        &mut self,
+        slice: &mut Slice<'_>,
+        mut heads: BinaryHeap<Head<'a>>,
+        open: impl Fn(&'a Partition, &KeyRange) -> I,
+    ) -> bool {
+        let mut cursors: Vec<Peekable<I>> = Vec::new();
+        while let Some(mut head) = heads.peek_mut() {
+            let (key, replica) = (head.key, head.replica);
+            // The span changes within a slice only when a folder is passed.
+            let is_passed = self.scan.folders.is_some() && !self.scan.span.contains(key);
+            let has_moved = !cursors.is_empty();
+            if (slice.work_left == 0 && has_moved) || (self.is_full() && !is_passed) {
+                let bound = self.scan.bound_before(key);
+                self.scan.advance_to(&bound);
+                return false;
+            }
+            slice.work_left = slice.work_left.saturating_sub(slice.step_work_bytes);
+            let position = *head.cursor.get_or_insert_with(|| {
+                cursors.push(open(replica, &self.scan.span).peekable());
+                cursors.len() - 1
+            });
+            let cursor = &mut cursors[position];
+            if let Some((_, visited)) = cursor.next_if(|(next, _)| *next == key)
+                && !is_passed
+            {
+                self.visit(slice, replica, key, &visited);
+            }
+            // Keys are hashed, so a replica often has only one key of a folder, and needs no search to leave it.
+            if self.scan.folders.is_some()
+                && cursor.peek().is_some_and(|(next, _)| !self.scan.span.contains(next))
+            {
+                *cursor = open(replica, &self.scan.span).peekable();
+            }
+            match cursor.peek() {
+                Some((next, _)) => head.key = *next,
+                None => _ = PeekMut::pop(head),
+            }
+        }
+        true
+    }
+
+    /// Adds a key to the page or to its count, if it matches or may match.
+    #[inline]
+    fn visit(&mut self, slice: &mut Slice<'_>, replica: &Partition, key: &Key, visited: &Visited<'_>) {
+        self.page.plan.keys_read += 1;
+        let (value, filter) = (visited.value(), slice.filter.get());
+        let work_bytes = value.zip(filter).map_or(0, |(value, filter)| filter.work_bytes(value));
+        let is_locked = self.scan.at == At::Current
+            && matches!(visited, Visited::Plain(state) if state.is_write_locked());
+        let is_deferred = is_locked || work_bytes > slice.ctx.config.find_slice_bytes() * VALUE_SLICES_MAX;
+        if !is_deferred {
+            slice.work_left = slice.work_left.saturating_sub(work_bytes);
+            if !value.is_some_and(|value| filter.is_none_or(|filter| filter.matches(value))) {
+                return;
+            }
+        }
+        if self.scan.hides(key) {
+            return;
+        }
+        if self.scan.shows == Shows::Count && !is_deferred {
+            self.page.count += 1;
+            return;
+        }
+        let is_in_folder = self.scan.folder_of(key).is_some();
+        let value_bytes = value.map_or(0, |value| to_u64(value.as_bytes().len()));
+        let wants_value = self.scan.shows == Shows::Values && !is_in_folder;
+        let is_unresolved = is_deferred || (wants_value && value_bytes > self.scan.budget.bytes_max);
+        let item = visited.item(key, wants_value && !is_unresolved);
+        let ttl = if is_in_folder || self.scan.collection().is_some() {
+            None
+        } else {
+            replica.found_ttl(slice.ctx, self.scan.snapshot().and_then(|id| replica.at_cut(id.cut)), &item)
+        };
+        let found = Found { item, value_bytes, ttl, is_unresolved };
+        self.page_bytes += self.scan.entry_bytes(&found);
+        self.page.found.push(found);
+        if is_in_folder && !is_unresolved {
+            self.scan.pass(key);
+        }
+    }
+}
+
+impl Partition {
+    /// Whether this replica has the state that a scan reads, and is open to clients.
+    pub(crate) fn can_scan(&self, at: At) -> bool {
+        !self.records.is_restoring()
+            && match at {
+                At::Current => self.log.is_leader(),
+                At::Stale(_) => !self.is_stopped,
+                At::Snapshot(id) => self.at_cut(id.cut).is_some(),
+            }
+    }
+
+    /// The remaining TTL of a plain key. A version that has been replaced since the cut has no timer, so it
+    /// reports its whole TTL.
+    pub(crate) fn found_ttl(
+        &self,
+        ctx: &Context,
+        view: Option<CutView<'_>>,
+        item: &CollectionItem,
+    ) -> Option<Duration> {
+        if let Some(view) = view
+            && !self.records.is_expiring(&item.key, item.mod_revision)
+        {
+            return view.saved_ttl_ms(&item.key).map(Duration::from_millis);
+        }
+        self.ttl(ctx, &item.key)
+    }
+}

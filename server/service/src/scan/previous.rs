@@ -1,0 +1,116 @@
+//! Reads one partition in reverse or as a stale read, until the ring has `Capability::Scan`.
+//!
+//! The replicas of release 0.9 can then only list, so a key whose value is needed is left unresolved.
+
+use super::resolve::found_item;
+use crate::Api;
+use crate::collections::Stale;
+use crate::error::collection_error;
+use auth::Caller;
+use messages::Failure;
+use messages::find::Found;
+use messages::keys::{KeyInfo, KeyQuery};
+use messages::scan::{At, Scan, ScanPage, ScanSpace, Shows};
+use messages::stale::Staleness;
+use proto::error::ApiError;
+use ring::PartitionId;
+use store::Key;
+use store::collection::{Projection, RangeOrder, RangeQuery};
+
+/// The most keys that one read of a collection asks for.
+const ITEMS_MAX: u64 = 10_000;
+
+/// A key below this one, with no UTF-8 between the two. `None` for the empty key.
+fn just_before(key: &Key) -> Option<Key> {
+    let (last, start) = key.as_bytes().split_last()?;
+    Some(
+        last.checked_sub(1)
+            .map_or_else(|| Key::new(start), |lower| Key::new(&[start, &[lower, 0xff]].concat())),
+    )
+}
+
+impl Api {
+    /// Reads a scan whose span the caller may read.
+    pub(super) async fn read_as_previous_release(
+        &self,
+        scan: &Scan,
+    ) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
+        match &scan.space {
+            ScanSpace::Partition(partition) => self.list_partition(*partition, scan).await,
+            ScanSpace::Collection { name, revision, .. } => {
+                self.list_collection(name, *revision, scan).await.map(Ok)
+            }
+            ScanSpace::Plain | ScanSpace::Named(_) | ScanSpace::Collections => {
+                Ok(Err(Failure::UpgradeNotFinished))
+            }
+        }
+    }
+
+    async fn list_partition(
+        &self,
+        partition: PartitionId,
+        scan: &Scan,
+    ) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
+        // The query has no lower and upper bound at once, so the node reads on its own behalf, and drops the excess.
+        let (prefix, budget) = (Key::new(b""), scan.budget);
+        let query = match scan.is_reversed {
+            true => KeyQuery::ReversePage { partition, prefix, after: scan.span.end(), budget },
+            false => KeyQuery::Page { partition, prefix, after: just_before(&scan.span.from), budget },
+        };
+        let staleness = if let At::Stale(age_max) = scan.at {
+            Some(Staleness { age_max, prefers_current: false })
+        } else {
+            None
+        };
+        let read = self.on_behalf_of(Caller::default()).query_keys(query, staleness).await?;
+        Ok(read.map(|Stale { value: listed, age }| {
+            let last = listed.keys.last().filter(|last| listed.has_more && scan.span.contains(&last.key));
+            let next = last.map(|last| scan.bound_after(&last.key));
+            // A stale read does not wait for the transaction that creates a key.
+            let exists =
+                |info: &KeyInfo| scan.span.contains(&info.key) && (info.version > 0 || staleness.is_none());
+            let found = listed.keys.into_iter().filter(exists).map(|info| Found {
+                is_unresolved: scan.needs_values() || (info.is_locked && staleness.is_none()),
+                item: Found::plain_item(info.key, info.version, None),
+                value_bytes: info.value_bytes,
+                ttl: info.ttl,
+            });
+            Stale { value: ScanPage { found: found.collect(), next, ..ScanPage::default() }, age }
+        }))
+    }
+
+    async fn list_collection(
+        &self,
+        name: &Key,
+        revision: u64,
+        scan: &Scan,
+    ) -> Result<Stale<ScanPage>, ApiError> {
+        let mut range = RangeQuery { revision, ..RangeQuery::of(scan.span.clone()) };
+        if scan.counts_subtrees() {
+            range.projection = Projection::Count;
+        } else {
+            range.limit = scan.budget.keys_max.min(ITEMS_MAX);
+            range.order = RangeOrder { is_descending: scan.is_reversed, ..RangeOrder::default() };
+        }
+        let read = self.list_items(name, &range, scan.at).await;
+        let Stale { value: listed, age } = read.map_err(|error| collection_error(name, error))?;
+        let next =
+            if listed.has_more { listed.items.last().map(|last| scan.bound_after(&last.key)) } else { None };
+        let count = if scan.counts_subtrees() { listed.count } else { 0 };
+        let found = listed.items.into_iter().map(|item| {
+            let mut found = Found { is_unresolved: scan.filter.is_some(), ..found_item(item, None) };
+            if scan.shows != Shows::Values || found.is_unresolved {
+                found.item.value = None;
+            }
+            found
+        });
+        let page = ScanPage {
+            found: found.collect(),
+            next,
+            count,
+            revision: listed.revision,
+            ..ScanPage::default()
+        };
+        Ok(Stale { value: page, age })
+    }
+}
