@@ -155,7 +155,7 @@ def statements(function: Function, arguments: list[str], wrapped: dict[str, Clas
     elif declared == "AsyncIterator":
         calls = ["iterate("]
     else:
-        calls = [f"{result}("] if result in wrapped else []
+        calls = [f"{declared}("] if declared in wrapped else []
     if isinstance(function, ast.AsyncFunctionDef):
         calls.append("run(")
     start = ("" if result == "None" else "return ") + "".join(calls) + f"self._inner.{function.name}"

@@ -59,7 +59,7 @@ class Routing(Case):
                 kv.collection(key).put("other", 1)
                 kv.transaction(lambda tx: (tx.put("elsewhere", 1), tx.collection(key).put("other", 2)))
                 kv.delete_prefix(key)
-                routed = {node for method, node in calls if not method.startswith(("cluster/", "kv/list_keys"))}
+                routed = {node for method, node in calls if not method.startswith(("cluster/", "documents/page"))}
                 return leader is not None and routed == {str(leader.target)} and routed
 
             # Leaders may still be moving in a new ring.

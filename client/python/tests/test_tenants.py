@@ -57,6 +57,23 @@ class Pages(Case):
             counts = [keys.count(self.p), keys.count(self.p + "b/"), keys.count(self.p, "n > $n", {"n": 4})]
             self.assertEqual([*counts, keys.count(self.p + "none")], [7, 3, 2, 0])
 
+    def test_all_options_combine_also_in_a_snapshot(self):
+        options = {"reverse": True, "after": self.p + "e", "before": self.p + "a", "delimiter": "/"}
+        with self.kv.snapshot() as snapshot:
+            for keys, frozen in zip(self.spaces, [snapshot, snapshot.collection(self.name)], strict=True):
+                keys.delete(self.p + "c")
+                self.assertEqual(self.short(frozen.ls(self.p, "n != 5", **options)), ["c", "b/"])
+                self.assertEqual(self.pages(frozen, "n != 5", limit=1, **options), [["c"], ["b/"]])
+                self.assertEqual(frozen.count(self.p, "n != 5", **options), 2)
+                self.assertEqual(frozen.get_many([self.p + "c", self.p + "b"], "none"), [{"n": 4}, "none"])
+                self.assertRaises(kvnode.RejectedError, frozen.count, stale=True)
+                self.assertEqual(self.short(keys.ls(self.p, "n != 5", **options)), ["b/"])
+                newest = keys.find(self.p, "n < 4", reverse=True, limit=2, max_age=0)
+                self.assertEqual(([entry.value["n"] for entry in newest], newest.age), ([3, 2], 0))
+        count = self.kv.count(self.p, partial=True)
+        self.assertEqual((count, count.missing_partitions), (6, set()))
+        self.assertRaises(kvnode.RejectedError, self.spaces[1].count, partial=True)
+
     def test_the_pages_of_a_collection_have_one_revision(self):
         items = self.spaces[1]
         first = items.page(limit=6)

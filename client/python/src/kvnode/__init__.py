@@ -12,11 +12,13 @@ from ._blocking.generated import (
     CollectionTransaction,
     KeySpace,
     Lease,
+    Listing,
     Lock,
     Matches,
     Mirror,
     PlainTransaction,
     Snapshot,
+    SnapshotKeys,
     Transaction,
     Watch,
 )
@@ -26,7 +28,7 @@ from ._feed import Event
 from ._history import HistoryRule
 from ._keys import Index, Stale
 from ._lease import LeaseRef
-from ._listing import Entry, Page
+from ._listing import Count, Entry, Page
 from ._operation import Operation
 from .errors import (
     AccessDeniedError,
@@ -54,6 +56,7 @@ __all__ = [
     "Collection",
     "CollectionTransaction",
     "ConflictError",
+    "Count",
     "Entry",
     "Error",
     "Event",
@@ -63,6 +66,7 @@ __all__ = [
     "KeySpace",
     "Lease",
     "LeaseRef",
+    "Listing",
     "Lock",
     "LockLostError",
     "LockTimeoutError",
@@ -76,6 +80,7 @@ __all__ = [
     "PlainTransaction",
     "RejectedError",
     "Snapshot",
+    "SnapshotKeys",
     "Stale",
     "Transaction",
     "UnavailableError",

@@ -10,8 +10,8 @@ from ._collection import Collection
 from ._feed import Feed, PlainFeed
 from ._history import HistoryRule, past_changes, rules_of
 from ._holding import Guards
-from ._keys import KeySpace, age_of
-from ._listing import Entry, entry_of, listed_keys, ttl_of
+from ._keys import KeySpace
+from ._listing import Entry, Listing, age_of, entry_of, names_of, read_ttl
 from ._lock import Lock
 from ._opening import Opening
 from ._operation import Operation
@@ -76,14 +76,15 @@ class Client(KeySpace):
         return await write(self._transport, "kv/add_on_number_for", request)
 
     async def ttl(self, key: str) -> float | None:
-        return ttl_of(await self._transport.call("kv/describe", {"key": key}, Effect.READ))
+        return await read_ttl(self._transport, "kv/describe", {"key": key})
 
     async def delete_prefix(self, prefix: str) -> int:
-        request = {"prefix": prefix, "limit": _prefix.SORTED_KEYS_MAX}
-        return await _prefix.delete_all(self._transport, Pages(self._transport, "kv/list_keys", request, listed_keys))
+        request = {"prefix": prefix, "shows": "SHOWS_KEYS"}
+        keys = Listing(self._transport, request, None, lambda page: names_of(page, False), _prefix.SORTED_KEYS_MAX)
+        return await _prefix.delete_all(self._transport, keys)
 
     def snapshot(self, *, ttl: float = 60) -> Opening[Snapshot]:
-        """Returns a view of the plain keys that has every write acknowledged so far, and does not change.
+        """Returns a view of all keys that has every write acknowledged so far, and does not change.
 
         It lasts for `ttl`, which is at most 600.
         """

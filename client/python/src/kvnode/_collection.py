@@ -8,9 +8,9 @@ from . import _prefix, _retry
 from ._collection_transaction import CollectionTransaction
 from ._feed import CollectionFeed, Event, Feed, event_of
 from ._holding import Guards
-from ._keys import KeySpace, age_of
+from ._keys import KeySpace
 from ._lease import Lease, LeaseOrId, LeaseRef, lease_id
-from ._listing import Entry, entry_of, ttl_of
+from ._listing import Entry, age_of, entry_of, read_ttl
 from ._lock import Lock
 from ._log import METHOD as EXECUTE
 from ._opening import Opening
@@ -145,7 +145,7 @@ class Collection(KeySpace):
 
     async def ttl(self, key: str) -> float | None:
         request = {"collection": self.name, "key": key}
-        return ttl_of(await self._transport.call("collections/describe_item", request, Effect.READ))
+        return await read_ttl(self._transport, "collections/describe_item", request)
 
     async def delete(self, key: str, *, if_version: int | None = None) -> bool:
         if if_version is not None:

@@ -1,18 +1,18 @@
 """What plain keys and collections have in common."""
 
 import abc
-import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from . import _retry
 from ._feed import Feed
 from ._holding import Guards
-from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, list_keys, read_page
+from ._listing import Entry, stale_read
 from ._mirror import Mirror
 from ._opening import Opening
 from ._operation import Operation, Patch, milliseconds
+from ._scanner import Scanner
 from ._transaction import Transaction
 from ._transport import Effect, Transport
 from ._watch import Watch
@@ -37,13 +37,6 @@ class Stale:
     age: float | None
 
 
-def age_of(staleness: Mapping[str, str] | None) -> float | None:
-    """A response without staleness comes from a linearizable read."""
-    if staleness is None:
-        return 0.0
-    return int(staleness["age_milliseconds"]) / 1000 if "age_milliseconds" in staleness else None
-
-
 @dataclass(frozen=True)
 class Index:
     """An index of one field of the documents with a prefix."""
@@ -52,7 +45,7 @@ class Index:
     prefix: str = ""
 
 
-class KeySpace(abc.ABC):
+class KeySpace(Scanner):
     """The operations on the plain keys of a `Client`, or on the keys of a `Collection`.
 
     Keys are strings. A value is None, a bool, int, float, str or bytes, or a list or dict of values.
@@ -78,10 +71,7 @@ class KeySpace(abc.ABC):
         Raises:
             UnavailableError: No replica is reachable, or none is known to be at most `max_age` old.
         """
-        if max_age is not None and not 0 <= max_age < math.inf:
-            raise ValueError("max_age must be a number of seconds, or None for any age")
-        limit = {} if max_age is None else {"max_age_milliseconds": math.floor(max_age * 1000)}
-        entry, age = await self._read_stale(key, limit)
+        entry, age = await self._read_stale(key, stale_read(max_age))
         return Stale(default, 0, age) if entry is None else Stale(entry.value, entry.version, age)
 
     @abc.abstractmethod
@@ -192,70 +182,8 @@ class KeySpace(abc.ABC):
         """
         return await self._version_after(Operation.update_list(key, add=add, remove=remove, keep_ttl=keep_ttl))
 
-    def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> AsyncIterator[str]:
-        """Returns the keys with a prefix, in the order of their UTF-8 bytes or in reverse. It pages as `find` does.
-
-        It starts behind the key `after`, which need not exist.
-        """
-        return list_keys(self._transport, {**self._select(prefix), "reverse": reverse, "after": after})
-
-    def _select(self, prefix: str, where: str | None = None, params: Mapping[str, object] | None = None) -> Message:
-        return {"collection": self._collection, "prefix": prefix, **selection(where, params)}
-
-    def find(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int | None = None,
-        after: str = "",
-    ) -> Matches:
-        """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
-
-        Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
-        Text needs double quotes. Any other word than `true`, `false` and `null`, such as `True`, is an error.
-        A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
-        result is no snapshot. It starts behind the key `after`, which need not exist.
-        """
-        return Matches(self._transport, {**self._select(prefix, where, params), "after": after}, limit)
-
-    async def page(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int = PAGE_KEYS,
-        token: str | None = None,
-        after: str = "",
-        delimiter: str = "",
-        keys_only: bool = False,
-        reverse: bool = False,
-    ) -> Page:
-        """Returns one page of what `find` would return, in one call. A late page costs no more than the first.
-
-        A page can have fewer entries than `limit` although more follow, so go on until its `next_token` is None.
-
-        Args:
-            limit: The most entries and folders that it has together, up to 10,000.
-            token: The `next_token` of the previous page, from any client. Pass the other arguments again too.
-            after: The first page starts behind this key or folder, which need not exist.
-            delimiter: A key that has it after the prefix is left out. Its folder is returned instead, once.
-            keys_only: Whether to leave out the values.
-            reverse: Whether to list in descending order. It excludes `where`.
-
-        Raises:
-            HistoryGoneError: The collection no longer has the revision of the first page. Go on with `after`.
-        """
-        request = {**self._select(prefix, where, params), "after": after, "delimiter": delimiter, "reverse": reverse}
-        return await read_page(self._transport, request, limit, token, keys_only)
-
-    async def count(
-        self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
-    ) -> int:
-        """Returns how many entries `find` would return, without transferring them."""
-        return await count_keys(self._transport, self._select(prefix, where, params))
+    def _space(self) -> Message:
+        return {"collection": self._collection}
 
     def watch(
         self,

@@ -1,19 +1,54 @@
-"""A read-only view of the plain keys at one instant."""
+"""A read-only view of all keys at one instant."""
 
+import abc
 import math
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any
 
-from ._listing import PAGE_KEYS, Entry, Matches, Page, count_keys, entry_of, listed_keys, read_page
-from ._pages import Pages
+from ._listing import PAGE_KEYS, Entry, entry_of
+from ._scanner import Scanner
 from ._single_use import SingleUse
 from ._transport import Effect, Transport, log
-from ._wire import Message, check_ttl, key_list, selection
+from ._wire import Message, check_ttl, key_list
 from .errors import Error
 
 
-class Snapshot:
-    """The plain keys as they were at one instant, until the end of a `with` block; see `Client.snapshot`.
+class SnapshotKeys(Scanner):
+    """The plain keys of a snapshot, or those of one collection in it. Iterate before the snapshot is closed."""
+
+    @abc.abstractmethod
+    async def _entries(self, keys: list[str]) -> dict[str, Entry]: ...
+
+    async def entry(self, key: str) -> Entry | None:
+        """Returns a key's value with its version, or None if the key did not exist."""
+        return (await self._entries([key])).get(key)
+
+    async def get(self, key: str, default: Any = None) -> Any:
+        """Returns a key's value, or `default` if the key did not exist."""
+        return (await self.get_many([key], default))[0]
+
+    async def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
+        """Returns the values of any number of keys in their order, with `default` for those that did not exist."""
+        keys = key_list(keys)
+        found = await self._entries(keys)
+        return [found[key].value if key in found else default for key in keys]
+
+
+class _CollectionInSnapshot(SnapshotKeys):
+    def __init__(self, transport: Transport, name: str, snapshot: Callable[[], Message]) -> None:
+        self._transport = transport
+        self._name = name
+        self._snapshot = snapshot
+
+    def _space(self) -> Message:
+        return {**self._snapshot(), "collection": self._name}
+
+    async def _entries(self, keys: list[str]) -> dict[str, Entry]:
+        return {entry.key: entry for key in set(keys) for entry in (await self.page(key, before=key + "\0")).entries}
+
+
+class Snapshot(SnapshotKeys):
+    """All keys as they were at one instant, until the end of a `with` block; see `Client.snapshot`.
 
     Its reads raise `HistoryGoneError` once it has expired or was lost. Start again with a new one then.
     """
@@ -37,73 +72,29 @@ class Snapshot:
         opened = await transport.call("snapshots/open", {"ttl_seconds": math.ceil(ttl)}, Effect.READ)
         return Snapshot(transport, opened["snapshot"])
 
-    def _request(self, **fields: object) -> Message:
+    def _space(self) -> Message:
         if self._is_closed:
             raise RuntimeError("the snapshot is closed")
-        return {"snapshot": self._id, **fields}
+        return {"snapshot": self._id}
 
     async def _entries(self, keys: list[str]) -> dict[str, Entry]:
         found: dict[str, Entry] = {}
         for start in range(0, len(keys), PAGE_KEYS):
             unread = keys[start : start + PAGE_KEYS]
             while unread:
-                page = await self._transport.call("snapshots/get", self._request(keys=unread), Effect.READ)
+                page = await self._transport.call("snapshots/get", {**self._space(), "keys": unread}, Effect.READ)
                 found.update((each["key"], entry_of(each["key"], each)) for each in page["documents"])
                 unread = page["unread_keys"]
         return found
 
-    async def entry(self, key: str) -> Entry | None:
-        """Returns a key's value with its version, or None if the key did not exist."""
-        return (await self._entries([key])).get(key)
+    def collection(self, name: str) -> SnapshotKeys:
+        """Returns a collection as it was at the same instant. Its `get_many` takes a call for each key.
 
-    async def get(self, key: str, default: Any = None) -> Any:
-        """Returns a key's value, or `default` if the key did not exist."""
-        return (await self.get_many([key], default))[0]
-
-    async def get_many(self, keys: Iterable[str], default: Any = None) -> list[Any]:
-        """Returns the values of any number of keys in their order, with `default` for those that did not exist."""
-        keys = key_list(keys)
-        found = await self._entries(keys)
-        return [found[key].value if key in found else default for key in keys]
-
-    def ls(self, prefix: str = "", *, after: str = "") -> AsyncIterator[str]:
-        """Like `KeySpace.ls`. Iterate before the snapshot is closed."""
-        request = self._request(prefix=prefix, after=after) if after else self._request(prefix=prefix)
-        return Pages(self._transport, "snapshots/list_keys", request, listed_keys)
-
-    def find(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int | None = None,
-        after: str = "",
-    ) -> Matches:
-        """Like `KeySpace.find`. Iterate before the snapshot is closed."""
-        return Matches(self._transport, self._request(prefix=prefix, after=after, **selection(where, params)), limit)
-
-    async def page(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int = PAGE_KEYS,
-        token: str | None = None,
-        after: str = "",
-        delimiter: str = "",
-        keys_only: bool = False,
-    ) -> Page:
-        """Like `KeySpace.page`."""
-        request = self._request(prefix=prefix, after=after, delimiter=delimiter, **selection(where, params))
-        return await read_page(self._transport, request, limit, token, keys_only)
-
-    async def count(
-        self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None
-    ) -> int:
-        """Like `KeySpace.count`."""
-        return await count_keys(self._transport, self._request(prefix=prefix, **selection(where, params)))
+        The snapshot does not keep the collection's history from being compacted, which raises `HistoryGoneError`.
+        """
+        if not name:
+            raise ValueError("the name of the collection is empty")
+        return _CollectionInSnapshot(self._transport, name, self._space)
 
     async def close(self) -> None:
         """Frees the ring's memory for it. If that fails, it is left to expire. It does nothing in a forked child."""

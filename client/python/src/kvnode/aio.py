@@ -17,13 +17,13 @@ from ._combining import Combiner
 from ._credentials import Credentials, FilePath
 from ._keys import KeySpace
 from ._lease import Lease
-from ._listing import Matches
+from ._listing import Listing, Matches
 from ._lock import Lock
 from ._mirror import Mirror
 from ._nodes import Nodes
 from ._opening import Opening
 from ._plain_transaction import PlainTransaction
-from ._snapshot import Snapshot
+from ._snapshot import Snapshot, SnapshotKeys
 from ._tasks import Tasks
 from ._transaction import Transaction
 from ._transport import Transport
@@ -36,12 +36,14 @@ __all__ = [
     "CollectionTransaction",
     "KeySpace",
     "Lease",
+    "Listing",
     "Lock",
     "Matches",
     "Mirror",
     "Opening",
     "PlainTransaction",
     "Snapshot",
+    "SnapshotKeys",
     "Transaction",
     "Watch",
 ]

@@ -18,6 +18,7 @@ from .. import (
     _mirror,
     _pages,
     _plain_transaction,
+    _scanner,
     _snapshot,
     _transaction,
     _watch,
@@ -28,7 +29,7 @@ from .._feed import Event
 from .._history import HistoryRule
 from .._keys import Index, Stale
 from .._lease import LeaseOrId, LeaseRef
-from .._listing import Entry, PAGE_KEYS, Page
+from .._listing import Count, Entry, PAGE_KEYS, Page
 from .._operation import Operation, Patch
 from .threads import abandons_if_interrupted, call_back, iterate, run, run_next, run_opening
 from .wrapping import Attribute, Wrapper, call_body, inner_guards
@@ -75,7 +76,167 @@ class ChangeWatch(_Iterator[Changes]):
     _inner: _watch.ChangeWatch
 
 
-class KeySpace(Wrapper):
+class Scanner(Wrapper):
+    """Lists, finds and counts keys. All options combine, or the error says why they cannot; `page` explains them."""
+
+    _inner: _scanner.Scanner
+
+    def ls(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int | None = None,
+        delimiter: str = "",
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+        revision: int = 0,
+        stale: bool = False,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Listing[str]:
+        """Like `find`, but returns only the keys. With a `delimiter`, the folders are among them."""
+        return Listing(self._inner.ls(
+            prefix,
+            where,
+            params,
+            limit=limit,
+            delimiter=delimiter,
+            after=after,
+            before=before,
+            reverse=reverse,
+            revision=revision,
+            stale=stale,
+            max_age=max_age,
+            partial=partial,
+        ))
+
+    def find(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int | None = None,
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+        revision: int = 0,
+        stale: bool = False,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Matches:
+        """Returns the entries with a prefix whose documents match an expression, in the order of their keys' bytes.
+
+        Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
+        Text needs double quotes. Any other word than `true`, `false` and `null`, such as `True`, is an error.
+        A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
+        result shows one instant only in a snapshot. `page` explains the options.
+        """
+        return Matches(self._inner.find(
+            prefix,
+            where,
+            params,
+            limit=limit,
+            after=after,
+            before=before,
+            reverse=reverse,
+            revision=revision,
+            stale=stale,
+            max_age=max_age,
+            partial=partial,
+        ))
+
+    def page(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        limit: int = PAGE_KEYS,
+        token: str | None = None,
+        delimiter: str = "",
+        keys_only: bool = False,
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+        revision: int = 0,
+        stale: bool = False,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Page:
+        """Returns one page of what `find` would return, in one call. A late page costs no more than the first.
+
+        A page can have fewer entries than `limit` although more follow, so go on until its `next_token` is None.
+
+        Args:
+            limit: The most entries and folders that it has together, up to 10,000.
+            token: The `next_token` of the previous page, from any client. Pass the other arguments again too.
+            delimiter: A key that has it after the prefix is left out. Its folder is returned instead, once.
+            keys_only: Whether to leave out the values.
+            after: The listing starts behind this key or folder, which need not exist.
+            before: The listing ends in front of this key or folder, which need not exist.
+            reverse: Whether to list in descending order. `after` is then the higher of the two keys.
+            revision: The revision at which to read a collection; 0 is the latest.
+            stale: Whether any reachable replica may answer, without a quorum.
+            max_age: Like `stale`, with a limit in seconds on the age of the replicas.
+            partial: Whether to leave out the partitions of plain keys that cannot be read, instead of raising
+                `UnavailableError`. Check `missing_partitions` and `undecided_keys` of the result.
+
+        Raises:
+            HistoryGoneError: The collection no longer has the revision of the first page. Go on with `after`.
+        """
+        return run(self._inner.page(
+            prefix,
+            where,
+            params,
+            limit=limit,
+            token=token,
+            delimiter=delimiter,
+            keys_only=keys_only,
+            after=after,
+            before=before,
+            reverse=reverse,
+            revision=revision,
+            stale=stale,
+            max_age=max_age,
+            partial=partial,
+        ))
+
+    def count(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        delimiter: str = "",
+        after: str = "",
+        before: str = "",
+        reverse: bool = False,
+        revision: int = 0,
+        stale: bool = False,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Count:
+        """Returns how many keys and folders `ls` would return, without transferring them."""
+        return run(self._inner.count(
+            prefix,
+            where,
+            params,
+            delimiter=delimiter,
+            after=after,
+            before=before,
+            reverse=reverse,
+            revision=revision,
+            stale=stale,
+            max_age=max_age,
+            partial=partial,
+        ))
+
+
+class KeySpace(Scanner):
     """The operations on the plain keys of a `Client`, or on the keys of a `Collection`.
 
     Keys are strings. A value is None, a bool, int, float, str or bytes, or a list or dict of values.
@@ -191,75 +352,6 @@ class KeySpace(Wrapper):
         """
         return run(self._inner.update_list(key, add=add, remove=remove, keep_ttl=keep_ttl))
 
-    def ls(self, prefix: str = "", *, reverse: bool = False, after: str = "") -> Iterator[str]:
-        """Returns the keys with a prefix, in the order of their UTF-8 bytes or in reverse. It pages as `find` does.
-
-        It starts behind the key `after`, which need not exist.
-        """
-        return iterate(self._inner.ls(prefix, reverse=reverse, after=after))
-
-    def find(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int | None = None,
-        after: str = "",
-    ) -> Matches:
-        """Returns the entries with a prefix whose documents match an expression, in the order of their keys.
-
-        Pass all text from users in `params`: `find("user/", "city == $city and age >= 30", {"city": city})`.
-        Text needs double quotes. Any other word than `true`, `false` and `null`, such as `True`, is an error.
-        A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
-        result is no snapshot. It starts behind the key `after`, which need not exist.
-        """
-        return Matches(self._inner.find(prefix, where, params, limit=limit, after=after))
-
-    def page(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int = PAGE_KEYS,
-        token: str | None = None,
-        after: str = "",
-        delimiter: str = "",
-        keys_only: bool = False,
-        reverse: bool = False,
-    ) -> Page:
-        """Returns one page of what `find` would return, in one call. A late page costs no more than the first.
-
-        A page can have fewer entries than `limit` although more follow, so go on until its `next_token` is None.
-
-        Args:
-            limit: The most entries and folders that it has together, up to 10,000.
-            token: The `next_token` of the previous page, from any client. Pass the other arguments again too.
-            after: The first page starts behind this key or folder, which need not exist.
-            delimiter: A key that has it after the prefix is left out. Its folder is returned instead, once.
-            keys_only: Whether to leave out the values.
-            reverse: Whether to list in descending order. It excludes `where`.
-
-        Raises:
-            HistoryGoneError: The collection no longer has the revision of the first page. Go on with `after`.
-        """
-        return run(self._inner.page(
-            prefix,
-            where,
-            params,
-            limit=limit,
-            token=token,
-            after=after,
-            delimiter=delimiter,
-            keys_only=keys_only,
-            reverse=reverse,
-        ))
-
-    def count(self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None) -> int:
-        """Returns how many entries `find` would return, without transferring them."""
-        return run(self._inner.count(prefix, where, params))
-
     def watch(
         self,
         prefix: str = "",
@@ -354,7 +446,7 @@ class Client(KeySpace):
         return run_opening(Lock, self._inner.lock(name, ttl=ttl, timeout=timeout, holder=holder))
 
     def snapshot(self, *, ttl: float = 60) -> Snapshot:
-        """Returns a view of the plain keys that has every write acknowledged so far, and does not change.
+        """Returns a view of all keys that has every write acknowledged so far, and does not change.
 
         It lasts for `ttl`, which is at most 600.
         """
@@ -675,6 +767,37 @@ class Lease(Wrapper):
         run(self._inner.__aexit__(kind, error, _))
 
 
+class Pages(Wrapper, Iterator[T]):
+    """Fetches a page when it needs one. After an error or a cancellation, iterating again continues it."""
+
+    _inner: _pages.Pages[T]
+
+    def __next__(self) -> T:
+        return run_next(self._inner)
+
+
+class Listing(Pages[T]):
+    """The result of a listing, which fetches a page when it needs one. After an error, iterating again continues it.
+
+    Attributes:
+        revision: In a collection, the revision at which all pages are read.
+        indexes: The fields of the indexes that were used so far.
+        keys_read: How many keys the replicas have read so far.
+        age: In a stale read, the age in seconds of the oldest replica so far, or None if that is unknown.
+        missing_partitions: In a partial read, the partitions whose keys were left out so far.
+        undecided_keys: In a partial read, the locked keys that were left out because their transactions' outcomes
+            could not be learned.
+    """
+
+    _inner: _listing.Listing[T]
+    revision = Attribute[int]()
+    indexes = Attribute[set[str]]()
+    keys_read = Attribute[int]()
+    age = Attribute[float | None]()
+    missing_partitions = Attribute[set[int]]()
+    undecided_keys = Attribute[set[str]]()
+
+
 class Lock(Wrapper):
     """A lock that is held until it is released, as at the end of a `with` block; see `Collection.lock`.
 
@@ -725,28 +848,10 @@ class Lock(Wrapper):
         run(self._inner._abandon())
 
 
-class Pages(Wrapper, Iterator[T]):
-    """Fetches a page when it needs one. After an error or a cancellation, iterating again continues it."""
-
-    _inner: _pages.Pages[T]
-
-    def __next__(self) -> T:
-        return run_next(self._inner)
-
-
-class Matches(Pages[Entry]):
-    """The result of a find, which fetches a page when it needs one. After an error, iterating again continues it.
-
-    Attributes:
-        revision: In a collection, the revision at which all pages are read.
-        indexes: The fields of the indexes that were used so far.
-        keys_read: How many keys the replicas have read so far.
-    """
+class Matches(Listing[Entry]):
+    """The result of a find."""
 
     _inner: _listing.Matches
-    revision = Attribute[int]()
-    indexes = Attribute[set[str]]()
-    keys_read = Attribute[int]()
 
 
 class Mirror(Wrapper, Mapping[str, Any]):
@@ -819,13 +924,10 @@ class PlainTransaction(Transaction):
         return CollectionTransaction(self._inner.collection(name))
 
 
-class Snapshot(Wrapper):
-    """The plain keys as they were at one instant, until the end of a `with` block; see `Client.snapshot`.
+class SnapshotKeys(Scanner):
+    """The plain keys of a snapshot, or those of one collection in it. Iterate before the snapshot is closed."""
 
-    Its reads raise `HistoryGoneError` once it has expired or was lost. Start again with a new one then.
-    """
-
-    _inner: _snapshot.Snapshot
+    _inner: _snapshot.SnapshotKeys
 
     def entry(self, key: str) -> Entry | None:
         """Returns a key's value with its version, or None if the key did not exist."""
@@ -839,42 +941,21 @@ class Snapshot(Wrapper):
         """Returns the values of any number of keys in their order, with `default` for those that did not exist."""
         return run(self._inner.get_many(keys, default))
 
-    def ls(self, prefix: str = "", *, after: str = "") -> Iterator[str]:
-        """Like `KeySpace.ls`. Iterate before the snapshot is closed."""
-        return iterate(self._inner.ls(prefix, after=after))
 
-    def find(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int | None = None,
-        after: str = "",
-    ) -> Matches:
-        """Like `KeySpace.find`. Iterate before the snapshot is closed."""
-        return Matches(self._inner.find(prefix, where, params, limit=limit, after=after))
+class Snapshot(SnapshotKeys):
+    """All keys as they were at one instant, until the end of a `with` block; see `Client.snapshot`.
 
-    def page(
-        self,
-        prefix: str = "",
-        where: str | None = None,
-        params: Mapping[str, object] | None = None,
-        *,
-        limit: int = PAGE_KEYS,
-        token: str | None = None,
-        after: str = "",
-        delimiter: str = "",
-        keys_only: bool = False,
-    ) -> Page:
-        """Like `KeySpace.page`."""
-        return run(self._inner.page(
-            prefix, where, params, limit=limit, token=token, after=after, delimiter=delimiter, keys_only=keys_only
-        ))
+    Its reads raise `HistoryGoneError` once it has expired or was lost. Start again with a new one then.
+    """
 
-    def count(self, prefix: str = "", where: str | None = None, params: Mapping[str, object] | None = None) -> int:
-        """Like `KeySpace.count`."""
-        return run(self._inner.count(prefix, where, params))
+    _inner: _snapshot.Snapshot
+
+    def collection(self, name: str) -> SnapshotKeys:
+        """Returns a collection as it was at the same instant. Its `get_many` takes a call for each key.
+
+        The snapshot does not keep the collection's history from being compacted, which raises `HistoryGoneError`.
+        """
+        return SnapshotKeys(self._inner.collection(name))
 
     def close(self) -> None:
         """Frees the ring's memory for it. If that fails, it is left to expire. It does nothing in a forked child."""
