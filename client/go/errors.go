@@ -30,6 +30,8 @@ var (
 	ErrUnavailable = errors.New("unavailable")
 	// ErrAccessDenied means that TLS failed, that the token was refused, or that the user lacks a permission.
 	ErrAccessDenied = errors.New("access denied")
+	// ErrPartial means that a listing or a count with [Query.Partial] has left out some keys, and has read all others.
+	ErrPartial = errors.New("partial result")
 	// ErrHistoryGone means that the ring no longer has what a watch, a listing or a snapshot needs.
 	ErrHistoryGone = errors.New("history gone")
 )

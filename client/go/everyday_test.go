@@ -65,7 +65,6 @@ func TestAPrefixIsListedInReverseAndDeletedAcrossPages(t *testing.T) {
 		must(keys.Commit(ctx, append(ops, OpPut(p+"b", 0))...))
 		equal(t, listed(keys, Query{Prefix: p + "a", Reverse: true, KeysOnly: true}), want)
 		equal(t, listed(keys, Query{Prefix: p + "a50", Reverse: true}), []string{"2=502", "1=501", "0=500"})
-		fails(t, keys.List(ctx, Query{Where: "a == 1", Reverse: true}, nil), codeRequestMalformed)
 		fails(t, errorOf(keys.Watch(ctx, Query{Reverse: true})), codeRequestMalformed)
 		equal(t, must(keys.DeletePrefix(ctx, p+"a")), uint64(len(ops)))
 		equal(t, listed(keys, Query{Prefix: p}), []string{"b=0"})

@@ -11,6 +11,8 @@ type KeySpace struct {
 	transport    *transport
 	collection   string
 	isCollection bool
+	// The ID of the snapshot that its listings read, if any.
+	snapshot string
 }
 
 func (k KeySpace) do(ctx context.Context, op Op) (Result, error) {
@@ -136,81 +138,4 @@ func (k KeySpace) readTogether(ctx context.Context, log *txLog, gets []Op) (_ []
 		return nil, err
 	}
 	return checked(gets, results)
-}
-
-// Query selects keys. Its zero value selects all of them.
-type Query struct {
-	Prefix string
-	// Where is an expression that documents must match, such as "city == $city and age >= 30".
-	Where string
-	// Params has the value of each $name in Where. Pass all text from users this way.
-	Params map[string]any
-	// KeysOnly leaves the values out of a listing.
-	KeysOnly bool
-	// Reverse is for [KeySpace.List] without Where, which then starts with the last key.
-	// For plain keys, each value takes a call of its own.
-	Reverse bool
-	// Revision is for collections. A listing shows this revision, and a watch starts after it. 0 is the current one.
-	Revision uint64
-}
-
-// filter checks a query, and returns its expression.
-func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
-	switch {
-	case k.isCollection && k.collection == "":
-		// A listing would take it for the plain keys.
-		return nil, unnamedCollection()
-	case q.Reverse:
-		return nil, malformed("only a listing without an expression or a snapshot can be reversed", "leave out Reverse")
-	case q.Revision != 0 && !k.isCollection:
-		return nil, malformed("plain keys have no revisions", "leave out Revision, or use a collection")
-	case q.Where == "" && len(q.Params) > 0:
-		return nil, malformed("the query has Params, but no expression", "set Where")
-	case q.Where == "":
-		return nil, nil
-	}
-	filter = &pb.Filter{Expression: q.Where, Parameters: map[string]*pb.Value{}}
-	for name, value := range q.Params {
-		if filter.Parameters[name], err = encodeParameter(value); err != nil {
-			return nil, err
-		}
-	}
-	return filter, nil
-}
-
-// List calls visit for each selected key in byte order, and stops with the first error that it returns.
-// A collection is read at one revision. A listing of plain keys has each key that matches throughout,
-// but shows one instant only in a [Snapshot].
-func (k KeySpace) List(ctx context.Context, q Query, visit func(Entry) error) error {
-	reverse := q.Reverse && q.Where == ""
-	q.Reverse = q.Reverse && !reverse
-	filter, err := k.filter(q)
-	if err != nil {
-		return err
-	}
-	if reverse {
-		return k.listInReverse(ctx, q, visit)
-	}
-	return visitPages(visit, func(page []byte) (*pb.FindResponse, error) {
-		return pb.NewDocumentsClient(k.transport).Find(ctx, &pb.FindRequest{
-			Collection: k.collection, Prefix: q.Prefix, Filter: filter, KeysOnly: q.KeysOnly, Revision: q.Revision, Page: page,
-		})
-	})
-}
-
-func visitPages(visit func(Entry) error, fetch func(page []byte) (*pb.FindResponse, error)) error {
-	for page := []byte(nil); ; {
-		response, err := fetch(page)
-		if err != nil {
-			return err
-		}
-		for _, document := range response.Documents {
-			if err := visit(documentEntry(document)); err != nil {
-				return err
-			}
-		}
-		if page = response.NextPage; len(page) == 0 {
-			return nil
-		}
-	}
 }

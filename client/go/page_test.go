@@ -1,6 +1,7 @@
 package kvnode
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -82,4 +83,38 @@ func TestACountDependsOnWhetherTheWrittenKeysExist(t *testing.T) {
 		return nil
 	}))
 	equal(t, counts, []uint64{1, 2})
+}
+
+func TestAllOptionsOfAListingCombine(t *testing.T) {
+	inBothKeySpaces(t, func(t *testing.T, keys KeySpace, p string) {
+		var ops []Op
+		for i, name := range []string{"a", "b/1", "b/2", "c", "d/1", "e", "f"} {
+			ops = append(ops, OpPut(p+name, map[string]any{"n": i}))
+		}
+		must(keys.Commit(ctx, ops...))
+		snapshot := must((&Client{KeySpace: KeySpace{transport: keys.transport}}).Snapshot(ctx, time.Minute))
+		defer snapshot.Release(ctx)
+		if keys.isCollection {
+			snapshot = snapshot.Collection(keys.collection)
+		}
+		must(keys.Delete(ctx, p+"c"))
+		names := func(list func(context.Context, Query, func(Entry) error) error, q Query) (all []string) {
+			equal(t, list(ctx, q, func(entry Entry) error {
+				all = append(all, strings.TrimPrefix(entry.Key, p))
+				return nil
+			}), error(nil))
+			return all
+		}
+		q := Query{Prefix: p, Where: "n != 4", Reverse: true, After: p + "f", Before: p + "a", Delimiter: "/"}
+		equal(t, names(snapshot.List, q), []string{"e", "c", "b/"})
+		equal(t, must(snapshot.Count(ctx, q)), uint64(3))
+		equal(t, must(snapshot.Entry(ctx, p+"c")).Value, any(map[string]any{"n": int64(3)}))
+		fails(t, errorOf(snapshot.Entry(ctx, p+"b")), codeKeyNotFound)
+		q.Partial = !keys.isCollection
+		equal(t, names(keys.List, q), []string{"e", "b/"})
+		q.MaxAge = AnyAge
+		fails(t, errorOf(snapshot.Count(ctx, q)), codeRequestMalformed)
+		q.Where, q.Before = "", p+"d/"
+		equal(t, names(keys.List, q), []string{"e"})
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	pb "kvnode/v1"
 )
@@ -121,74 +120,5 @@ func (k KeySpace) deleteItemsWithPrefix(ctx context.Context, prefix string) (del
 			return deleted, refusal
 		}
 		deleted += count
-	}
-}
-
-func (k KeySpace) listInReverse(ctx context.Context, q Query, visit func(Entry) error) error {
-	if k.isCollection {
-		return k.listItemsInReverse(ctx, q, visit)
-	}
-	return k.listPlainKeysInReverse(ctx, q.Prefix, func(entry Entry) (err error) {
-		if !q.KeysOnly {
-			if entry, err = k.Entry(ctx, entry.Key); errors.Is(err, ErrNotFound) {
-				return nil
-			} else if err != nil {
-				return err
-			}
-		}
-		return visit(entry)
-	})
-}
-
-func (k KeySpace) listPlainKeysInReverse(ctx context.Context, prefix string, visit func(Entry) error) error {
-	request := &pb.ListKeysRequest{Prefix: prefix, Limit: pageKeys, Reverse: true}
-	for {
-		page, err := pb.NewKvClient(k.transport).ListKeys(ctx, request)
-		if err != nil {
-			return err
-		}
-		for _, listed := range page.Keys {
-			if err := visit(Entry{Key: listed.Key, Version: listed.Version, TTL: remaining(listed.TtlMilliseconds)}); err != nil {
-				return err
-			}
-			request.After = &listed.Key
-		}
-		if !page.IsMore {
-			return nil
-		}
-	}
-}
-
-func (k KeySpace) listItemsInReverse(ctx context.Context, q Query, visit func(Entry) error) error {
-	request := &pb.RangeRequest{
-		Collection: k.collection, Span: prefixSpan(q.Prefix), Revision: q.Revision, Limit: pageKeys, Reverse: true,
-	}
-	if q.KeysOnly {
-		request.Shows = pb.Shows_SHOWS_KEYS
-	}
-	for {
-		page, err := pb.NewCollectionsClient(k.transport).Range(ctx, request)
-		if err != nil {
-			return err
-		}
-		// The next page cannot start after a key that is not UTF-8, because a node returns that with replacements.
-		items := page.Items
-		for page.IsMore && len(items) > 0 && strings.Contains(items[len(items)-1].Key, "\ufffd") {
-			items = items[:len(items)-1]
-		}
-		for _, item := range items {
-			if err := visit(itemEntry(item)); err != nil {
-				return err
-			}
-			request.After = item.Key
-		}
-		switch {
-		case !page.IsMore:
-			return nil
-		case len(items) == 0:
-			return malformed("a whole page has only keys that are not UTF-8", "list them without Reverse")
-		case request.Revision == 0:
-			request.Revision = page.Revision
-		}
 	}
 }

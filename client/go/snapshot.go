@@ -7,12 +7,9 @@ import (
 	pb "kvnode/v1"
 )
 
-// Snapshot shows the plain keys as they were at one instant. Once it has expired or was lost, its reads fail with
+// Snapshot shows the plain keys, or a collection, as they were at one instant. Once it has expired or was lost, its reads fail with
 // [ErrHistoryGone]. Goroutines may share it.
-type Snapshot struct {
-	keys KeySpace
-	id   string
-}
+type Snapshot struct{ keys KeySpace }
 
 // Snapshot opens a snapshot that has every write acknowledged so far. It lasts for ttl, which is at most ten minutes.
 func (c *Client) Snapshot(ctx context.Context, ttl time.Duration) (*Snapshot, error) {
@@ -24,7 +21,13 @@ func (c *Client) Snapshot(ctx context.Context, ttl time.Duration) (*Snapshot, er
 	if err != nil {
 		return nil, err
 	}
-	return &Snapshot{c.KeySpace, opened.Snapshot}, nil
+	return &Snapshot{KeySpace{transport: c.transport, snapshot: opened.Snapshot}}, nil
+}
+
+// Collection returns the same snapshot, with the keys of a collection in place of the plain keys.
+// The snapshot does not keep the collection's history from being compacted.
+func (s *Snapshot) Collection(name string) *Snapshot {
+	return &Snapshot{KeySpace{transport: s.keys.transport, snapshot: s.keys.snapshot, collection: name, isCollection: true}}
 }
 
 // Get is like [KeySpace.Get].
@@ -38,7 +41,16 @@ func (s *Snapshot) Get(ctx context.Context, key string, target any) error {
 
 // Entry is like [KeySpace.Entry].
 func (s *Snapshot) Entry(ctx context.Context, key string) (Entry, error) {
-	request := &pb.SnapshotGetRequest{Snapshot: s.id, Keys: []string{key}}
+	if s.keys.isCollection {
+		page, err := s.Page(ctx, Query{Prefix: key, Before: key + "\x00"}, Paging{})
+		if err != nil {
+			return Entry{}, err
+		} else if len(page.Entries) == 0 {
+			return Entry{}, keyNotFound(key)
+		}
+		return page.Entries[0], nil
+	}
+	request := &pb.SnapshotGetRequest{Snapshot: s.keys.snapshot, Keys: []string{key}}
 	response, err := pb.NewSnapshotsClient(s.keys.transport).Get(ctx, request)
 	if err != nil {
 		return Entry{}, err
@@ -51,19 +63,21 @@ func (s *Snapshot) Entry(ctx context.Context, key string) (Entry, error) {
 
 // List is like [KeySpace.List].
 func (s *Snapshot) List(ctx context.Context, q Query, visit func(Entry) error) error {
-	filter, err := s.keys.filter(q)
-	if err != nil {
-		return err
-	}
-	return visitPages(visit, func(page []byte) (*pb.FindResponse, error) {
-		return pb.NewSnapshotsClient(s.keys.transport).Find(ctx, &pb.SnapshotFindRequest{
-			Snapshot: s.id, Prefix: q.Prefix, Filter: filter, KeysOnly: q.KeysOnly, Page: page,
-		})
-	})
+	return s.keys.List(ctx, q, visit)
+}
+
+// Page is like [KeySpace.Page].
+func (s *Snapshot) Page(ctx context.Context, q Query, paging Paging) (Page, error) {
+	return s.keys.Page(ctx, q, paging)
+}
+
+// Count is like [KeySpace.Count].
+func (s *Snapshot) Count(ctx context.Context, q Query) (uint64, error) {
+	return s.keys.Count(ctx, q)
 }
 
 // Release frees the ring's memory for the snapshot before it expires.
 func (s *Snapshot) Release(ctx context.Context) error {
-	_, err := pb.NewSnapshotsClient(s.keys.transport).Release(ctx, &pb.ReleaseSnapshotRequest{Snapshot: s.id})
+	_, err := pb.NewSnapshotsClient(s.keys.transport).Release(ctx, &pb.ReleaseSnapshotRequest{Snapshot: s.keys.snapshot})
 	return err
 }

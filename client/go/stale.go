@@ -25,12 +25,9 @@ type Stale struct {
 // GetStale reads a key from any reachable replica, without a quorum. The result may be older than that of an earlier read.
 // It fails with [ErrUnavailable] if no replica is known to be at most maxAge old.
 func (k KeySpace) GetStale(ctx context.Context, key string, maxAge time.Duration) (Stale, error) {
-	limit := &pb.StaleRead{}
-	if maxAge < 0 {
-		return Stale{}, malformed("the age is "+maxAge.String(), "pass a time that is not negative, or AnyAge")
-	} else if maxAge != AnyAge {
-		milliseconds := uint64(maxAge.Milliseconds())
-		limit.MaxAgeMilliseconds = &milliseconds
+	limit, err := staleRead(maxAge)
+	if err != nil {
+		return Stale{}, err
 	}
 	if k.isCollection {
 		request := &pb.RangeRequest{Collection: k.collection, Span: keySpan(key), Stale: limit}
@@ -58,6 +55,16 @@ func (k KeySpace) GetStale(ctx context.Context, key string, maxAge time.Duration
 		}
 	}
 	return Stale{Entry{Key: key}, false, ageOf(staleness)}, nil
+}
+
+func staleRead(maxAge time.Duration) (*pb.StaleRead, error) {
+	if maxAge < 0 {
+		return nil, malformed("the age is "+maxAge.String(), "pass a time that is not negative, or AnyAge")
+	} else if maxAge == AnyAge {
+		return &pb.StaleRead{}, nil
+	}
+	milliseconds := uint64(maxAge.Milliseconds())
+	return &pb.StaleRead{MaxAgeMilliseconds: &milliseconds}, nil
 }
 
 // ageOf takes a response without staleness for a linearizable read.

@@ -11,15 +11,18 @@ import (
 // TTL returns the time until a key or its lease expires, or 0 if the key is permanent. A missing key is [ErrNotFound].
 func (k KeySpace) TTL(ctx context.Context, key string) (time.Duration, error) {
 	if k.isCollection {
-		request := &pb.DescribeItemRequest{Collection: k.collection, Key: key}
+		request := &pb.DescribeItemRequest{Collection: k.collection, Key: key, OmitValue: true}
 		found, err := pb.NewCollectionsClient(k.transport).DescribeItem(ctx, request)
 		if err != nil {
 			return 0, err
 		}
 		return remaining(found.TtlMilliseconds), nil
 	}
-	entry, err := k.Entry(ctx, key)
-	return entry.TTL, err
+	found, err := pb.NewKvClient(k.transport).Describe(ctx, &pb.GetRequest{Key: key, OmitValue: true})
+	if err != nil {
+		return 0, err
+	}
+	return remaining(found.TtlMilliseconds), nil
 }
 
 // remaining keeps a key that is about to expire apart from a permanent one.

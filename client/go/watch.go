@@ -25,7 +25,7 @@ type Watch struct{ stream[Event] }
 
 // Watch returns the changes of the selected keys from now on. It lasts until ctx ends or it is closed.
 func (k KeySpace) Watch(ctx context.Context, q Query) (*Watch, error) {
-	filter, err := k.filter(q)
+	filter, err := k.watchFilter(q)
 	if err != nil {
 		return nil, err
 	}
