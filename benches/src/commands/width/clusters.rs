@@ -237,7 +237,11 @@ impl Clusters {
             Interface::EtcdApi | Interface::Etcd if call.operation == Operation::Grant => {
                 leases::grant(&self.servers(via).channels[server], &vec![0; call.items]).await
             }
-            Interface::Rust | Interface::Collection | Interface::LargeRing | Interface::SmallRing => {
+            Interface::Rust
+            | Interface::Reversed
+            | Interface::Collection
+            | Interface::LargeRing
+            | Interface::SmallRing => {
                 rust::call(&self.client, via, call, &key).await.map_err(|e| e.to_string())
             }
             Interface::EtcdApi | Interface::Etcd => {

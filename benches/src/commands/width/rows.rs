@@ -1,8 +1,8 @@
 //! The table: what is measured, with which inputs and through which interfaces.
 
 use Interface::{
-    Collection, CommandLine, Consul, ConsulApi, Etcd, EtcdApi, Etcdctl, Go, JsonRpc, LargeRing, Python, Rust,
-    SmallRing,
+    Collection, CommandLine, Consul, ConsulApi, Etcd, EtcdApi, Etcdctl, Go, JsonRpc, LargeRing, Python,
+    Reversed, Rust, SmallRing,
 };
 use client::Value;
 use harness::Res;
@@ -36,6 +36,8 @@ pub(super) enum Interface {
     ConsulApi,
     /// The Rust client on 12 memory-only nodes
     LargeRing,
+    /// The Rust client in descending order, compared with itself in ascending order
+    Reversed,
     #[value(skip)]
     SmallRing,
     #[value(skip)]
@@ -58,6 +60,7 @@ impl Interface {
             EtcdApi => "etcd's API",
             ConsulApi => "Consul's API",
             LargeRing => "Rust, 12 memory-only nodes",
+            Reversed => "Rust, in reverse",
             SmallRing => "3 memory-only nodes",
             Etcd => "etcd",
             Etcdctl => "etcdctl",
@@ -72,6 +75,7 @@ impl Interface {
             (_, Operation::Find) => Collection,
             (_, Operation::Import | Operation::ImportCollection) => Etcd,
             (LargeRing, _) => SmallRing,
+            (Reversed, _) => Rust,
             (CommandLine, _) => Etcdctl,
             (ConsulApi, _) => Consul,
             _ => Etcd,
@@ -81,7 +85,7 @@ impl Interface {
     /// The interface that prepares its keys.
     pub(super) fn loader(self) -> Interface {
         match self {
-            Rust | CommandLine | Python | Go | JsonRpc | LargeRing | SmallRing => Rust,
+            Rust | CommandLine | Python | Go | JsonRpc | LargeRing | SmallRing | Reversed => Rust,
             Collection | EtcdApi => EtcdApi,
             Etcd | Etcdctl => Etcd,
             ConsulApi | Consul => self,
@@ -186,6 +190,7 @@ pub(super) const ROWS: &[Row] = &[
         &[Rust, Collection, CommandLine, EtcdApi],
     ),
     row("page of N", Operation::Page, &[(10, 15), (1000, 6)], LISTING),
+    row("reverse page of N", Operation::Page, &[(10, 300), (1000, 30)], &[Reversed]),
     row("count N keys", Operation::Count, &[(10, 60), (KEYS, 6)], LISTING),
     row("indexed find of N", Operation::Find, &[(0, 60), (100, 30)], &[Rust]),
     row("export N keys", Operation::Export, &[(10, 15), (20_000, 1)], &[CommandLine]),

@@ -59,6 +59,7 @@ pub(super) async fn call(kv: &Client, via: Interface, call: &Call, key: &str) ->
     let (mut listing, mut count) = (Listing::prefix(key), 0);
     listing.has_values = call.operation != Operation::Count;
     listing.is_stale = call.operation == Operation::StaleList;
+    listing.is_reversed = via == Interface::Reversed;
     listing.filter = (call.operation == Operation::Find).then_some(&filter);
     match call.operation {
         Operation::Get => {
