@@ -19,7 +19,7 @@ from ._pages import Pages
 from ._plain_transaction import PlainTransaction
 from ._shortcut import Shortcut
 from ._snapshot import Snapshot
-from ._transport import Effect, Transport
+from ._transport import Transport
 from ._watch import ChangeWatch
 from ._wire import Message, selection
 from ._writes import write
@@ -46,21 +46,21 @@ class Client(KeySpace):
     async def get(self, key: str, default: Any = None) -> Any:
         # Unlike the call of `entry`, this one has a shortcut.
         try:
-            found = await self._transport.call("kv/get", {"key": key}, Effect.READ, shortcut=Shortcut.of_get("", key))
+            found = await self._transport.call("kv/get", {"key": key}, shortcut=Shortcut.of_get("", key))
         except NotFoundError:
             return default
         return found.get("value")
 
     async def entry(self, key: str) -> Entry | None:
         try:
-            return entry_of(key, await self._transport.call("kv/describe", {"key": key}, Effect.READ))
+            return entry_of(key, await self._transport.call("kv/describe", {"key": key}))
         except NotFoundError:
             return None
 
     async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]:
         request = {"key": key, "stale": limit}
         try:
-            found = await self._transport.call("kv/get", request, Effect.READ, shortcut=Shortcut("", {"get": request}))
+            found = await self._transport.call("kv/get", request, shortcut=Shortcut("", {"get": request}))
         except NotFoundError as missing:
             return None, age_of(missing.facts if "stale" in missing.facts else None)
         return entry_of(key, found), age_of(found.get("stale"))
@@ -110,16 +110,16 @@ class Client(KeySpace):
             raise ValueError("retention and max_bytes must be positive")
         limits = {"retention_milliseconds": math.ceil((retention or 0) * 1000), "max_bytes": max_bytes or 0}
         rule = {"prefix": prefix, "collections": collections, **limits}
-        await self._transport.call("documents/set_history_rule", {"rule": rule}, Effect.IDEMPOTENT)
+        await self._transport.call("documents/set_history_rule", {"rule": rule})
 
     async def remove_history_rule(self, prefix: str, *, collections: bool = False) -> bool:
         """Undoes `keep_history`, which discards its changes and ends their watches. Returns whether the rule existed."""
         rule = {"prefix": prefix, "collections": collections}
-        return bool((await self._transport.call("documents/remove_history_rule", rule, Effect.IDEMPOTENT))["existed"])
+        return bool((await self._transport.call("documents/remove_history_rule", rule))["existed"])
 
     async def history_rules(self) -> list[HistoryRule]:
         """Returns the rules of `keep_history`, with their sizes and ages. It needs the administer permission."""
-        return rules_of(await self._transport.call("documents/list_history_rules", {}, Effect.READ))
+        return rules_of(await self._transport.call("documents/list_history_rules", {}))
 
     def history(self, key: str) -> AsyncIterator[Change]:
         """Returns the changes of a plain key that `keep_history` has kept, newest first."""

@@ -81,21 +81,19 @@ class Collection(KeySpace):
     async def get(self, key: str, default: Any = None) -> Any:
         request, shortcut = {"collection": self.name, "span": {"key": key}}, Shortcut.of_get(self.name, key)
         try:
-            found = await self._transport.call("collections/range", request, Effect.READ, shortcut=shortcut)
+            found = await self._transport.call("collections/range", request, shortcut=shortcut)
         except NotFoundError:
             return default
         items = found.get("items", [found])
         return items[0].get("value") if items else default
 
     async def entry(self, key: str) -> Entry | None:
-        page = await self._transport.call(
-            "collections/range", {"collection": self.name, "span": {"key": key}}, Effect.READ
-        )
+        page = await self._transport.call("collections/range", {"collection": self.name, "span": {"key": key}})
         return entry_of(key, page["items"][0], "changed") if page["items"] else None
 
     async def _read_stale(self, key: str, limit: Message) -> tuple[Entry | None, float | None]:
         request = {"collection": self.name, "span": {"key": key}, "stale": limit}
-        page = await self._transport.call("collections/range", request, Effect.READ)
+        page = await self._transport.call("collections/range", request)
         return entry_of(key, page["items"][0], "changed") if page["items"] else None, age_of(page.get("stale"))
 
     async def _write(self, operation: Operation) -> Message:
@@ -192,7 +190,7 @@ class Collection(KeySpace):
         await self._set_quota({"none": True} if size_bytes is None else {"quota_bytes": size_bytes})
 
     async def _set_quota(self, quota: Message) -> None:
-        await self._transport.call("collections/set_quota", {"collection": self.name, **quota}, Effect.IDEMPOTENT)
+        await self._transport.call("collections/set_quota", {"collection": self.name, **quota})
 
     def _feed(self, prefix: str, selected: Message, with_values: bool, position: str | None) -> Feed:
         request = {"collection": self.name, "span": {"prefix": prefix}, **selected}

@@ -13,7 +13,7 @@ from typing import Any
 
 from ._attempt import UNAVAILABLE_FIX, Stream
 from ._runtime import Flag, Work
-from ._transport import Effect, Transport, jittered, log
+from ._transport import Transport, jittered, log
 from ._wire import NO_QUORUM, Message
 from .errors import AccessDeniedError, Error, HistoryGoneError, RejectedError, UnavailableError
 
@@ -214,7 +214,7 @@ class CollectionFeed(Feed):
         while self._listing is not None:
             if self.closed.is_set():
                 return
-            page = await self.transport.call("documents/find", self._listing, Effect.READ)
+            page = await self.transport.call("documents/find", self._listing)
             self._listing = {**self._listing, "page": page["next_page"]} if page["next_page"] else None
             await deliver(Batch([event_of(document, "version") for document in page["documents"]]))
         await deliver(self._batch([]))

@@ -14,7 +14,7 @@ from ._opening import Opening
 from ._operation import Operation, Patch, milliseconds
 from ._scanner import Scanner
 from ._transaction import Transaction
-from ._transport import Effect, Transport
+from ._transport import Transport
 from ._watch import Watch
 from ._wire import Message, key_list, selection
 
@@ -269,14 +269,14 @@ class KeySpace(Scanner):
     async def add_index(self, field: str, prefix: str = "") -> None:
         """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""
         index = {"collection": self._collection, "prefix": prefix, "field": field}
-        await self._transport.call("documents/add_index", {"index": index}, Effect.IDEMPOTENT)
+        await self._transport.call("documents/add_index", {"index": index})
 
     async def remove_index(self, field: str, prefix: str = "") -> None:
         """Removes an index, if it exists."""
         index = {"collection": self._collection, "prefix": prefix, "field": field}
-        await self._transport.call("documents/remove_index", {"index": index}, Effect.IDEMPOTENT)
+        await self._transport.call("documents/remove_index", {"index": index})
 
     async def indexes(self) -> list[Index]:
         """Returns the indexes of these keys."""
-        indexes = (await self._transport.call("documents/list_indexes", {}, Effect.READ))["indexes"]
+        indexes = (await self._transport.call("documents/list_indexes", {}))["indexes"]
         return [Index(index["field"], index["prefix"]) for index in indexes if index["collection"] == self._collection]

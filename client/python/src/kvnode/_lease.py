@@ -166,7 +166,7 @@ class Lease:
             self._ended.set()
         if not self._is_revoked:
             with contextlib.suppress(NotFoundError):
-                await self._transport.call("collections/revoke", self._request, Effect.IDEMPOTENT)
+                await self._transport.call("collections/revoke", self._request)
             self._is_revoked = True
 
     async def close(self) -> None:

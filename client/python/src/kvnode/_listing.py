@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from ._pages import Pages, Parsed
-from ._transport import Effect, Transport
+from ._transport import Transport
 from ._wire import Message
 from .errors import RejectedError
 
@@ -155,7 +155,7 @@ def names_of(page: Message, reverse: bool) -> list[str]:
 
 
 async def read_page(transport: Transport, request: Message) -> Page:
-    page = await transport.call(PAGE_METHOD, request, Effect.READ)
+    page = await transport.call(PAGE_METHOD, request)
     missing, undecided = frozenset(page.get("missing_partitions", ())), frozenset(page.get("undecided_keys", ()))
     token, age = page["next_page"] or None, age_of(page.get("stale"))
     return Page(entries_of(page), page["folders"], token, int(page["revision"]), age, missing, undecided)
@@ -171,11 +171,11 @@ async def count_keys(transport: Transport, request: Message) -> Count:
 
 async def read_ttl(transport: Transport, method: str, request: Message) -> float | None:
     try:
-        return ttl_of(await transport.call(method, {**request, "omit_value": True}, Effect.READ))
+        return ttl_of(await transport.call(method, {**request, "omit_value": True}))
     except RejectedError as error:
         if error.code != NODE_TOO_OLD:
             raise
-        return ttl_of(await transport.call(method, request, Effect.READ))
+        return ttl_of(await transport.call(method, request))
 
 
 def up_to_exact_key(keys: list[str], fix: str) -> list[str]:

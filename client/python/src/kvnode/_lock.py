@@ -88,7 +88,7 @@ class Lock:
         request: Message = {"collection": self.lease.collection, "span": span, "shows": "SHOWS_KEYS"}
         queue: dict[int, Message] = {}
         while True:
-            page = await self._transport.call("collections/range", request, Effect.READ)
+            page = await self._transport.call("collections/range", request)
             queue.update(_by_place(page))
             request.setdefault("revision", int(page["revision"]))
             if not page["is_more"]:
@@ -99,7 +99,7 @@ class Lock:
         """Like `_read_queue`, but may return only this waiter and the one before it."""
         request = {"collection": self.lease.collection, "span": span, "shows": "SHOWS_KEYS", "limit": 2}
         try:
-            page = await self._transport.call("collections/range", {**request, "created_until": self.token}, Effect.READ)
+            page = await self._transport.call("collections/range", {**request, "created_until": self.token})
         except RejectedError as error:
             if error.code != CALL_UNKNOWN:
                 raise

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
-from ._transport import Effect, Transport
+from ._transport import Transport
 from ._wire import Message
 
 T = TypeVar("T")
@@ -31,7 +31,7 @@ class Pages(AsyncIterator[T]):
                 while not self._items:
                     if self._request is None:
                         raise StopAsyncIteration
-                    items, changes = self._parse(await self._transport.call(self._method, self._request, Effect.READ))
+                    items, changes = self._parse(await self._transport.call(self._method, self._request))
                     self._items.extend(items)
                     self._request = None if changes is None else {**self._request, **changes}
         return self._items.popleft()

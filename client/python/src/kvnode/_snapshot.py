@@ -8,7 +8,7 @@ from typing import Any
 from ._listing import PAGE_KEYS, Entry, entry_of
 from ._scanner import Scanner
 from ._single_use import SingleUse
-from ._transport import Effect, Transport, log
+from ._transport import Transport, log
 from ._wire import Message, check_ttl, key_list
 from .errors import Error
 
@@ -69,7 +69,7 @@ class Snapshot(SnapshotKeys):
     async def _create(transport: Transport, ttl: float) -> "Snapshot":
         check_ttl(ttl)
         # It counts as a read, because a surplus snapshot expires.
-        opened = await transport.call("snapshots/open", {"ttl_seconds": math.ceil(ttl)}, Effect.READ)
+        opened = await transport.call("snapshots/open", {"ttl_seconds": math.ceil(ttl)})
         return Snapshot(transport, opened["snapshot"])
 
     def _space(self) -> Message:
@@ -82,7 +82,7 @@ class Snapshot(SnapshotKeys):
         for start in range(0, len(keys), PAGE_KEYS):
             unread = keys[start : start + PAGE_KEYS]
             while unread:
-                page = await self._transport.call("snapshots/get", {**self._space(), "keys": unread}, Effect.READ)
+                page = await self._transport.call("snapshots/get", {**self._space(), "keys": unread})
                 found.update((each["key"], entry_of(each["key"], each)) for each in page["documents"])
                 unread = page["unread_keys"]
         return found
@@ -105,7 +105,7 @@ class Snapshot(SnapshotKeys):
             return
         self._is_closed = True
         try:
-            await self._transport.call("snapshots/release", {"snapshot": self._id}, Effect.IDEMPOTENT)
+            await self._transport.call("snapshots/release", {"snapshot": self._id})
         except Error as error:
             log.warning("a snapshot is left to expire: %s: %s", error.code, error.cause)
 

@@ -20,6 +20,7 @@ from . import _wire
 from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Plan, Stream, is_not_routed, of_read
 from ._cache import Cache
 from ._discovery import Discovery
+from ._methods import EFFECTS
 from ._nodes import Node, Nodes
 from ._routes import routing_key
 from ._runtime import Lane, Work
@@ -57,6 +58,12 @@ class Effect(enum.Enum):
     COMMIT = enum.auto()
     # A commit whose first sending has an unknown outcome. No error of a later one changes that, so it goes on.
     REPEATED_COMMIT = enum.auto()
+
+
+# A surplus call that only creates something that expires does no harm, so it is repeated and reported like a read.
+_USUAL_EFFECTS = {
+    method: Effect[{"EXPIRING": "READ", "DEDUPLICATED": "COMMIT"}.get(name, name)] for method, name in EFFECTS.items()
+}
 
 
 class Closeable(Protocol):
@@ -132,13 +139,17 @@ class Transport:
         self,
         method: str,
         request: Message,
-        effect: Effect,
+        effect: Effect | None = None,
         default_key: str | None = None,
         lane: Lane = Lane.ORDINARY,
         tickets: TicketSource | None = None,
         shortcut: Shortcut | None = None,
     ) -> Message:
-        """Returns the response to a call. If the request names no key, it goes to the leader of `default_key`."""
+        """Returns the response to a call. If the request names no key, it goes to the leader of `default_key`.
+
+        `effect` is for a request that has another one than is usual for its method.
+        """
+        effect = effect or _USUAL_EFFECTS[method]
         key = (routing_key(request) or default_key) if self.nodes.members else None
         sendings = Sendings(tickets) if effect in (Effect.WRITE, Effect.COMMIT) else None
         try:
