@@ -4,7 +4,7 @@ import json
 import time
 from unittest import mock
 
-from kvnode import Operation, _attempt, _discovery, _nodes, _routes
+from kvnode import Operation, _attempt, _discovery, _nodes, _routes, _transport
 from kvnode._blocking.threads import Threads
 from kvnode._credentials import Credentials
 from support import Case, Proxy, Ring, shared_ring, slow, until
@@ -160,6 +160,30 @@ class Order(Case):
         self.assertIs(nodes.in_order("key")[0], leader)
         nodes.avoid(leader)
         self.assertEqual([node.expected_id for node in nodes.in_order("key")], ["1", None, "0"])
+
+    def test_only_reads_of_plain_keys_leave_a_leader_of_all_partitions(self):
+        nodes = self.nodes(0.08, 0.001)
+        transport = _transport.Transport(nodes, 1, route_to_leader=False)
+
+        def first_node(method, request, effect):
+            async def attempt(_, plan, *args):
+                return plan.node.expected_id, 0
+
+            with mock.patch.object(_transport.Transport, "_attempt", attempt), self.assertRaises(StopIteration) as end:
+                transport.call(method, request, effect).send(None)
+            return end.exception.value
+
+        get = {"key": "k"}
+        calls = [
+            ("kv/get", get, _transport.Effect.READ),
+            ("transactions/execute", {"operations": [{"get": get}]}, _transport.Effect.READ),
+            ("transactions/execute", {"collection": "c"}, _transport.Effect.READ),
+            ("kv/put", get, _transport.Effect.WRITE),
+        ]
+        self.assertEqual([first_node(*call) for call in calls], ["0", "0", "0", "0"])
+        view = {"replication_factor": 3, "nodes": ["0"], "leaders": [0] * 16, "readers": ["0", "1"]}
+        nodes.set_members(nodes.members, _routes.Leaders(view))
+        self.assertEqual([first_node(*call) for call in calls], ["1", "1", "0", "0"])
 
     def test_a_stale_read_stays_near(self):
         self.assertIsNone(_routes.routing_key({"key": "k", "stale": {}}))

@@ -60,7 +60,7 @@ class Turn:
             try:
                 return (await call(method, {**request, **pace}))[0]
             except RejectedError as error:
-                if error.code != "KV-BAK-013":
+                if error.code != _wire.CALL_UNKNOWN:
                     raise
                 self.sends_pace = False
         return (await call(method, request))[0]

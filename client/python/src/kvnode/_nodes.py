@@ -203,6 +203,12 @@ class Nodes:
         leaders = self._leaders
         return None if leaders is None else leaders.partition_of(key)
 
+    @property
+    def spreads_reads(self) -> bool:
+        """Whether reads of plain keys go to the preferred node, which each client has chosen at random."""
+        leaders = self._leaders
+        return leaders is not None and leaders.spreads_reads
+
     def _first(self, key: str | None) -> Node:
         """Returns the leader of a key, or else the preferred node."""
         leaders = self._leaders

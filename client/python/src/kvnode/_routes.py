@@ -25,6 +25,8 @@ class Leaders:
     def __init__(self, view: Message) -> None:
         ids = dict(enumerate(view["nodes"]))
         self._ids: list[str] = [ids.get(index, "") for index in view["leaders"]]
+        # Whether one node leads all partitions, and the other members should relieve it of reads.
+        self.spreads_reads = bool(view.get("readers"))
         # As in ring/src/partition.rs. The factor is the one that the ring hashes with, and not its number of copies.
         self._slot_length: int = HASHES // view["replication_factor"]
         self._partition_length: int = (self._slot_length - 1) // len(self._ids) + 1
@@ -35,6 +37,10 @@ class Leaders:
     def leader_of(self, key: str) -> str:
         """Returns the leader's ID, which is empty if it is unknown."""
         return self._ids[self.partition_of(key)]
+
+
+def reads_plain_keys(method: str, request: Message) -> bool:
+    return method == "kv/get" or (method == "transactions/execute" and "collection" not in request)
 
 
 def routing_key(request: Message) -> str | None:

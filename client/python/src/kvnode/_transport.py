@@ -22,7 +22,7 @@ from ._cache import Cache
 from ._discovery import Discovery
 from ._methods import EFFECTS
 from ._nodes import Node, Nodes
-from ._routes import routing_key
+from ._routes import reads_plain_keys, routing_key
 from ._runtime import Lane, Work
 from ._sendings import Sendings, TicketSource
 from ._shortcut import RAW_VALUES, Shortcut
@@ -210,6 +210,8 @@ class Transport:
     ) -> T:
         if is_optional := effect is Effect.OPTIONAL_READ:
             effect = Effect.READ
+        if effect is Effect.READ and self.nodes.spreads_reads and reads_plain_keys(method, request):
+            key = None
         is_write = effect in (Effect.WRITE, Effect.COMMIT)
         is_repeated = effect is Effect.REPEATED_COMMIT
         call, combiner = _Call(method, request, receive, sendings, shortcut), self._combiner
