@@ -33,7 +33,7 @@ use messages::options::Options;
 use messages::page_merge::PageMerge;
 use messages::partition_set::PartitionSet;
 use messages::previous_scans::SweepReply;
-use messages::scan::{At, Scan, ScanPage, ScanSpace, Shows};
+use messages::scan::{At, Scan, ScanPage, ScanSpace};
 use messages::stale::older;
 use messages::sweep::{ScanReply, ScanRequest, Swept};
 use ring::members::Vote;
@@ -168,7 +168,7 @@ impl PendingSweep {
         let has_progress = !reply.partitions.is_empty();
         // Two successive leaders may both have read a partition. A reply has only one count for all its partitions, so it is
         // ignored as a whole if any of them was counted already (invariant 4).
-        let is_double_count = self.merge.scan().shows == Shows::Count
+        let is_double_count = self.merge.scan().shows.has_sums()
             && reply.partitions.iter().any(|id| !self.missing.contains(id));
         if has_progress && !is_double_count {
             self.progress_at = ctx.now;

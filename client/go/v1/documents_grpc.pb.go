@@ -59,7 +59,7 @@ type DocumentsClient interface {
 	// between them, its outcome is unknown, and "skip_changed" completes it.
 	Undo(ctx context.Context, in *UndoRequest, opts ...grpc.CallOption) (*UndoResponse, error)
 	// Defines an index, which the replicas then build in the background. It makes
-	// Find faster, and never changes its result. It needs the administer
+	// Find faster, and lets Page order by its last field. It needs the administer
 	// permission.
 	AddIndex(ctx context.Context, in *AddIndexRequest, opts ...grpc.CallOption) (*AddIndexResponse, error)
 	// Removes an index. It needs the administer permission.
@@ -309,7 +309,7 @@ type DocumentsServer interface {
 	// between them, its outcome is unknown, and "skip_changed" completes it.
 	Undo(context.Context, *UndoRequest) (*UndoResponse, error)
 	// Defines an index, which the replicas then build in the background. It makes
-	// Find faster, and never changes its result. It needs the administer
+	// Find faster, and lets Page order by its last field. It needs the administer
 	// permission.
 	AddIndex(context.Context, *AddIndexRequest) (*AddIndexResponse, error)
 	// Removes an index. It needs the administer permission.

@@ -215,6 +215,8 @@ catalogue! {
     TOO_MANY_INDEXES = "KV-FIND-002", ResourceExhausted, 413, Usage, NotDone;
     /// The index does not exist.
     INDEX_NOT_FOUND = "KV-FIND-003", NotFound, 404, NotFound, NotDone;
+    /// A find is ordered by a field, and no index gives that order.
+    INDEX_NEEDED = "KV-FIND-004", FailedPrecondition, 409, Usage, NotDone;
     /// No rule keeps a history for the key or the prefix.
     NO_HISTORY = "KV-HIST-001", FailedPrecondition, 409, Condition, NotDone;
     /// The prefix of a history's rule lies inside that of another.

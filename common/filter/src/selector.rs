@@ -2,9 +2,10 @@
 
 use crate::field::Field;
 use core::fmt;
+use serde::{Deserialize, Serialize};
 
 /// The names of members and the indexes of elements that lead to a field, such as `spec.ports[0]`.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Selector(pub(crate) Vec<String>);
 
 /// The fields of an index, which are at least one. Their text has commas between them.
@@ -44,6 +45,11 @@ pub(crate) fn continues_name(letter: char) -> bool {
 }
 
 impl Selector {
+    /// The approximate encoded size.
+    pub fn size_bytes(&self) -> usize {
+        self.0.iter().map(|name| 2 + name.len()).sum()
+    }
+
     pub(crate) fn select<'a>(&self, document: &Field<'a>) -> Option<Field<'a>> {
         let (first, rest) = self.0.split_first()?;
         rest.iter().try_fold(document.child(first)?, |field, name| field.child(name))

@@ -17,6 +17,8 @@ use store::{Key, ValueRef};
 
 /// A term has only this much of a string.
 const STRING_BYTES_MAX: usize = 128;
+/// The longest term of one field.
+pub const TERM_BYTES_MAX: usize = STRING_BYTES_MAX + 2;
 /// A list with more elements is listed as a container.
 const ELEMENTS_MAX: usize = 64;
 

@@ -279,7 +279,7 @@ proptest! {
             if let Some(ranges) = filter.term_ranges(&field).filter(|_| is_match) {
                 prop_assert!(terms.iter().any(|term| ranges.iter().any(|range| range.contains(term))), "{:?}", typed);
             }
-            if let Some(ordered) = field.ordered_terms(last, Some(&filter)).filter(|_| is_match) {
+            if is_match && let Some(ordered) = field.ordered_terms(last, Some(&filter)) {
                 let term = last.rank(&Key::new(b""), &typed).expect("a document");
                 prop_assert!(ordered.last.contains(&term), "{:?}", typed);
                 prop_assert_eq!(terms[0].as_bytes(), [&ordered.fixed[..], term.as_bytes()].concat());

@@ -2,7 +2,7 @@
 //!
 //! Invariant: while a partition has no quorum, that comes first, and no sentence reassures.
 
-use errors::count_text;
+use errors::{count_text, key_text, rounded_size_text};
 use proto::v1;
 
 /// The message with which a closed node refuses a client. Its code is that of any node that is not ready, so that every client
@@ -206,7 +206,7 @@ pub fn notes(s: &v1::StatusResponse) -> Vec<String> {
         let (hosts, names) = (count_text(dead.count, "host"), names_text(&dead.names, dead.count));
         format!("no heartbeat arrives from {hosts}{names}; 'kvnode hosts' lists all hosts")
     });
-    [zones, replaced, upgrade, unzoned, dead, failing, backup_note(s)]
+    [zones, replaced, upgrade, unzoned, dead, failing, largest_note(s), backup_note(s)]
         .into_iter()
         .chain(layout_notes(s))
         .flatten()
@@ -221,6 +221,21 @@ pub fn standby_summary(standby: &v1::Standby) -> String {
         None => "without a whole point".to_owned(),
     };
     format!("standby of {}, {state}; it serves no client until 'kvnode promote'", standby.destination)
+}
+
+fn largest_note(s: &v1::StatusResponse) -> Option<String> {
+    let part = |part: &v1::Usage| {
+        let name = match (part.collection.as_str(), part.folder.as_str()) {
+            ("", "") => "the plain keys in no folder".to_owned(),
+            ("", folder) => format!("\"{}\"", key_text(folder)),
+            (collection, _) => format!("the collection \"{}\"", key_text(collection)),
+        };
+        format!("{name} with {}", rounded_size_text(part.bytes))
+    };
+    let parts = s.largest.iter().map(part).collect::<Vec<_>>().join(", ");
+    (!parts.is_empty()).then(|| {
+        format!("memory is nearly full, and the largest parts of the data are {parts}; see 'kvnode usage'")
+    })
 }
 
 fn backup_note(s: &v1::StatusResponse) -> Option<String> {

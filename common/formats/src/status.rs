@@ -167,6 +167,11 @@ pub fn status(s: &v1::StatusResponse) -> Json {
     (json["placement"], json["holders"]) = (placement_name(s.placement()).into(), s.holders.into());
     (json["unsaved_seconds"], json["backup_continuous"]) =
         (s.unsaved_seconds.into(), s.backup_continuous.into());
+    let part = |part: &v1::Usage| {
+        let collection = (!part.collection.is_empty()).then_some(&part.collection);
+        json!({ "collection": collection, "folder": part.folder, "keys": part.keys, "bytes": part.bytes })
+    };
+    json["largest"] = s.largest.iter().map(part).collect();
     json["standby"] = s.standby.as_ref().map_or(Json::Null, standby);
     json
 }

@@ -3,11 +3,13 @@
 //! Invariant: the merged page covers, up to its end, every match that one of its parts covers.
 
 use crate::find::Found;
-use crate::scan::{Scan, ScanPage};
+use crate::scan::{Scan, ScanPage, folder_entry_bytes};
 use ring::to_u64;
+use std::collections::BTreeMap;
 use store::Key;
 use store::collection::PageBudget;
 use store::key::compare_in_order;
+use store::usage::Usage;
 
 /// A page under construction. It never holds more than a quarter above its limits, and one part.
 #[derive(Debug)]
@@ -17,12 +19,15 @@ pub struct PageMerge {
     /// The parts are appended, and sorted only when they have outgrown the page.
     page: ScanPage,
     bytes: u64,
+    /// The usage of the folders, which are always within the budget, and what they take from it.
+    folders: BTreeMap<Key, Usage>,
+    folder_bytes: u64,
 }
 
 impl PageMerge {
     /// An empty page for a scan. Only a page of one key may exceed the limit on bytes.
     pub fn new(scan: Scan) -> PageMerge {
-        PageMerge { scan, page: ScanPage::default(), bytes: 0 }
+        PageMerge { scan, page: ScanPage::default(), bytes: 0, folders: BTreeMap::new(), folder_bytes: 0 }
     }
 
     /// The scan for further partitions, which need not read beyond the end of the page.
@@ -45,7 +50,8 @@ impl PageMerge {
     /// The approximate memory of the entries.
     pub fn memory_bytes(&self) -> usize {
         let entry_bytes = |found: &Found| size_of::<Found>() + found.item.size_bytes();
-        self.page.found.iter().map(entry_bytes).sum()
+        self.page.found.iter().map(entry_bytes).sum::<usize>()
+            + usize::try_from(self.folder_bytes).unwrap_or(0)
     }
 
     /// Adds the page of some partitions.
@@ -53,9 +59,11 @@ impl PageMerge {
         part.next.into_iter().for_each(|end| self.end_at(end));
         self.page.count = self.page.count.saturating_add(part.count);
         self.page.plan.add(part.plan);
+        self.page.loose.add(part.loose);
+        self.add_folders(part.folders);
         self.page.found.reserve(part.found.len());
         for found in part.found {
-            if self.scan.span.contains(&found.item.key) {
+            if self.scan.unread().contains(&found.item.key) {
                 self.bytes = self.bytes.saturating_add(self.scan.entry_bytes(&found));
                 self.page.found.push(found);
             }
@@ -64,6 +72,28 @@ impl PageMerge {
         let exceeds = |amount: u64, max: u64| amount.saturating_sub(max) > max / 4;
         if exceeds(to_u64(self.page.found.len()), keys_max) || exceeds(self.bytes, bytes_max) {
             self.trim();
+        }
+    }
+
+    /// Adds up the usage of folders, and drops those beyond the end of the page, and those that do not fit.
+    fn add_folders(&mut self, folders: Vec<(Key, Usage)>) {
+        for (folder, usage) in folders {
+            let sum = self.folders.entry(folder).or_insert_with_key(|folder| {
+                self.folder_bytes += folder_entry_bytes(folder);
+                Usage::default()
+            });
+            sum.add(usage);
+        }
+        let PageBudget { keys_max, bytes_max } = self.scan.budget;
+        while let Some((last, _)) = self.folders.last_key_value() {
+            let count = to_u64(self.folders.len());
+            let is_too_long = count > 1 && (count > keys_max || self.folder_bytes > bytes_max);
+            if !is_too_long && self.page.next.as_ref().is_none_or(|next| last < next) {
+                return;
+            }
+            let Some((dropped, _)) = self.folders.pop_last() else { return };
+            self.folder_bytes -= folder_entry_bytes(&dropped);
+            self.end_at(dropped);
         }
     }
 
@@ -77,7 +107,7 @@ impl PageMerge {
     fn trim(&mut self) {
         let (scan, found) = (&self.scan, &mut self.page.found);
         found.sort_by(|a, b| compare_in_order(&a.item.key, &b.item.key, scan.is_reversed));
-        found.truncate(found.partition_point(|found| scan.span.contains(&found.item.key)));
+        found.truncate(found.partition_point(|found| scan.unread().contains(&found.item.key)));
         found.dedup_by(|later, earlier| {
             // Two successive leaders may both have read a partition. The later part counts, unless the
             // earlier one stands for a folder.
@@ -109,7 +139,8 @@ impl PageMerge {
     /// The page, with its entries in order.
     pub fn finish(mut self) -> ScanPage {
         self.trim();
-        self.page
+        self.add_folders(Vec::new());
+        ScanPage { folders: self.folders.into_iter().collect(), ..self.page }
     }
 }
 

@@ -256,6 +256,11 @@ impl From<FindPage> for ScanPage {
     }
 }
 
+/// Whether the replicas of release 0.9 can serve this scan in any way.
+pub fn has_previous_form(scan: &Scan) -> bool {
+    scan.order.is_none() && scan.shows != Shows::Usage
+}
+
 /// Whether a sweep of release 0.9 can read this scan.
 pub fn can_sweep(scan: &Scan) -> bool {
     !scan.is_reversed || scan.snapshot().is_none()

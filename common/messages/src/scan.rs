@@ -1,7 +1,8 @@
 //! The one question with which many keys are read, and the page that answers it.
 //!
 //! A page ends at a bound, which lies between two keys and is written as the higher one. So the keys after a
-//! bound are those from it on or, in reverse, those below it.
+//! bound are those from it on or, in reverse, those below it. In the order of a field, ranks take the place
+//! of keys, both in bounds and in the entries of a page.
 //!
 //! Invariants:
 //! 1. A page covers every match up to its `next` bound: it has the key, or has counted it, or has an earlier
@@ -14,12 +15,15 @@ use crate::cut::ClientSnapshotId;
 use crate::find::Found;
 use core::time::Duration;
 use filter::FilterSource;
+use filter::selector::Selector;
+use filter::terms::split_rank;
 use paxos::Index;
 use ring::{PartitionId, to_u64};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use store::Key;
-use store::collection::{KeyRange, PageBudget};
+use store::collection::{KeyRange, PageBudget, RangeEnd};
+use store::usage::Usage;
 
 /// The most keys in a [`ScanSpace::Named`].
 pub const NAMED_KEYS_MAX: usize = 1000;
@@ -58,6 +62,38 @@ pub enum Shows {
     Values,
     /// Their number. Only the unresolved keys are returned, and those are not counted.
     Count,
+    /// Their number and size, for each folder. Otherwise it is like a count, and cannot be reversed.
+    Usage,
+}
+
+impl Shows {
+    /// Whether pages have sums, which unlike keys can be neither cut at a bound nor merged twice.
+    pub fn has_sums(self) -> bool {
+        matches!(self, Shows::Count | Shows::Usage)
+    }
+}
+
+/// The order of documents by a field. Other values are left out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    /// The field.
+    pub field: Arc<Selector>,
+    /// The ranks that have yet to be read.
+    pub ranks: KeyRange,
+}
+
+impl Order {
+    /// All documents in the order of this field.
+    pub fn new(field: Selector) -> Order {
+        // No rank begins with this byte. With an end, a reverse scan has a start too.
+        let ranks = KeyRange { from: Key::new(b""), until: RangeEnd::Before(Key::new(&[u8::MAX])) };
+        Order { field: Arc::new(field), ranks }
+    }
+}
+
+/// What the usage of a folder takes from the budget of a page.
+pub fn folder_entry_bytes(folder: &Key) -> u64 {
+    ENTRY_BYTES + to_u64(folder.as_bytes().len())
 }
 
 /// The state that a scan reads.
@@ -85,8 +121,10 @@ pub struct Folders {
 pub struct Scan {
     /// The key space.
     pub space: ScanSpace,
-    /// The keys that have yet to be read.
+    /// The keys that have yet to be read. With an order, it stays whole.
     pub span: KeyRange,
+    /// Replaces the order of the keys. The scan then has neither folders nor sums.
+    pub order: Option<Order>,
     /// Whether the order is descending.
     pub is_reversed: bool,
     /// Without a filter, every key matches.
@@ -105,7 +143,7 @@ impl Scan {
     /// Lists the current keys of a range, in ascending order.
     pub fn new(space: ScanSpace, span: KeyRange, budget: PageBudget) -> Scan {
         let (shows, at) = (Shows::Keys, At::Current);
-        Scan { space, span, is_reversed: false, filter: None, folders: None, shows, at, budget }
+        Scan { space, span, order: None, is_reversed: false, filter: None, folders: None, shows, at, budget }
     }
 
     /// The collection that it reads, if any.
@@ -131,10 +169,35 @@ impl Scan {
 
     /// Whether it is a count that a replica can take from the sizes of its subtrees, without visiting keys.
     pub fn counts_subtrees(&self) -> bool {
-        self.shows == Shows::Count
+        self.shows == Shows::Count && self.sums_subtrees()
+    }
+
+    /// Like [`Scan::counts_subtrees`], for any sums.
+    pub fn sums_subtrees(&self) -> bool {
+        self.shows.has_sums()
             && self.filter.is_none()
             && self.snapshot().is_none()
             && !matches!(self.space, ScanSpace::Collection { hides_records: true, .. })
+    }
+
+    /// Whether one page may take a replica many slices.
+    pub fn is_search(&self) -> bool {
+        self.filter.is_some() || self.order.is_some() || self.shows == Shows::Usage
+    }
+
+    /// What has yet to be read: the ranks of its order, or else its span.
+    #[inline]
+    pub fn unread(&self) -> &KeyRange {
+        self.order.as_ref().map_or(&self.span, |order| &order.ranks)
+    }
+
+    fn unread_mut(&mut self) -> &mut KeyRange {
+        self.order.as_mut().map_or(&mut self.span, |order| &mut order.ranks)
+    }
+
+    /// The key for which an entry of a page stands.
+    pub fn key_of(&self, entry: Key) -> Key {
+        if self.order.is_some() { Key::new(split_rank(entry.as_bytes()).1) } else { entry }
     }
 
     /// Whether clients must not see a key. None of them can name a plain key that is not UTF-8.
@@ -187,21 +250,22 @@ impl Scan {
     /// The bound at which the unread keys begin. It is `None` if there are none, or if a reverse scan of an
     /// unbounded range has not begun.
     pub fn start(&self) -> Option<Key> {
-        match (self.span.is_empty(), self.is_reversed) {
+        let unread = self.unread();
+        match (unread.is_empty(), self.is_reversed) {
             (true, _) => None,
-            (false, true) => self.span.end(),
-            (false, false) => Some(self.span.from.clone()),
+            (false, true) => unread.end(),
+            (false, false) => Some(unread.from.clone()),
         }
     }
 
     /// Leaves out the keys up to a bound.
     pub fn advance_to(&mut self, bound: &Key) {
-        if self.is_reversed { self.span.end_before(bound) } else { self.span.start_at(bound) }
+        if self.is_reversed { self.unread_mut().end_before(bound) } else { self.unread_mut().start_at(bound) }
     }
 
     /// Leaves out the keys after a bound.
     pub fn end_at(&mut self, bound: &Key) {
-        if self.is_reversed { self.span.start_at(bound) } else { self.span.end_before(bound) }
+        if self.is_reversed { self.unread_mut().start_at(bound) } else { self.unread_mut().end_before(bound) }
     }
 
     /// Leaves out the keys up to this one, with that key and the rest of its folder.
@@ -223,6 +287,7 @@ impl Scan {
         named
             + self.collection().map_or(0, bytes)
             + self.span.size_bytes()
+            + self.order.as_ref().map_or(0, |order| order.field.size_bytes() + order.ranks.size_bytes())
             + self.filter.as_deref().map_or(0, FilterSource::size_bytes)
             + self.folders.as_ref().map_or(0, |folders| bytes(&folders.prefix) + bytes(&folders.delimiter))
     }
@@ -262,6 +327,13 @@ pub struct ScanPage {
     /// The matches that were counted instead. If a page of several partitions has a `next` bound, some of
     /// them may have counted beyond it.
     pub count: u64,
+    /// For [`Shows::Usage`], the folders in order. See [`ScanPage::bound_for_exact_usage`].
+    pub folders: Vec<(Key, Usage)>,
+    /// The same for the keys that are in no folder.
+    pub loose: Usage,
+    /// Set if one replica has run out of time, while it searched for an order without an index. The page then
+    /// covers only the keys of the span before this one.
+    pub unsearched: Option<Key>,
     /// The revision at which a collection was read.
     pub revision: Index,
     /// How the keys were found.
@@ -271,7 +343,24 @@ pub struct ScanPage {
 impl ScanPage {
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
-        self.found.iter().map(|found| 16 + found.item.size_bytes()).sum()
+        let folder_bytes: usize = self.folders.iter().map(|(name, _)| 24 + name.as_bytes().len()).sum();
+        folder_bytes + self.found.iter().map(|found| 16 + found.item.size_bytes()).sum::<usize>()
+    }
+
+    /// If some partitions may have measured keys beyond `next`, the bound at which `scan` has to end when it is
+    /// repeated.
+    pub fn bound_for_exact_usage(&self, scan: &Scan) -> Option<Key> {
+        let next = self.next.as_ref()?;
+        let divides_folder = scan.folder_of(next).is_some_and(|folder| folder != next.as_bytes());
+        if scan.shows != Shows::Usage
+            || scan.space != ScanSpace::Plain
+            || (self.loose.keys == 0 && !divides_folder)
+        {
+            return None;
+        }
+        // With half of the folders, those that are created meanwhile still fit.
+        let middle = self.folders.get((self.folders.len() / 2).max(1));
+        Some(middle.map_or(next, |(folder, _)| folder).clone())
     }
 }
 

@@ -9,11 +9,12 @@
 
 use crate::config::Config;
 use crate::context::Context;
+use filter::terms::TERM_BYTES_MAX;
 use messages::api::Failure;
 use messages::collections::Query;
 use messages::compat::{Capability, Level, LevelMin};
 use messages::keys::KeyQuery;
-use messages::previous_scans::{FindQuery, can_sweep};
+use messages::previous_scans::{FindQuery, can_sweep, has_previous_form};
 use messages::scan::{Scan, ScanSpace};
 use ring::PartitionId;
 use store::backup::BackupEntry;
@@ -43,6 +44,10 @@ pub(crate) fn adapt_txn(ctx: &Context, txn: &mut Txn) {
 pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionId>, Failure> {
     let names = if let ScanSpace::Named(keys) = &scan.space { keys.as_slice() } else { &[] };
     let bounds = [Some(scan.span.from.clone()), scan.span.end()].into_iter().flatten();
+    let ranks =
+        scan.order.iter().flat_map(|order| [Some(order.ranks.from.clone()), order.ranks.end()]).flatten();
+    let bounds =
+        bounds.chain(ranks.map(|rank| Key::new(rank.as_bytes().get(TERM_BYTES_MAX..).unwrap_or_default())));
     let mut failures = (names.iter().chain(scan.collection()).map(|name| check(&ctx.config, name, None)))
         .chain(bounds.map(|bound| start_too_long(&ctx.config, &bound)));
     if let Some(failure) = failures.find_map(core::convert::identity) {
@@ -54,7 +59,8 @@ pub(crate) fn check_scan(ctx: &Context, scan: &Scan) -> Result<Option<PartitionI
         ScanSpace::Plain | ScanSpace::Named(_) | ScanSpace::Collections => None,
     };
     let is_understood = ctx.ring_has(Capability::Scan)
-        || if partition.is_some() { FindQuery::of(scan).is_some() } else { can_sweep(scan) };
+        || (has_previous_form(scan)
+            && if partition.is_some() { FindQuery::of(scan).is_some() } else { can_sweep(scan) });
     if is_understood { Ok(partition) } else { Err(Failure::UpgradeNotFinished) }
 }
 

@@ -8,7 +8,7 @@ use super::Partition;
 use super::index::{Candidates, FieldIndex};
 use crate::context::Context;
 use filter::Filter;
-use filter::terms::TermRange;
+use filter::terms::{OrderedTerms, TermRange};
 use messages::find::IndexDefinition;
 use messages::scan::{Scan, ScanPlan, ScanSpace};
 use std::sync::Arc;
@@ -25,6 +25,8 @@ struct Lookup {
     index: Arc<IndexDefinition>,
     /// `None` if the index cannot serve the filter.
     terms: Option<Vec<TermRange>>,
+    /// `None` if it cannot give the scan's order.
+    ordered: Option<Arc<OrderedTerms>>,
     /// Whether a plan has the name of the index already.
     is_named: bool,
 }
@@ -53,14 +55,38 @@ impl CompiledFilter {
         self.get().map_or(0, Filter::pattern_bytes)
     }
 
-    fn lookup(&mut self, index: &Arc<IndexDefinition>) -> Option<&mut Lookup> {
+    fn lookup(&mut self, index: &Arc<IndexDefinition>, scan: &Scan) -> &mut Lookup {
         let position =
             self.lookups.iter().position(|known| known.index == *index).unwrap_or(self.lookups.len());
         if position == self.lookups.len() {
-            let terms = self.get()?.term_ranges(&index.fields);
-            self.lookups.push(Lookup { index: Arc::clone(index), terms, is_named: false });
+            let (terms, ordered) = match &scan.order {
+                Some(order) => (None, index.fields.ordered_terms(&order.field, self.get()).map(Arc::new)),
+                None => (self.get().and_then(|filter| filter.term_ranges(&index.fields)), None),
+            };
+            self.lookups.push(Lookup { index: Arc::clone(index), terms, ordered, is_named: false });
         }
-        self.lookups.get_mut(position)
+        &mut self.lookups[position]
+    }
+
+    /// Adds the name of an index to a plan, unless that of an earlier partition has it.
+    pub(super) fn name(&mut self, index: &FieldIndex, scan: &Scan, plan: &mut ScanPlan) {
+        if !core::mem::replace(&mut self.lookup(&index.definition, scan).is_named, true) {
+            plan.indexes.push(index.definition.fields.to_string());
+        }
+    }
+
+    /// Of the indexes that give a scan's order, the one that is likely to have the fewest other keys.
+    pub(super) fn ordering_index<'a>(
+        &mut self,
+        replica: &'a Partition,
+        scan: &Scan,
+    ) -> Option<(&'a FieldIndex, Arc<OrderedTerms>)> {
+        let covering = replica.indexes.covering(scan.collection(), &scan.span);
+        let usable =
+            covering.filter_map(|index| Some((index, self.lookup(&index.definition, scan).ordered.clone()?)));
+        usable.max_by_key(|(index, _)| {
+            (index.definition.fields.selectors().len(), index.definition.prefix.as_bytes().len())
+        })
     }
 
     /// The sorted candidates of the index that has the fewest, whose name is added to `plan`. `None` if no index
@@ -77,7 +103,7 @@ impl CompiledFilter {
         // Half of the allowed work is for the keys that the index lists, and half for those that it may not list.
         let visits_max = (ctx.config.find_slice_bytes() * CANDIDATE_SLICES_MAX / STEP_WORK_BYTES / 2).max(1);
         let usable = replica.indexes.covering(scan.collection(), &scan.span).filter_map(|index| {
-            let ranges = self.lookup(&index.definition)?.terms.as_deref()?;
+            let ranges = self.lookup(&index.definition, scan).terms.as_deref()?;
             let found = index.candidates(ranges, scan, visits_max);
             // A lookup that gave up has used all its visits.
             let visits = found.as_ref().map_or(visits_max, |found| found.keys.len());
@@ -95,16 +121,14 @@ impl CompiledFilter {
         found.keys.retain(|key| found.end.as_ref().is_none_or(|end| (key < end) != scan.is_reversed));
         found.keys.sort_unstable();
         found.keys.dedup();
-        if !core::mem::replace(&mut self.lookup(&index.definition)?.is_named, true) {
-            plan.indexes.push(index.definition.fields.to_string());
-        }
+        self.name(index, scan, plan);
         Some(found)
     }
 }
 
 /// The keys that `index` may not list under the value that the scan reads, or `None` if they are not known. If there
 /// are more than `visits_max`, the result is incomplete, but also longer than `visits_max`.
-fn unlisted_keys(
+pub(super) fn unlisted_keys(
     replica: &Partition,
     scan: &Scan,
     index: &FieldIndex,

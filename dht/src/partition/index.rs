@@ -16,7 +16,7 @@
 //! indexed. Keys wait when more of them are written at once than one slice can index.
 
 use core::ops::Bound;
-use filter::terms::TermRange;
+use filter::terms::{OrderedTerms, TermRange, split_rank};
 use messages::find::IndexDefinition;
 use messages::scan::Scan;
 use paxos::Index;
@@ -232,6 +232,25 @@ impl FieldIndex {
             }
         }
         Some(found)
+    }
+
+    /// The entries among `terms` whose ranks are in a range, each with the term of the last field.
+    pub(super) fn ranked<'a>(
+        &'a self,
+        terms: &OrderedTerms,
+        ranks: &KeyRange,
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], &'a Key)> + use<'a> {
+        let entry =
+            |(term, key): (&[u8], &[u8])| (Key::new(&[&terms.fixed[..], term].concat()), Key::new(key));
+        let (after_last, ranks_end) = (terms.last.end().successor(), ranks.end());
+        let first = split_rank(ranks.from.as_bytes()).max((terms.last.start().as_bytes(), &[][..]));
+        let end = ranks_end
+            .iter()
+            .map(|end| split_rank(end.as_bytes()))
+            .fold((after_last.as_bytes(), &[][..]), Ord::min);
+        let fixed_bytes = terms.fixed.len();
+        let entries = self.entries.range(entry(first)..entry(end.max(first)));
+        entries.map(move |(term, key)| (term.as_bytes().get(fixed_bytes..).unwrap_or_default(), key))
     }
 
     /// Adds the first `keys_max` unread keys that have a term. If there are more, `found` ends before the next one.

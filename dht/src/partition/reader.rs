@@ -2,15 +2,18 @@
 //!
 //! This is a k-way merge: a heap has the next key of each replica, and the page always takes the first. So it
 //! reads hardly any key that is not in the page, and opens a cursor only in the replicas that have such a key.
-//! A group with a filter, or of a collection, has one replica, whose index may supply the keys instead.
+//! A group that searches, or is of a collection, has one replica, whose index may supply the keys instead.
 //!
 //! Work is counted in bytes, so that stepping to a key and filtering a value have one measure.
 //!
 //! Invariants:
 //! 1. The page covers every match of the group up to its `next` bound, as `messages::scan` defines it.
-//! 2. Each slice moves that bound.
+//! 2. Each slice moves that bound, unless it searches for an order without an index.
 //! 3. A key that a committed transaction has written is unresolved until its lock is released, except in a
 //!    stale read.
+
+mod ordered;
+mod usage;
 
 use super::Partition;
 use super::candidates::{CompiledFilter, STEP_WORK_BYTES};
@@ -21,11 +24,14 @@ use core::iter::Peekable;
 use core::time::Duration;
 use messages::find::Found;
 use messages::scan::{At, Scan, ScanPage, ScanSpace, Shows};
+use ordered::{Search, State};
 use ring::to_u64;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::sync::Arc;
 use store::collection::{CollectionItem, KeyRange, PageBudget, Projection, RangeQuery, VersionRef};
 use store::key::{RESERVED, compare_in_order, in_order};
+use store::usage::Usage;
 use store::{Collection, CutView, Intent, Key, KeyView, RecordRef, StoreError, ValueRef};
 
 /// A value that would take more than this many slices to filter is left unresolved. The gateway filters it on
@@ -111,6 +117,12 @@ enum Source {
     Range,
     /// These keys, which are sorted.
     Index(Candidates),
+    /// The ranks in an index, which each slice chooses again.
+    Ranks,
+    /// An index has supplied ranks, but no longer does, so the page ends.
+    Exhausted,
+    /// All keys of the span, of which those with the first ranks are kept.
+    Search(Box<Search>),
 }
 
 /// What one slice reads with.
@@ -120,6 +132,28 @@ struct Slice<'a> {
     /// The work of one key, without that of filtering it.
     step_work_bytes: usize,
     work_left: usize,
+}
+
+impl Slice<'_> {
+    /// The work of [`Slice::matches`].
+    #[inline]
+    fn work_of(&self, scan: &Scan, value: ValueRef<'_>) -> usize {
+        let unfiltered_bytes = if scan.order.is_some() { value.as_bytes().len() } else { 0 };
+        self.filter.get().map_or(unfiltered_bytes, |filter| filter.work_bytes(value))
+    }
+
+    #[inline]
+    fn is_too_slow(&self, work_bytes: usize) -> bool {
+        work_bytes > self.ctx.config.find_slice_bytes() * VALUE_SLICES_MAX
+    }
+
+    #[inline]
+    fn matches(&self, scan: &Scan, value: ValueRef<'_>) -> bool {
+        match self.filter.get() {
+            Some(filter) => filter.matches(value),
+            None => scan.order.is_none() || filter::is_document(value),
+        }
+    }
 }
 
 /// A page under construction, between its slices.
@@ -147,26 +181,44 @@ impl Reader {
 
     fn is_full(&self) -> bool {
         let PageBudget { keys_max, bytes_max } = self.scan.budget;
-        !self.page.found.is_empty()
-            && (to_u64(self.page.found.len()) >= keys_max || self.page_bytes >= bytes_max)
+        let entries = to_u64(self.page.found.len());
+        (entries > 0 && (entries >= keys_max || self.page_bytes >= bytes_max)) || self.has_excess_folder()
     }
 
     /// Whether another slice would add nothing.
     pub(crate) fn is_done(&self) -> bool {
-        self.has_read_all || self.is_full()
+        self.has_read_all || self.is_full() || matches!(self.source, Source::Exhausted)
+    }
+
+    /// Whether its page can be merged with those of other groups before it is done.
+    pub(crate) fn can_end_early(&self) -> bool {
+        // Sums would be worthless, because the other groups have gone beyond that end.
+        !self.scan.shows.has_sums() && !matches!(self.source, Source::Search(_))
     }
 
     /// The memory that it keeps between its slices.
     pub(crate) fn held_bytes(&self) -> usize {
-        let candidates =
-            if let Source::Index(candidates) = &self.source { candidates.keys.capacity() } else { 0 };
+        let source_bytes = match &self.source {
+            Source::Index(candidates) => candidates.keys.capacity() * size_of::<Key>(),
+            Source::Search(search) => search.first_matches.memory_bytes(),
+            Source::Unchosen | Source::Range | Source::Ranks | Source::Exhausted => 0,
+        };
         self.page.found.len() * size_of::<Found>()
             + usize::try_from(self.page_bytes).unwrap_or(0)
-            + candidates * size_of::<Key>()
+            + source_bytes
     }
 
     /// The page, after at least one slice.
-    pub(crate) fn finish(self) -> ScanPage {
+    pub(crate) fn finish(mut self) -> ScanPage {
+        if self.has_excess_folder()
+            && let Some((folder, _)) = self.page.folders.pop()
+        {
+            self.page.found.retain(|found| found.item.key < folder);
+            return ScanPage { next: Some(folder), ..self.page };
+        } else if let Source::Search(search) = self.source {
+            let ScanPage { revision, plan, .. } = self.page;
+            return ScanPage { revision, plan, ..search.finish(self.has_read_all) };
+        }
         ScanPage { next: if self.has_read_all { None } else { self.scan.start() }, ..self.page }
     }
 
@@ -192,7 +244,14 @@ impl Reader {
             }
             self.page.revision = *revision;
         }
-        if self.scan.counts_subtrees() && self.count_subtrees(ctx, group, collection.as_deref(), work_left) {
+        if let (Some(order), [replica]) = (&self.scan.order, group) {
+            let (field, state) = (Arc::clone(&order.field), self.state_of(replica, collection.as_deref()));
+            self.read_in_order(ctx, state, &field, filter, work_left);
+        } else if let (Shows::Usage, true, [replica]) = (self.scan.shows, self.scan.sums_subtrees(), group) {
+            self.measure(replica, collection.as_deref(), work_left);
+        } else if self.scan.counts_subtrees()
+            && self.count_subtrees(ctx, group, collection.as_deref(), work_left)
+        {
             self.has_read_all = true;
         } else {
             self.choose_source(ctx, group, filter, work_left);
@@ -200,6 +259,11 @@ impl Reader {
         }
         self.work_bytes += work_before.saturating_sub(*work_left);
         Ok(())
+    }
+
+    fn state_of<'a>(&self, replica: &'a Partition, collection: Option<&'a Collection>) -> State<'a> {
+        let cut = self.scan.snapshot().and_then(|id| replica.at_cut(id.cut));
+        State { replica, collection, revision: self.page.revision, cut }
     }
 
     /// Counts the whole span in one step. Returns false if it has to be visited instead, because too many of its
@@ -291,16 +355,9 @@ impl Reader {
         let slice = &mut Slice { ctx, filter, step_work_bytes, work_left: work_left.div_ceil(weight) };
         if let Source::Index(candidates) = source {
             let has_read_candidates = self.merge_cursors(slice, group, |p, span| {
-                let view = cut.and_then(|cut| p.at_cut(cut));
-                in_order(candidates.within(span).iter(), is_reversed).map(move |key| {
-                    match (collection, view) {
-                        (Some(collection), _) => {
-                            (key, Visited::Collection(collection.version_at(key, revision)))
-                        }
-                        (None, Some(view)) => (key, Visited::pinned(view.get(key))),
-                        (None, None) => (key, Visited::Plain(p.records.lookup(key))),
-                    }
-                })
+                let state =
+                    State { replica: p, collection, revision, cut: cut.and_then(|cut| p.at_cut(cut)) };
+                in_order(candidates.within(span).iter(), is_reversed).map(move |key| (key, state.lookup(key)))
             });
             match &candidates.end {
                 _ if !has_read_candidates => self.source = Source::Index(candidates),
@@ -404,14 +461,14 @@ impl Reader {
     #[inline]
     fn visit(&mut self, slice: &mut Slice<'_>, replica: &Partition, key: &Key, visited: &Visited<'_>) {
         self.page.plan.keys_read += 1;
-        let (value, filter) = (visited.value(), slice.filter.get());
-        let work_bytes = value.zip(filter).map_or(0, |(value, filter)| filter.work_bytes(value));
+        let value = visited.value();
+        let work_bytes = value.map_or(0, |value| slice.work_of(&self.scan, value));
         let is_locked = self.scan.at == At::Current
             && matches!(visited, Visited::Plain(state) if state.is_write_locked());
-        let is_deferred = is_locked || work_bytes > slice.ctx.config.find_slice_bytes() * VALUE_SLICES_MAX;
+        let is_deferred = is_locked || slice.is_too_slow(work_bytes);
         if !is_deferred {
             slice.work_left = slice.work_left.saturating_sub(work_bytes);
-            if !value.is_some_and(|value| filter.is_none_or(|filter| filter.matches(value))) {
+            if !value.is_some_and(|value| slice.matches(&self.scan, value)) {
                 return;
             }
         }
@@ -422,8 +479,12 @@ impl Reader {
             self.page.count += 1;
             return;
         }
-        let is_in_folder = self.scan.folder_of(key).is_some();
+        let folder = self.scan.folder_of(key);
         let value_bytes = value.map_or(0, |value| to_u64(value.as_bytes().len()));
+        if self.scan.shows == Shows::Usage && !is_deferred {
+            return self.add_usage(folder, Usage::of_key(key, value_bytes));
+        }
+        let is_in_folder = folder.is_some();
         let wants_value = self.scan.shows == Shows::Values && !is_in_folder;
         let is_unresolved = is_deferred || (wants_value && value_bytes > self.scan.budget.bytes_max);
         let item = visited.item(key, wants_value && !is_unresolved);

@@ -9,7 +9,7 @@
 //! 1. A reply names a partition only if its page covers that partition's matches up to its `next` bound.
 //! 2. The current state of a partition is read only after this node's leadership has been proved, and a stale
 //!    one only if the replica would answer a stale read.
-//! 3. The work in one group is bounded, except for a count, whose span its gateway has bounded.
+//! 3. The work in one group is bounded, except for sums, and for an order without its index.
 
 use super::{KEYS_MARGIN, lookup, share_of, to_usize};
 use crate::context::Context;
@@ -224,10 +224,10 @@ impl SweepPart {
         let expected_work_bytes = PLAIN_WEIGHT * STEP_WORK_BYTES * keys_max / self.partition_count;
         let further_max = match scan.shows {
             Shows::Count if scan.counts_subtrees() => work_left / (2 * STEP_WORK_BYTES),
-            Shows::Keys | Shows::Values if scan.filter.is_none() => {
+            Shows::Keys | Shows::Values if !scan.is_search() => {
                 work_left / (STEP_WORK_BYTES + expected_work_bytes)
             }
-            Shows::Count | Shows::Keys | Shows::Values => 0,
+            Shows::Count | Shows::Usage | Shows::Keys | Shows::Values => 0,
         };
         let mut ids = SmallVec::<PartitionId, 1>::with_capacity(self.unread.count().min(1 + further_max));
         while ids.len() <= further_max
@@ -240,15 +240,14 @@ impl SweepPart {
         // The margin keeps a group with slightly more keys than expected from ending the page early.
         let expected = to_u64(keys_max * ids.len() / self.partition_count) + KEYS_MARGIN;
         let least = self.merge.partition_budget(self.partition_count).keys_max;
-        let keys_max =
-            if scan.filter.is_some() { least } else { expected.max(least).min(scan.budget.keys_max) };
+        let keys_max = if scan.is_search() { least } else { expected.max(least).min(scan.budget.keys_max) };
         let scan = Scan { budget: PageBudget { keys_max, ..scan.budget }, ..scan.clone() };
         (!ids.is_empty()).then(|| Group { ids, reader: Reader::new(scan) })
     }
 
     /// Reads one slice of a group. If one of its replicas can no longer be read, the reply leaves out the group.
     fn read_group(&mut self, ctx: &Context, replicas: &Replicas, mut group: Group, work_left: &mut usize) {
-        let Scan { at, shows, .. } = *self.merge.scan();
+        let at = self.merge.scan().at;
         let mut members = SmallVec::<&Partition, 1>::with_capacity(group.ids.len());
         members.extend(group.ids.iter().filter_map(|id| replicas.for_scan(*id, at)));
         if members.len() < group.ids.len()
@@ -258,8 +257,7 @@ impl SweepPart {
         }
         let is_overdue = self.deadline <= ctx.now && self.covered.is_empty();
         let has_used_its_work = group.reader.work_bytes >= ctx.config.find_slice_bytes() * group.ids.len();
-        // A count that ended early would be worthless, because the other groups have counted beyond that end.
-        if group.reader.is_done() || (shows != Shows::Count && (has_used_its_work || is_overdue)) {
+        if group.reader.is_done() || (group.reader.can_end_early() && (has_used_its_work || is_overdue)) {
             group.ids.iter().for_each(|id| self.covered.insert(*id));
             self.merge.add(group.reader.finish());
         } else {

@@ -3104,6 +3104,28 @@ pub struct StatusResponse {
     /// Set if the ring is a standby, until it is promoted.
     #[prost(message, optional, tag = "80")]
     pub standby: ::core::option::Option<Standby>,
+    /// If a member has less than a fifth of its memory for data left, the largest
+    /// collections and folders of plain keys that the caller may read. A folder may
+    /// be followed by some inside it.
+    #[prost(message, repeated, tag = "90")]
+    pub largest: ::prost::alloc::vec::Vec<Usage>,
+}
+/// The number and the size of some keys.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Usage {
+    /// In a status, the collection that this is about; empty for plain keys.
+    #[prost(string, tag = "1")]
+    pub collection: ::prost::alloc::string::String,
+    /// The folder; empty for the keys that are in none, and for a whole collection.
+    #[prost(string, tag = "2")]
+    pub folder: ::prost::alloc::string::String,
+    /// The number of keys.
+    #[prost(uint64, tag = "3")]
+    pub keys: u64,
+    /// Their names, their values and 148 bytes for each, as the quota of a
+    /// collection counts them.
+    #[prost(uint64, tag = "4")]
+    pub bytes: u64,
 }
 /// The state of a ring that follows the backups of another one. Its ages compare
 /// this node's clock with the source's.
@@ -10551,6 +10573,20 @@ pub struct PageRequest {
     /// that may answer, instead of failing. Only for plain keys outside a snapshot.
     #[prost(bool, tag = "18")]
     pub partial: bool,
+    /// A field, such as "spec.replicas", by which the documents are ordered instead
+    /// of by their keys: null, booleans, numbers, strings by their first 128 bytes,
+    /// other values, and last the documents without it. Other values than documents
+    /// are left out. An index must have it as its last field, and the filter must
+    /// fix that index's earlier fields with "==". Otherwise the call returns
+    /// FAILED_PRECONDITION. Outside a snapshot, a plain key whose field changes can
+    /// be on two pages, or on none. Not allowed with "after", "before", a delimiter,
+    /// a count or "usage". Check "confirms_options" in the response.
+    #[prost(string, tag = "20")]
+    pub order_by: ::prost::alloc::string::String,
+    /// Returns only "usage", whatever "shows" says. The limit is then that of the
+    /// folders. Not allowed with "reverse". Check "confirms_options" in the response.
+    #[prost(bool, tag = "21")]
+    pub usage: bool,
 }
 /// One page of keys, or a part of their number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10576,8 +10612,8 @@ pub struct PageResponse {
     /// How this page was found.
     #[prost(message, optional, tag = "6")]
     pub plan: ::core::option::Option<FindPlan>,
-    /// Always true. Release 0.9 omits it, and ignores "before", "stale" and
-    /// "partial".
+    /// Always true. Release 0.9 omits it, and ignores "before", "stale",
+    /// "partial", "order_by" and "usage".
     #[prost(bool, tag = "7")]
     pub confirms_options: bool,
     /// Set in the response to a stale read.
@@ -10591,6 +10627,11 @@ pub struct PageResponse {
     /// locked them, and its outcome could not be learned.
     #[prost(string, repeated, tag = "18")]
     pub undecided_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// With "usage", the keys that this call has measured: each folder, and then
+    /// those in no folder, if there are any. While "next_page" is set, call again
+    /// with it, and add up the entries that have the same name.
+    #[prost(message, repeated, tag = "20")]
+    pub usage: ::prost::alloc::vec::Vec<Usage>,
 }
 /// A key and its value.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -11123,7 +11164,7 @@ pub mod undo_change {
         }
     }
 }
-/// An index of one field of the documents with a prefix.
+/// An index of some fields of the documents with a prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Index {
     /// The collection; empty for the plain keys.
@@ -11132,7 +11173,8 @@ pub struct Index {
     /// The prefix. A find uses the index if its own prefix starts with this one.
     #[prost(string, tag = "2")]
     pub prefix: ::prost::alloc::string::String,
-    /// The field as an expression names it, such as "spec.replicas".
+    /// The field as an expression names it, such as "spec.replicas", or up to 8
+    /// with commas between them, such as "customer, created".
     #[prost(string, tag = "3")]
     pub field: ::prost::alloc::string::String,
 }
@@ -11630,7 +11672,7 @@ pub mod documents_client {
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Defines an index, which the replicas then build in the background. It makes
-        /// Find faster, and never changes its result. It needs the administer
+        /// Find faster, and lets Page order by its last field. It needs the administer
         /// permission.
         pub async fn add_index(
             &mut self,
@@ -11913,7 +11955,7 @@ pub mod documents_server {
             request: tonic::Request<super::UndoRequest>,
         ) -> std::result::Result<tonic::Response<super::UndoResponse>, tonic::Status>;
         /// Defines an index, which the replicas then build in the background. It makes
-        /// Find faster, and never changes its result. It needs the administer
+        /// Find faster, and lets Page order by its last field. It needs the administer
         /// permission.
         async fn add_index(
             &self,

@@ -14,11 +14,12 @@ use messages::message::{AttemptResult, PartitionOp};
 use messages::options::Options;
 use messages::partition_set::PartitionSet;
 use messages::previous_scans::{SweepPage, SweepQuery, SweepReply, SweepRequest, SweepTarget};
-use messages::scan::{At, Folders, Scan, ScanPage, ScanPlan, ScanSpace, Shows};
+use messages::scan::{At, Folders, Order, Scan, ScanPage, ScanPlan, ScanSpace, Shows};
 use messages::stale::{StaleAnswer, StaleData, StaleTarget};
 use messages::sweep::{ScanReply, ScanRequest};
 use ring::PartitionId;
 use store::collection::{KeyRange, PageBudget};
+use store::usage::Usage;
 use store::{TxId, Value};
 
 const SNAPSHOT: ClientSnapshotId = ClientSnapshotId { cut: 1, reader: 2 };
@@ -69,7 +70,10 @@ pub(crate) fn scans() -> Vec<(String, Message)> {
         Message::Scan(Options(()), Box::new(request))
     };
     let (found, next) = (vec![Found::unresolved(key("k"))], Some(key("n")));
-    let page = ScanPage { found, next, count: 8, revision: 9, ..ScanPage::default() };
+    let (order, loose) = ("a.b".parse().ok().map(Order::new), Usage { keys: 10, bytes: 11 });
+    let (folders, unsearched) = (vec![(key("p/"), loose)], Some(key("u")));
+    let page =
+        ScanPage { found, next, count: 8, folders, loose, unsearched, revision: 9, ..ScanPage::default() };
     let (partitions, age, result) = (partitions(), Some(TIME), Box::new(Ok(page.clone())));
     let swept = ScanReply { sweep: 3, part: 4, partitions, page, is_unfinished: true, age };
     let collection = ScanSpace::Collection { name: key("c"), revision: 2, hides_records: true };
@@ -83,6 +87,8 @@ pub(crate) fn scans() -> Vec<(String, Message)> {
     let samples = [
         ("revisions", attempt(PartitionOp::Query(key("c"), revisions))),
         ("plain", of_all(scan(ScanSpace::Plain, Shows::Count, At::Current))),
+        ("usage", of_all(scan(ScanSpace::Plain, Shows::Usage, At::Current))),
+        ("ordered", of_all(Scan { order, ..scan(ScanSpace::Plain, Shows::Keys, At::Current) })),
         ("named", of_all(scan(ScanSpace::Named(vec![key("k")]), Shows::Values, At::Snapshot(SNAPSHOT)))),
         ("collections", of_all(scan(ScanSpace::Collections, Shows::Keys, At::Snapshot(SNAPSHOT)))),
         ("reply", Message::ScanReply(Options(()), Box::new(swept))),

@@ -13,15 +13,19 @@ use proto::error::ApiError;
 use proto::tokens::{seal_page, unseal_page};
 use proto::v1;
 use ring::{PartitionId, Partitions};
+use service::documents::parse_order;
 use service::plain_keys::milliseconds;
 use service::scan::{Fill, Page, ScanQuery};
 use store::Key;
+use store::usage::Usage;
 
 /// The fields that give a token its meaning.
-fn listing_of(r: &v1::PageRequest) -> [Key; 5] {
+fn listing_of(r: &v1::PageRequest) -> Vec<Key> {
     let order = if r.reverse { "descending" } else { "ascending" };
-    [r.collection.as_str(), &r.snapshot, &r.prefix, &r.delimiter, order]
-        .map(|field| Key::new(field.as_bytes()))
+    let order_by = (!r.order_by.is_empty()).then_some(r.order_by.as_str());
+    let fields =
+        [r.collection.as_str(), &r.snapshot, &r.prefix, &r.delimiter, order].into_iter().chain(order_by);
+    fields.map(|field| Key::new(field.as_bytes())).collect()
 }
 
 fn foreign_token() -> ApiError {
@@ -43,6 +47,13 @@ fn text(key: &Key) -> String {
 
 fn plan_to_wire(ScanPlan { keys_read, indexed_reads, scans, indexes }: ScanPlan) -> v1::FindPlan {
     v1::FindPlan { indexes, keys_read, indexed_reads, scans }
+}
+
+fn usage_to_wire(page: &Page) -> Vec<v1::Usage> {
+    let folders = page.usage.iter().map(|(folder, usage)| (text(folder), *usage));
+    let all = folders.chain((page.loose.keys > 0).then(|| (String::new(), page.loose)));
+    all.map(|(folder, Usage { keys, bytes })| v1::Usage { collection: String::new(), folder, keys, bytes })
+        .collect()
 }
 
 impl GrpcApi {
@@ -74,6 +85,7 @@ impl GrpcApi {
     /// `Documents.Page`.
     pub(crate) async fn fill_page(&self, r: v1::PageRequest) -> Result<v1::PageResponse, ApiError> {
         let shows = match v1::Shows::try_from(r.shows) {
+            Ok(_) if r.usage => Shows::Usage,
             Ok(v1::Shows::All) => Shows::Values,
             Ok(v1::Shows::Keys) => Shows::Keys,
             Ok(v1::Shows::Count) => Shows::Count,
@@ -96,6 +108,7 @@ impl GrpcApi {
             after: unless_empty(r.after),
             before: unless_empty(r.before),
             delimiter: r.delimiter,
+            order_by: unless_empty(r.order_by).as_deref().map(parse_order).transpose()?,
             is_reversed: r.reverse,
             shows,
             staleness: r.stale.map(staleness),
@@ -104,6 +117,7 @@ impl GrpcApi {
         };
         let page = self.scan(&query).await?;
         Ok(v1::PageResponse {
+            usage: usage_to_wire(&page),
             documents: self.documents_of(&page).await?,
             folders: page.folders.iter().map(text).collect(),
             next_page: page.next.map(|token| seal_page(token.encode(), &listing)).unwrap_or_default().into(),

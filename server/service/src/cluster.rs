@@ -210,7 +210,8 @@ impl Api {
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
         let quotas = self.full_quotas.finding(&self.handle, &s, Duration::ZERO).await;
         let findings = findings::all(self, &s, &members, quotas);
-        Ok(self.status_with(&s, findings).await)
+        let largest = self.largest(&s, &members, Duration::ZERO).await;
+        Ok(v1::StatusResponse { largest, ..self.status_with(&s, findings).await })
     }
 
     pub(crate) async fn status_with(&self, s: &NodeStatus, findings: Vec<Finding>) -> v1::StatusResponse {
@@ -252,6 +253,7 @@ impl Api {
             unsaved_seconds: self.administration.backups.unsaved().map(|age| age.as_secs() + 1),
             backup_continuous: self.is_backup_continuous(),
             standby: self.standby_status(s),
+            largest: Vec::new(),
             failing_services: catalog.as_ref().map(|view| failures::services(view, self.handle.caller())),
             dead_hosts: catalog.as_ref().map(|view| failures::hosts(view, self.handle.caller())),
         }

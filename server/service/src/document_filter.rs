@@ -3,6 +3,7 @@
 use crate::Api;
 use auth::{Permission, Scope};
 use errors::Diagnostic;
+use filter::selector::Selector;
 use filter::{Filter, FilterSource, SyntaxError};
 use proto::client_api::value_from_wire;
 use proto::error::ApiError;
@@ -13,6 +14,8 @@ use std::sync::Arc;
 use store::collection::{CollectionItem, RevisionEvents};
 use store::{Key, Value};
 
+/// The most bytes of an index's collection, prefix and fields together.
+pub(crate) const DEFINITION_BYTES_MAX: usize = 4 << 10;
 /// The characters on each side of a mistake that its error quotes.
 const CONTEXT_CHARS: usize = 24;
 /// A compiled expression takes up to this many times the memory of its text.
@@ -52,6 +55,13 @@ pub(crate) fn syntax_error(what: &str, text: &str, error: &SyntaxError) -> Diagn
     .with("offset", offset)
 }
 
+/// The field by which a client orders documents.
+pub fn parse_order(field: &str) -> Result<Selector, Diagnostic> {
+    let too_long = || SyntaxError { offset: 0, problem: "no index can have so long a field".to_owned() };
+    let parsed = if field.len() > DEFINITION_BYTES_MAX { Err(too_long()) } else { field.parse() };
+    parsed.map_err(|error| syntax_error("field to order by", field, &error))
+}
+
 impl Api {
     /// Compiles a client's filter for a collection, or for the plain keys, if it may read any key there.
     pub fn compile_filter(
@@ -88,6 +98,10 @@ impl Api {
 }
 
 impl DocumentFilter {
+    pub(crate) fn compiled(&self) -> &Filter {
+        &self.0.filter
+    }
+
     pub(crate) fn source(&self) -> Arc<FilterSource> {
         Arc::clone(&self.0.source)
     }

@@ -1,4 +1,4 @@
-//! The verbs that both key spaces share: filters, watches and indexes, with the history and the undo of a collection.
+//! The verbs that both key spaces share: filters and watches, with the history and the undo of a collection.
 //!
 //! Source: `docs/design/documents.md`.
 
@@ -6,7 +6,6 @@ mod change_watch;
 mod given_keys;
 mod history;
 mod history_rules;
-mod indexes;
 mod key_cursor;
 mod key_watch;
 mod move_prefix;
@@ -14,7 +13,7 @@ mod plain_history;
 mod undo;
 mod watch_errors;
 
-pub use crate::document_filter::DocumentFilter;
+pub use crate::document_filter::{DocumentFilter, parse_order};
 pub use change_watch::{ChangeBatch, ChangeQuery, ChangeWatcher, DeliveredEvent};
 pub use history_rules::no_history;
 pub(crate) use key_cursor::KeyCursors;

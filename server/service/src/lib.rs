@@ -23,9 +23,11 @@ pub mod error;
 mod finding_kind;
 mod findings;
 mod follower;
+mod indexes;
 pub mod info;
 pub mod items;
 pub mod keys;
+mod largest;
 mod layout;
 mod leaders;
 pub mod limits;
@@ -81,6 +83,7 @@ pub struct Api {
 struct Administration {
     users: users::UserState,
     member_reports: member_reports::MemberReports,
+    largest: largest::Largest,
     /// The Unix time of the last backup that was acknowledged at this node; 0 if none was.
     last_backup_s: AtomicU64,
     backups: backup::schedule::report::ScheduleView,

@@ -20,6 +20,8 @@ const MACHINE_FIX: &str = "delete keys, free memory on its machine or add nodes 
 const MEMORY_OR_DISK_FIX: &str = "delete keys, raise --max-memory, free disk space or add nodes";
 /// A node counts as full when less than this fraction of its memory for data is left, and the largest value does not fit.
 const FULL_DIVISOR: u64 = 20;
+/// With less than this fraction left, it is nearly full.
+const NEARLY_FULL_DIVISOR: u64 = 5;
 const NAMES_MAX: usize = 8;
 const LISTING_TIMEOUT: Duration = Duration::from_secs(2);
 /// A listing is reused for this long for each collection and each member, so that frequent calls cost the ring little.
@@ -88,6 +90,17 @@ pub(crate) fn findings(s: &NodeStatus, members: &[MemberView], info: &ServerInfo
         )));
     }
     out
+}
+
+/// Whether this node or another has little memory left for data.
+pub(crate) fn is_nearly_full(members: &[MemberView], info: &ServerInfo) -> bool {
+    let is_short = |free: u64, max: u64| free < max / NEARLY_FULL_DIVISOR;
+    let mut others = members.iter().filter(|m| can_take_data(m)).map(|m| &m.info);
+    is_short(to_u64(info.budget.data_bytes_free()), to_u64(info.budget.data_bytes_max()))
+        || others.any(|m| {
+            m.is_full
+                || is_short(m.load.data_bytes_max.saturating_sub(m.load.data_bytes), m.load.data_bytes_max)
+        })
 }
 
 /// The finding about the quotas of the whole ring, and until when it counts as current.

@@ -63,6 +63,7 @@ impl Api {
         let Reply::Members(members) = reply else { return Err(unexpected(&reply)) };
         let quotas = self.full_quotas.finding(&self.handle, &s, QUOTAS_GRACE).await;
         let findings = findings::all(self, &s, &members, quotas);
+        let largest = self.largest(&s, &members, QUOTAS_GRACE).await;
         let missing = self.awaited_members(&s, &members).await?;
         let loads = members.iter().map(|m| &m.info).filter(|m| m.load.data_bytes_max > 0);
         Ok(Overview {
@@ -71,7 +72,7 @@ impl Api {
                 .catalog
                 .last_known()
                 .map_or(0, |view| failures::instances_on_dead_hosts(&view)),
-            status: self.status_with(&s, findings).await,
+            status: v1::StatusResponse { largest, ..self.status_with(&s, findings).await },
             data_bytes: loads.map(|m| (m.node.id.to_string(), m.load.data_bytes)).collect(),
             responding: members.iter().filter(|m| m.condition.is_live()).count(),
             missing: missing.into_iter().map(node).collect(),

@@ -11,6 +11,7 @@
 //!
 //! Source: `docs/design/reads.md`, "Scans".
 
+mod order;
 mod previous;
 mod query;
 mod resolve;
@@ -21,18 +22,21 @@ pub use query::{Fill, ScanQuery};
 use crate::Api;
 use crate::error::{closed, collection_error};
 use crate::plain_keys::{PAGE_BYTES_MAX, page_keys};
+use auth::Permission;
 use core::time::Duration;
 use futures_util::stream::{self, StreamExt};
 use messages::find::Found;
 use messages::partition_set::PartitionSet;
-use messages::scan::{At, Scan, ScanPlan, ScanSpace, Shows};
+use messages::scan::{At, Scan, ScanPlan, ScanSpace, Shows, folder_entry_bytes};
 use messages::stale::older;
 use proto::error::ApiError;
 use proto::tokens::PageToken;
 use ring::to_u64;
 use runtime::budget::{Class, Grant, Slot, Work};
+use std::collections::{BTreeMap, BTreeSet};
 use store::Key;
 use store::collection::{KeyRange, PageBudget};
+use store::usage::Usage;
 use tokio::time::Instant;
 
 /// A page ends after this time, so that a long scan stays within its client's deadline.
@@ -51,6 +55,10 @@ pub struct Page {
     pub folders: Vec<Key>,
     /// The keys and folders that a count has passed.
     pub count: u64,
+    /// For [`Shows::Usage`], the folders. The next page may have a further part of the last one.
+    pub usage: BTreeMap<Key, Usage>,
+    /// The same for the keys that are in no folder.
+    pub loose: Usage,
     /// Where the next page starts, if there is one.
     pub next: Option<PageToken>,
     /// The revision at which the collection was read.
@@ -68,7 +76,7 @@ pub struct Page {
 
 impl Page {
     fn entries(&self) -> usize {
-        self.found.len() + self.folders.len()
+        self.found.len() + self.folders.len() + self.usage.len()
     }
 }
 
@@ -83,6 +91,8 @@ struct Filling<'a> {
     bytes: usize,
     /// When its time is up. It is set by the first round, which therefore always runs.
     deadline: Option<Instant>,
+    /// In the order of a field, the keys in the page. One whose field changes can be met again.
+    ordered_keys: BTreeSet<Key>,
 }
 
 impl Filling<'_> {
@@ -94,8 +104,8 @@ impl Filling<'_> {
         let has_some = entries >= limit || (entries > 0 && is_repeated && self.query.collection.is_none());
         self.bytes >= PAGE_BYTES_ENOUGH
             || match self.query.fill {
-                Fill::Full => is_late,
-                Fill::Quick => is_late || has_some,
+                Fill::Full if self.query.shows != Shows::Usage => is_late,
+                Fill::Full | Fill::Quick => is_late || has_some,
                 Fill::NotEmpty => (is_late && entries > 0) || has_some,
             }
     }
@@ -103,11 +113,12 @@ impl Filling<'_> {
     fn budget(&self) -> PageBudget {
         let keys_max = match (self.query.shows, self.query.fill) {
             (Shows::Count, _) => usize::MAX,
+            (Shows::Usage, _) if self.unread.folders.is_none() => usize::MAX,
             // One further entry shows whether another page follows.
             (Shows::Keys | Shows::Values, Fill::Full) => {
                 page_keys(self.query.limit) + 1 - self.page.entries()
             }
-            (Shows::Keys | Shows::Values, Fill::Quick | Fill::NotEmpty) => {
+            (Shows::Keys | Shows::Values, Fill::Quick | Fill::NotEmpty) | (Shows::Usage, _) => {
                 page_keys(self.query.limit) - self.page.entries()
             }
         };
@@ -117,22 +128,26 @@ impl Filling<'_> {
     /// Reads the unread keys in one range that the caller may read. Returns the bound at which the page has
     /// ended, unless it can go on beyond that range.
     async fn read(&mut self, readable: &KeyRange) -> Result<Option<Key>, ApiError> {
-        let mut is_repeated = false;
+        let (mut is_repeated, mut exact_end) = (false, None);
         loop {
             let mut scan = self.unread.clone();
             scan.span.start_at(&readable.from);
             readable.end().iter().for_each(|end| scan.span.end_before(end));
-            if scan.span.is_empty() {
+            if scan.span.is_empty() || scan.unread().is_empty() {
                 return Ok(None);
             } else if self.is_enough(is_repeated) {
                 return Ok(scan.start());
             }
             scan.budget = self.budget();
             let began = Instant::now();
-            let end = self.api.end_of_count(&scan).await;
+            let end = if exact_end.is_some() { exact_end } else { self.api.end_of_count(&scan).await };
             end.iter().for_each(|end| scan.end_at(end));
             let round = self.api.read_round(self.query, &scan, &mut self.page).await?;
+            exact_end = round.bound_for_exact_usage(&scan);
             self.page.plan.add(round.plan);
+            if exact_end.is_some() {
+                continue;
+            }
             if round.count > 0 && round.next.is_some() && scan.space == ScanSpace::Plain {
                 // Some partitions have counted beyond the end of the others, so the keys have to be listed.
                 self.unread.shows = Shows::Keys;
@@ -140,6 +155,10 @@ impl Filling<'_> {
             }
             self.deadline.get_or_insert(began + PAGE_TIME_MAX);
             self.page.count += round.count;
+            self.page.loose.add(round.loose);
+            for (folder, usage) in round.folders {
+                self.add_usage(folder, usage)?;
+            }
             self.set_revision(round.revision);
             if self.add_all(round.found).await? {
                 return Ok(self.unread.start());
@@ -158,7 +177,9 @@ impl Filling<'_> {
 
     /// Adds those of the keys that do match. Returns whether the page had no room for one of them.
     async fn add_all(&mut self, mut found: Vec<Found>) -> Result<bool, ApiError> {
-        found.retain(|found| !self.unread.hides(&found.item.key));
+        if self.unread.order.is_none() {
+            found.retain(|found| !self.unread.hides(&found.item.key));
+        }
         let (api, query, revision) = (self.api, self.query, self.page.revision);
         // The outcome of a transaction may be recorded in a missing partition.
         let may_be_undecided = self.unread.at == At::Current && !self.page.missing.is_empty();
@@ -167,11 +188,11 @@ impl Filling<'_> {
         let resolve = |found: Found| rounds::until(deadline, Box::pin(api.resolve(query, revision, found)));
         let mut reads = stream::iter(unresolved).map(resolve).buffered(UNRESOLVED_READS_MAX);
         for mut found in found {
-            if found.is_unresolved && self.bytes_with(&found).is_none() {
+            if found.is_unresolved && !self.query.shows.has_sums() && self.bytes_with(&found).is_none() {
                 return Ok(true);
             }
             let read = if found.is_unresolved { reads.next().await.flatten() } else { None };
-            if !self.unread.span.contains(&found.item.key) {
+            if !self.unread.unread().contains(&found.item.key) {
                 // An earlier key stands for its folder.
                 continue;
             } else if let Some(read) = read.transpose()? {
@@ -181,7 +202,7 @@ impl Filling<'_> {
             } else if found.is_unresolved {
                 let bound = self.unread.bound_after(&found.item.key);
                 self.unread.advance_to(&bound);
-                self.page.undecided.push(found.item.key);
+                self.page.undecided.push(self.unread.key_of(found.item.key));
                 continue;
             }
             if !self.add(found)? {
@@ -198,9 +219,23 @@ impl Filling<'_> {
         (bytes <= PAGE_BYTES_MAX || self.page.entries() == 0).then_some(bytes)
     }
 
+    fn add_usage(&mut self, folder: Key, usage: Usage) -> Result<(), ApiError> {
+        self.bytes += usize::try_from(folder_entry_bytes(&folder)).unwrap_or(0);
+        self.page.usage.entry(folder).or_default().add(usage);
+        self.page.memory.resize(self.bytes + self.page.entries() * size_of::<(Key, Usage)>())?;
+        Ok(())
+    }
+
     /// Adds a match or its folder, and passes it. Returns false if the page has no room for it.
-    fn add(&mut self, found: Found) -> Result<bool, ApiError> {
-        if self.query.shows == Shows::Count {
+    fn add(&mut self, mut found: Found) -> Result<bool, ApiError> {
+        if self.query.shows == Shows::Usage {
+            let usage = Usage::of_key(&found.item.key, found.value_bytes);
+            match self.unread.folder_of(&found.item.key) {
+                Some(folder) => self.add_usage(Key::new(folder), usage)?,
+                None => self.page.loose.add(usage),
+            }
+            return Ok(true);
+        } else if self.query.shows == Shows::Count {
             self.page.count += 1;
             self.unread.pass(&found.item.key);
             return Ok(true);
@@ -213,6 +248,10 @@ impl Filling<'_> {
         self.page.memory.resize(bytes + (entries + 1) * size_of::<Found>())?;
         self.bytes = bytes;
         self.unread.pass(&found.item.key);
+        found.item.key = self.unread.key_of(found.item.key);
+        if self.unread.order.is_some() && !self.ordered_keys.insert(found.item.key.clone()) {
+            return Ok(true);
+        }
         match self.unread.folder_of(&found.item.key) {
             Some(folder) => self.page.folders.push(Key::new(folder)),
             None => self.page.found.push(found),
@@ -227,11 +266,16 @@ impl Api {
         query.check()?;
         let mut unread = query.first_scan(self);
         let (readable, _slot) = self.admit_scan(query, &unread).await?;
+        if let Some(field) = &query.order_by {
+            self.check_index(query, field).await?;
+        }
         query.page.iter().for_each(|token| unread.advance_to(&token.from));
         let page = Page {
             found: Vec::new(),
             folders: Vec::new(),
             count: 0,
+            usage: BTreeMap::new(),
+            loose: Usage::default(),
             next: None,
             revision: 0,
             plan: ScanPlan::default(),
@@ -240,7 +284,15 @@ impl Api {
             undecided: Vec::new(),
             memory: self.account().grant(Class::Responses),
         };
-        let mut filling = Filling { api: self, query, unread, page, bytes: 0, deadline: None };
+        let mut filling = Filling {
+            api: self,
+            query,
+            unread,
+            page,
+            bytes: 0,
+            deadline: None,
+            ordered_keys: BTreeSet::new(),
+        };
         filling.set_revision(query.page.as_ref().map_or(query.revision, |token| token.revision));
         if let (Some(name), Some(id), 0) = (&query.collection, query.snapshot, filling.page.revision) {
             let Some(revision) = self.revision_in_snapshot(id, name).await? else { return Ok(filling.page) };
@@ -270,6 +322,10 @@ impl Api {
     ) -> Result<(Vec<KeyRange>, Option<Slot>), ApiError> {
         let is_stale = query.staleness.is_some();
         let Some(name) = &query.collection else {
+            if query.order_by.is_some() {
+                // The ranges of several prefixes would each have an order of their own.
+                self.handle.caller().authorize(Permission::Read(query.prefix.as_bytes()))?;
+            }
             let prefixes = self.readable_prefixes(&query.prefix)?;
             let mut readable: Vec<_> =
                 prefixes.iter().map(|prefix| KeyRange::prefix(prefix.as_bytes())).collect();
@@ -281,8 +337,8 @@ impl Api {
         let span =
             if scan.span.is_empty() { KeyRange::prefix(query.prefix.as_bytes()) } else { scan.span.clone() };
         self.collections().check_range_permission(name, &span).map_err(closed)?;
-        // Without a filter a round is short, and takes the slot of a page.
-        if query.filter.is_none() {
+        // Any other round is short, and takes the slot of a page.
+        if !scan.is_search() {
             return Ok((vec![span], None));
         }
         let slot = self.collections().enter_for(Work::Scan, name, is_stale).await;

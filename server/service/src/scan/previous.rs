@@ -10,6 +10,7 @@ use auth::Caller;
 use messages::Failure;
 use messages::find::Found;
 use messages::keys::{KeyInfo, KeyQuery};
+use messages::previous_scans::has_previous_form;
 use messages::scan::{At, Scan, ScanPage, ScanSpace, Shows};
 use messages::stale::Staleness;
 use proto::error::ApiError;
@@ -36,6 +37,7 @@ impl Api {
         scan: &Scan,
     ) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
         match &scan.space {
+            _ if !has_previous_form(scan) => Ok(Err(Failure::UpgradeNotFinished)),
             ScanSpace::Partition(partition) => self.list_partition(*partition, scan).await,
             ScanSpace::Collection { name, revision, .. } => {
                 self.list_collection(name, *revision, scan).await.map(Ok)

@@ -3,9 +3,10 @@
 use crate::Api;
 use crate::document_filter::DocumentFilter;
 use errors::Diagnostic;
+use filter::selector::Selector;
 use messages::cut::ClientSnapshotId;
 use messages::partition_set::PartitionSet;
-use messages::scan::{At, Folders, Scan, ScanSpace, Shows};
+use messages::scan::{At, Folders, Order, Scan, ScanSpace, Shows};
 use messages::stale::Staleness;
 use proto::tokens::PageToken;
 use store::Key;
@@ -38,6 +39,8 @@ pub struct ScanQuery {
     pub filter: Option<DocumentFilter>,
     /// What ends the name of a folder, unless it is empty.
     pub delimiter: String,
+    /// The field by which documents are ordered, instead of by their keys.
+    pub order_by: Option<Selector>,
     /// Whether the order is descending.
     pub is_reversed: bool,
     /// What to return. With a delimiter, a count has each folder once.
@@ -92,10 +95,41 @@ impl ScanQuery {
                 "it lies in one partition, so either all its keys can be read, or none",
                 "use a stale read while that partition has no quorum",
             )
+        } else if let Some(refusal) = self.refusal_of_order() {
+            refusal
         } else {
             return Ok(());
         };
         Err(Diagnostic::new(errors::REQUEST_MALFORMED, message, cause, fix))
+    }
+
+    /// The message, cause and fix, if the order does not fit the other options.
+    fn refusal_of_order(&self) -> Option<(&'static str, &'static str, &'static str)> {
+        if self.shows == Shows::Usage && self.is_reversed {
+            return Some((
+                "usage cannot be read in reverse",
+                "its pages have to be added up",
+                "omit the reversal",
+            ));
+        }
+        self.order_by.as_ref()?;
+        if self.shows.has_sums() {
+            Some(("a sum cannot be in the order of a field", "it is the same in any order", "omit the order"))
+        } else if !self.delimiter.is_empty() {
+            Some((
+                "folders cannot be in the order of a field",
+                "a folder has no fields",
+                "omit one of the two",
+            ))
+        } else if self.after.is_some() || self.before.is_some() {
+            Some((
+                "the order of a field cannot start or end at a key",
+                "that key's place changes with its value",
+                "continue with the token of the last page, or compare the field in the filter",
+            ))
+        } else {
+            None
+        }
     }
 
     /// The scan of the first page. Its budget and its revision have yet to be set.
@@ -111,6 +145,7 @@ impl ScanQuery {
         // A delimiter that no key can contain need not travel to every node.
         let has_folders = (1..=api.info().settings.core.key_bytes_max).contains(&self.delimiter.len());
         let mut scan = Scan {
+            order: self.order_by.clone().map(Order::new),
             is_reversed: self.is_reversed,
             filter: self.filter.as_ref().map(DocumentFilter::source),
             folders: has_folders

@@ -6,6 +6,7 @@ use crate::collections::{CollectionError, KeyListing, Stale};
 use crate::error::{collection_error, failure};
 use crate::plain_keys::{PAGE_BYTES_MAX, PlainEntry};
 use core::time::Duration;
+use filter::terms::split_rank;
 use messages::Failure;
 use messages::find::Found;
 use messages::scan::{At, Scan, ScanSpace, Shows};
@@ -27,9 +28,10 @@ impl Api {
         &self,
         query: &ScanQuery,
         revision: u64,
-        found: Found,
+        Found { item: CollectionItem { key: entry, .. }, .. }: Found,
     ) -> Result<Stale<Option<Found>>, ApiError> {
-        let key = found.item.key;
+        let key =
+            if query.order_by.is_some() { Key::new(split_rank(entry.as_bytes()).1) } else { entry.clone() };
         let mut read = if let Some(name) = &query.collection {
             let range = RangeQuery { revision, limit: 1, ..RangeQuery::of(KeyRange::one(key)) };
             let read = self
@@ -50,6 +52,13 @@ impl Api {
             && !filter.matches(self.account(), &item.key, value).await?
         {
             read.value = None;
+        }
+        if let (Some(field), Some(found)) = (&query.order_by, &mut read.value) {
+            if self.has_rank(field, found, &entry).await {
+                found.item.key = entry;
+            } else {
+                read.value = None;
+            }
         }
         if query.shows != Shows::Values {
             read.value.iter_mut().for_each(|found| found.item.value = None);

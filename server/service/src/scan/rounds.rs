@@ -119,7 +119,7 @@ impl Api {
     /// Reads one partition or collection.
     async fn read_single(&self, scan: Scan) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
         let slot = match scan.collection() {
-            Some(name) if scan.filter.is_none() && scan.budget.keys_max > NARROW_KEYS_MAX => {
+            Some(name) if !scan.is_search() && scan.budget.keys_max > NARROW_KEYS_MAX => {
                 let slot = self.collections().enter_for(Work::Page, name, scan.at != At::Current).await;
                 Some(slot.map_err(|error| collection_error(name, error))?)
             }
@@ -129,7 +129,35 @@ impl Api {
         drop(slot);
         match read {
             Err(Failure::UpgradeNotFinished) => Box::pin(self.read_as_previous_release(&scan)).await,
+            Ok(first) if first.value.unsearched.is_some() => Box::pin(self.finish_search(scan, first)).await,
             read => Ok(read),
+        }
+    }
+
+    /// Has the rest of the span searched, for an order whose index the replica lacks.
+    async fn finish_search(
+        &self,
+        mut scan: Scan,
+        mut read: Stale<ScanPage>,
+    ) -> Result<Result<Stale<ScanPage>, Failure>, ApiError> {
+        let (revision, mut age) = (read.value.revision, read.age);
+        if let ScanSpace::Collection { revision: fixed, .. } = &mut scan.space {
+            *fixed = revision;
+        }
+        let mut merge = PageMerge::new(scan);
+        loop {
+            let unsearched = read.value.unsearched.take();
+            merge.add(read.value);
+            let Some(from) = unsearched else {
+                return Ok(Ok(Stale { value: ScanPage { revision, ..merge.finish() }, age }));
+            };
+            let mut rest = merge.scan().clone();
+            rest.span.start_at(&from);
+            read = match self.request_page(rest).await? {
+                Ok(read) => read,
+                Err(failure) => return Ok(Err(failure)),
+            };
+            age = older(age, read.age);
         }
     }
 
@@ -154,12 +182,13 @@ impl Api {
     /// Counts can be added up only if all partitions stop at the same bound, so it has to be chosen beforehand. Keys
     /// are hashed, so where one slice gets in any replica of one partition, one slice gets in each of the others.
     pub(super) async fn end_of_count(&self, scan: &Scan) -> Option<Key> {
-        if scan.space != ScanSpace::Plain || scan.shows != Shows::Count || scan.counts_subtrees() {
+        if scan.space != ScanSpace::Plain || !scan.shows.has_sums() || scan.sums_subtrees() {
             return None;
         }
         let budget = PageBudget { keys_max: COUNTED_KEYS_MAX, ..scan.budget };
         let space = ScanSpace::Partition(PartitionId(0));
-        let sample = Scan { space, shows: Shows::Keys, at: At::Stale(None), budget, ..scan.clone() };
+        let sample =
+            Scan { space, folders: None, shows: Shows::Keys, at: At::Stale(None), budget, ..scan.clone() };
         Box::pin(self.request_page(sample)).await.ok()?.ok()?.value.next
     }
 

@@ -32,6 +32,7 @@ mod leases;
 mod leaving;
 mod links;
 mod memory;
+mod order_and_usage;
 mod outcomes;
 mod overload;
 mod patches;

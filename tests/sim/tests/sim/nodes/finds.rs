@@ -19,9 +19,9 @@ use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const PARTITIONS: u32 = 2;
 
-type Documents = BTreeMap<Key, Value>;
+pub(super) type Documents = BTreeMap<Key, Value>;
 /// Keys with their new values.
-type Writes = BTreeMap<Key, Option<Value>>;
+pub(super) type Writes = BTreeMap<Key, Option<Value>>;
 
 fn writes() -> impl Strategy<Value = Writes> {
     let field =
@@ -52,7 +52,7 @@ fn expression() -> impl Strategy<Value = &'static str> {
 }
 
 /// A ring whose nodes work in very short slices, so that finds and index builds overlap with writes.
-fn ring(seed: u64, collection: Option<&Key>) -> Hosts {
+pub(super) fn ring(seed: u64, collection: Option<&Key>) -> Hosts {
     let config = Config { partitions: PARTITIONS, slice_work_bytes: 8 << 10, ..Config::default() };
     let mut h = Hosts::with(seed, config).formed(3);
     // The messages that release a transaction's locks take longer than those of a find.
@@ -73,7 +73,7 @@ fn apply(documents: &mut Documents, writes: Writes) {
     }
 }
 
-fn transact(h: &mut Hosts, documents: &mut Documents, mut writes: Writes) {
+pub(super) fn transact(h: &mut Hosts, documents: &mut Documents, mut writes: Writes) {
     writes.retain(|key, value| value.is_some() || documents.contains_key(key));
     let condition = Condition::Always;
     let change = |value: &Option<Value>| {
@@ -90,7 +90,7 @@ fn transact(h: &mut Hosts, documents: &mut Documents, mut writes: Writes) {
     apply(documents, writes);
 }
 
-fn edit(h: &mut Hosts, name: &Key, documents: &mut Documents, writes: Writes) {
+pub(super) fn edit(h: &mut Hosts, name: &Key, documents: &mut Documents, writes: Writes) {
     for (key, value) in writes.clone() {
         let op = match value {
             Some(_) => Op::Put(Put { key, value, lease: Some(LeaseId::NONE), include_previous: false }),

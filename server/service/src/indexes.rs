@@ -5,7 +5,7 @@
 //! cannot parse the text of several fields, so it keeps, lists and copies such a record, but builds no index.
 
 use crate::Api;
-use crate::document_filter::syntax_error;
+use crate::document_filter::{DEFINITION_BYTES_MAX, syntax_error};
 use crate::ring_collection::{INDEX_PREFIX, RecordWrite, RingRecords};
 use auth::Permission;
 use core::time::Duration;
@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 /// The limits on the indexes of a ring and of one key space. A write visits all those of its key space.
 const INDEXES_MAX: usize = 256;
 const KEY_SPACE_INDEXES_MAX: usize = 32;
-const DEFINITION_BYTES_MAX: usize = 4 << 10;
 /// How often the core gets the definitions again. It is replaced when its node starts over in another ring.
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -58,6 +57,12 @@ fn definition(index: v1::Index) -> Option<IndexDefinition> {
         prefix: Key::new(index.prefix.as_bytes()),
         fields: index.field.parse().ok()?,
     })
+}
+
+/// The indexes of a collection, or of the plain keys.
+pub(crate) fn definitions_of(records: &RingRecords, collection: Option<&Key>) -> Vec<IndexDefinition> {
+    let start = [INDEX_PREFIX, collection.map_or(&[][..], Key::as_bytes), &[0xff]].concat();
+    records.with_prefix(&start).filter_map(|(key, _)| definition(parse_record(key)?)).collect()
 }
 
 impl Api {
