@@ -42,6 +42,7 @@ mod ttl;
 mod txn;
 mod undo;
 mod upgrade;
+mod usage;
 mod user;
 mod verify;
 mod version;
@@ -78,6 +79,8 @@ pub(super) enum Command {
     /// List keys in order, or list the collections
     #[command(alias = "list")]
     Ls(ls::Ls),
+    #[command(about = "Show the keys and bytes of each folder, the largest first")]
+    Usage(usage::Usage),
     /// Rename the keys with a prefix in a collection
     Mv(mv::Mv),
     /// Find documents by their fields
@@ -249,6 +252,7 @@ impl Command {
             Command::Dev(c) => return block_on(false, c.run(serve))?,
             Command::Ls(c) => return block_on(false, c.run(target, format))?,
             Command::Find(c) => return block_on(false, c.run(target, format))?,
+            Command::Usage(c) => block_on(false, c.run(target, format))??,
             Command::Index(c) => block_on(false, c.run(target))??,
             Command::History(c) => block_on(false, c.run(target))??,
             Command::KeepHistory(c) => block_on(false, c.run(target))??,

@@ -18,6 +18,7 @@ pub(super) const TASKS: &[Task] = &[
             ("cas, incr, patch", "Swap a value, add to a number, edit a document"),
             ("ttl, txn", "Show or change a key's TTL, or run a transaction"),
             ("ls, mv", "List keys, or rename a prefix in a collection"),
+            ("usage", "Show the keys and bytes of each folder"),
             ("watch, keep-history", "Stream changes, and keep them so none is missed"),
             ("find, index", "Find documents by their fields, make that fast"),
         ],

@@ -26,6 +26,9 @@ type Query struct {
 
 	// The remaining fields are for listings and counts, and not for watches.
 
+	// OrderBy is a field by which the documents are ordered, instead of by their keys. An index must have it as its
+	// last field, and Where must fix that index's earlier ones with ==. It excludes After, Before and Delimiter.
+	OrderBy string
 	// Reverse starts with the last key.
 	Reverse bool
 	// The listing starts after the key or folder After, and ends before Before. They need not exist.
@@ -88,7 +91,7 @@ func (k KeySpace) filter(q Query) (filter *pb.Filter, err error) {
 
 // watchFilter is like filter, for a query that must have none of the fields of listings.
 func (k KeySpace) watchFilter(q Query) (*pb.Filter, error) {
-	if q.Reverse || q.Partial || q.MaxAge != 0 || q.After+q.Before+q.Delimiter != "" {
+	if q.Reverse || q.Partial || q.MaxAge != 0 || q.After+q.Before+q.Delimiter+q.OrderBy != "" {
 		return nil, malformed("the query has a field that is only for listings", "select the keys by Prefix and Where")
 	}
 	return k.filter(q)
@@ -98,6 +101,7 @@ func (k KeySpace) pageRequest(q Query) (_ *pb.PageRequest, err error) {
 	request := &pb.PageRequest{
 		Collection: k.collection, Snapshot: k.snapshot, Prefix: q.Prefix, Revision: q.Revision,
 		Reverse: q.Reverse, After: q.After, Before: q.Before, Delimiter: q.Delimiter, Partial: q.Partial,
+		OrderBy: q.OrderBy,
 	}
 	if q.KeysOnly {
 		request.Shows = pb.Shows_SHOWS_KEYS
@@ -114,8 +118,8 @@ func (k KeySpace) pageRequest(q Query) (_ *pb.PageRequest, err error) {
 func (k KeySpace) readPage(ctx context.Context, request *pb.PageRequest) (*pb.PageResponse, error) {
 	response, err := pb.NewDocumentsClient(k.transport).Page(ctx, request)
 	// A current and whole page is also a valid answer to a stale or partial read.
-	if err == nil && !response.ConfirmsOptions && request.Before != "" {
-		return nil, notApplied(nil, codeUpgradeUnfinished, "the node cannot end a listing before a key",
+	if err == nil && !response.ConfirmsOptions && (request.Usage || request.Before+request.OrderBy != "") {
+		return nil, notApplied(nil, codeUpgradeUnfinished, "the node does not know an option of this listing",
 			"it is older than this client", "upgrade all nodes before their clients")
 	}
 	return response, err
@@ -219,4 +223,42 @@ func (k KeySpace) Count(ctx context.Context, q Query) (count uint64, err error) 
 		return 0, err
 	}
 	return count, err
+}
+
+// Size is a number of keys, and their names, their values and 148 bytes for each, as a quota counts them.
+type Size struct {
+	Keys, Bytes uint64
+}
+
+// Usage is the size of some keys, and of their folders.
+type Usage struct {
+	// Total includes the keys that are in no folder.
+	Total   Size
+	Folders map[string]Size
+}
+
+const pageFoldersMax = 10_000
+
+// Usage measures the selected keys and, if the query has a delimiter, each folder. It is as consistent as
+// [KeySpace.List]. With an error, the result is empty, unless that is [ErrPartial].
+func (k KeySpace) Usage(ctx context.Context, q Query) (Usage, error) {
+	request, err := k.pageRequest(q)
+	if err != nil {
+		return Usage{}, err
+	}
+	request.Usage, request.Limit = true, pageFoldersMax
+	usage := Usage{Folders: map[string]Size{}}
+	err = k.readPages(ctx, request, func(response *pb.PageResponse) error {
+		for _, part := range response.Usage {
+			add := func(size Size) Size { return Size{size.Keys + part.Keys, size.Bytes + part.Bytes} }
+			if usage.Total = add(usage.Total); part.Folder != "" {
+				usage.Folders[part.Folder] = add(usage.Folders[part.Folder])
+			}
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, ErrPartial) {
+		return Usage{}, err
+	}
+	return usage, err
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	pb "kvnode/v1"
 )
 
 func TestKeysArePagedGroupedAndCounted(t *testing.T) {
@@ -116,5 +118,29 @@ func TestAllOptionsOfAListingCombine(t *testing.T) {
 		fails(t, errorOf(snapshot.Count(ctx, q)), codeRequestMalformed)
 		q.Where, q.Before = "", p+"d/"
 		equal(t, names(keys.List, q), []string{"e"})
+	})
+}
+
+func TestDocumentsAreOrderedByAFieldAndMeasured(t *testing.T) {
+	inBothKeySpaces(t, func(t *testing.T, keys KeySpace, p string) {
+		for name, at := range map[string]int{"a/1": 30, "a/2": 4, "b": 10} {
+			must(keys.Put(ctx, p+name, map[string]any{"who": "ann", "at": at}))
+		}
+		q := Query{Prefix: p, Where: `who == "ann"`, OrderBy: "at", Reverse: true}
+		fails(t, errorOf(keys.Page(ctx, q, Paging{})), "KV-FIND-004")
+		documents := pb.NewDocumentsClient(keys.transport)
+		index := &pb.Index{Collection: keys.collection, Prefix: p, Field: "who, at"}
+		must(documents.AddIndex(ctx, &pb.AddIndexRequest{Index: index}))
+		defer documents.RemoveIndex(ctx, &pb.RemoveIndexRequest{Index: index})
+		first := must(keys.Page(ctx, q, Paging{Limit: 2}))
+		var names []string
+		for _, entry := range append(first.Entries, must(keys.Page(ctx, q, Paging{Token: first.Next})).Entries...) {
+			names = append(names, strings.TrimPrefix(entry.Key, p))
+		}
+		equal(t, names, []string{"a/1", "b", "a/2"})
+
+		usage := must(keys.Usage(ctx, Query{Prefix: p, Delimiter: "/"}))
+		equal(t, usage.Folders, map[string]Size{p + "a/": must(keys.Usage(ctx, Query{Prefix: p + "a/"})).Total})
+		equal(t, []uint64{usage.Total.Keys, usage.Folders[p+"a/"].Keys}, []uint64{3, 2})
 	})
 }

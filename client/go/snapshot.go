@@ -76,6 +76,11 @@ func (s *Snapshot) Count(ctx context.Context, q Query) (uint64, error) {
 	return s.keys.Count(ctx, q)
 }
 
+// Usage is like [KeySpace.Usage].
+func (s *Snapshot) Usage(ctx context.Context, q Query) (Usage, error) {
+	return s.keys.Usage(ctx, q)
+}
+
 // Release frees the ring's memory for the snapshot before it expires.
 func (s *Snapshot) Release(ctx context.Context) error {
 	_, err := pb.NewSnapshotsClient(s.keys.transport).Release(ctx, &pb.ReleaseSnapshotRequest{Snapshot: s.keys.snapshot})

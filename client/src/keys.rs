@@ -3,10 +3,12 @@
 mod listing;
 mod pages;
 mod prefix;
+mod usage;
 
 pub use listing::{Listed, Listing};
 pub use pages::{ListedPage, Pages};
 pub use prefix::PrefixDeletion;
+pub use usage::{Size, Usage};
 
 use crate::route::Target;
 use crate::{

@@ -75,7 +75,7 @@ pub use error::{Detail, Error, Outcome};
 pub use find::{Document, Filter, Find, FindPage};
 pub use history::{PlainChange, PlainHistory};
 pub use key_watch::{KeyChanges, KeyWatch, Mirror, Start};
-pub use keys::{Keys, Listed, ListedPage, Listing, Pages, PrefixDeletion};
+pub use keys::{Keys, Listed, ListedPage, Listing, Pages, PrefixDeletion, Size, Usage};
 pub use lease_ref::LeaseRef;
 pub use plain_keys::{Description, KeyPage, ListedKey, Ttl};
 pub use proto::v1;

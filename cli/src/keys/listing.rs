@@ -8,6 +8,8 @@ use super::{hint, scope_text, snapshot};
 use crate::client_error::diagnose;
 use crate::output::{Format, Output, TableStream, print_now, print_stderr, rows, size_cell};
 use crate::partial::Missing;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use client::v1::FindPlan;
 use client::{Client, Listed, Pages};
 use errors::{Diagnostic, Exit, count_text, key_text};
@@ -126,8 +128,12 @@ async fn print_pages(
         if !selection.delimiter.is_empty() {
             end.json["folders"] = json!(folders);
         }
-        if pages.is_more {
-            end.json["next_after"] = json!(last);
+        match pages.next_token() {
+            Some(_) if selection.order_by.is_empty() => end.json["next_after"] = json!(last),
+            // The token is bound to its snapshot, which ends with this command.
+            Some(_) if selection.wants_snapshot && selection.collection.is_none() => {}
+            Some(token) => end.json["next_page"] = URL_SAFE_NO_PAD.encode(token).into(),
+            None => {}
         }
         let start = if is_empty { JSON_START } else { "" };
         print_now(&format!("{start}],{}\n", end.json.to_string().trim_start_matches('{')), format)?;
@@ -139,7 +145,8 @@ async fn print_pages(
         print_stderr(format!("no keys before \"{}\"", key_text(selection.before)));
     } else if last.is_none() && pages.partitions_missing == 0 {
         let hint = hint::for_prefix(kv, selection).await.map(|hint| format!("; {hint}")).unwrap_or_default();
-        let noun = if selection.filter.is_some() { "matches" } else { "keys" };
+        let noun =
+            if selection.filter.is_some() || !selection.order_by.is_empty() { "matches" } else { "keys" };
         print_stderr(format!("no {}{hint}", scope_text(noun, selection.collection, selection.prefix)));
     }
     end.notes.iter().for_each(print_stderr);
@@ -157,7 +164,7 @@ fn summary(pages: &Pages<'_>, selection: Selection<'_>) -> Output {
 }
 
 /// Adds what the pages lack, how they were found, and how old they are.
-fn with_findings(mut output: Output, pages: &Pages<'_>, selection: Selection<'_>) -> Output {
+pub(crate) fn with_findings(mut output: Output, pages: &Pages<'_>, selection: Selection<'_>) -> Output {
     let missing = pages.partitions_missing;
     if selection.is_partial {
         Missing::of_listing(pages).report(&mut output);

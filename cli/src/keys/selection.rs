@@ -16,6 +16,10 @@ pub(crate) struct Selection<'a> {
     /// What ends the name of a folder, unless it is empty.
     pub(crate) delimiter: &'a str,
     pub(crate) filter: Option<&'a Filter>,
+    /// The field by which the documents are ordered, unless it is empty.
+    pub(crate) order_by: &'a str,
+    /// The token of the first page to read, unless it is empty.
+    pub(crate) page: &'a [u8],
     pub(crate) has_values: bool,
     /// Whether to report how the matches of the filter were found.
     pub(crate) explains: bool,
@@ -40,6 +44,8 @@ impl<'a> Selection<'a> {
             before: "",
             delimiter: "",
             filter: None,
+            order_by: "",
+            page: &[],
             has_values: false,
             explains: false,
             revision: 0,
@@ -53,7 +59,7 @@ impl<'a> Selection<'a> {
 
     /// Reads the keys in order. Plain keys are read in the snapshot if there is one.
     pub(crate) fn pages(self, kv: &Client, snapshot: Option<&'a Snapshot>) -> Pages<'a> {
-        kv.keys(self.collection).pages(self.listing(snapshot))
+        kv.keys(self.collection).pages(self.listing(snapshot)).starting_at(self.page)
     }
 
     pub(crate) fn listing(self, snapshot: Option<&'a Snapshot>) -> Listing<'a> {
@@ -63,6 +69,7 @@ impl<'a> Selection<'a> {
         (listing.revision, listing.snapshot) = (self.revision, snapshot);
         (listing.is_stale, listing.age_max) = (self.stale.is_set(), self.stale.max_age);
         (listing.is_reversed, listing.is_partial) = (self.is_reversed, self.is_partial);
+        listing.order_by = self.order_by;
         listing
     }
 }

@@ -74,6 +74,26 @@ class Pages(Case):
         self.assertEqual((count, count.missing_partitions), (6, set()))
         self.assertRaises(kvnode.RejectedError, self.spaces[1].count, partial=True)
 
+    def test_documents_are_ordered_by_a_field_that_an_index_has(self):
+        for keys in self.spaces:
+            for name, time in [("a", 30), ("c", 4), ("e", 10)]:
+                keys.put(self.p + name, {"who": "ann", "at": time})
+            options = {"order_by": "at", "reverse": True}
+            with self.assertRaisesRegex(kvnode.Error, "no index"):
+                keys.page(self.p, 'who == "ann"', **options)
+            keys.add_index("who, at", self.p)
+            self.addCleanup(keys.remove_index, "who, at", self.p)
+            self.assertEqual(self.pages(keys, 'who == "ann"', limit=2, **options), [["a", "e"], ["c"]])
+            self.assertEqual(self.short(keys.ls(self.p, 'who == "ann"', order_by="at")), ["c", "e", "a"])
+
+    def test_usage_has_each_folder_and_the_total(self):
+        for keys in self.spaces:
+            usage = keys.usage(self.p, delimiter="/")
+            counts = {name.removeprefix(self.p): size.keys for name, size in usage.folders.items()}
+            self.assertEqual((counts, usage.total.keys), ({"b/": 3, "d/": 1}, 7))
+            self.assertEqual(keys.usage(self.p + "b/"), kvnode.Usage(usage.folders[self.p + "b/"], {}))
+            self.assertGreater(usage.total.bytes, 7 * 148)
+
     def test_the_pages_of_a_collection_have_one_revision(self):
         items = self.spaces[1]
         first = items.page(limit=6)

@@ -32,6 +32,9 @@ pub struct Listing<'a> {
     pub is_stale: bool,
     /// The highest age of a stale read.
     pub age_max: Option<Duration>,
+    /// The field by which the documents are ordered, unless it is empty. An index must have it as its last field,
+    /// and the filter must fix that index's earlier ones with `==`. It excludes `after`, `before` and a delimiter.
+    pub order_by: &'a str,
     /// Whether the order is descending.
     pub is_reversed: bool,
     /// Whether a listing of plain keys leaves out the partitions that cannot be read, instead of failing. Check
@@ -57,6 +60,7 @@ impl<'a> Listing<'a> {
             delimiter: self.delimiter.to_owned(),
             filter: self.filter.map(|filter| filter.0.clone()),
             shows: if self.has_values { v1::Shows::All } else { v1::Shows::Keys }.into(),
+            order_by: self.order_by.to_owned(),
             reverse: self.is_reversed,
             revision: self.revision,
             snapshot: snapshot.map(|snapshot| snapshot.id.clone()).unwrap_or_default(),

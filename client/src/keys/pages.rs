@@ -78,7 +78,7 @@ impl Keys {
         self.pager(listing, &[])
     }
 
-    fn pager<'a>(&self, listing: Listing<'a>, token: &[u8]) -> Pages<'a> {
+    pub(super) fn pager<'a>(&self, listing: Listing<'a>, token: &[u8]) -> Pages<'a> {
         Pages {
             keys: self.clone(),
             listing,
@@ -150,7 +150,9 @@ impl Keys {
                 return Err(Error::Rejected(Detail::of(report, "the client")));
             }
             Kind::Plain(client) => (client, Target::Near, LISTING_HEDGE_DELAY),
-            Kind::Collection(c) if request.filter.is_some() => {
+            Kind::Collection(c)
+                if request.filter.is_some() || request.usage || !request.order_by.is_empty() =>
+            {
                 (&c.client, Target::Leader(c.name()), LISTING_HEDGE_DELAY)
             }
             Kind::Collection(c) => (&c.client, Target::Leader(c.name()), stale::HEDGE_DELAY),
@@ -161,9 +163,11 @@ impl Keys {
             None => client.run(target, true, call).await?,
         };
         // A current and whole page is also a valid answer to a stale or partial read.
-        if !page.confirms_options && !request.before.is_empty() {
+        if !page.confirms_options
+            && (request.usage || !request.before.is_empty() || !request.order_by.is_empty())
+        {
             let (message, cause) =
-                ("the node cannot end a listing before a key", "it is older than this client");
+                ("the node does not know an option of this listing", "it is older than this client");
             let report = Diagnostic::new(
                 errors::UPGRADE_UNFINISHED,
                 message,
@@ -177,6 +181,29 @@ impl Keys {
 }
 
 impl Pages<'_> {
+    /// Skips to the page with this token, which an equal listing has returned.
+    pub fn starting_at(self, token: &[u8]) -> Self {
+        Self { token: token.to_vec(), ..self }
+    }
+
+    /// The token of the next page, unless the last one was read.
+    pub fn next_token(&self) -> Option<&[u8]> {
+        self.is_more.then_some(&self.token)
+    }
+
+    /// Measures the next keys, unless the last ones were. The limit is that of the folders.
+    pub(super) async fn next_usage(&mut self) -> Result<Option<Vec<v1::Usage>>, Error> {
+        if !self.is_more {
+            return Ok(None);
+        }
+        let limit = u32::try_from(self.keys_left).unwrap_or(u32::MAX);
+        let (mut page, _) =
+            self.keys.call_page(&v1::PageRequest { usage: true, limit, ..self.request() }).await?;
+        let parts = core::mem::take(&mut page.usage);
+        self.pass(page);
+        Ok(Some(parts))
+    }
+
     /// The next keys, which may be none, or `None` at the end. After an error, the next call tries the same page again.
     pub async fn next(&mut self) -> Result<Option<Vec<Listed>>, Error> {
         if !self.is_more || self.keys_left == 0 {

@@ -28,7 +28,7 @@ from ._feed import Event
 from ._history import HistoryRule
 from ._keys import Index, Stale
 from ._lease import LeaseRef
-from ._listing import Count, Entry, Page
+from ._listing import Count, Entry, Page, Size, Usage
 from ._operation import Operation
 from .errors import (
     AccessDeniedError,
@@ -79,11 +79,13 @@ __all__ = [
     "Page",
     "PlainTransaction",
     "RejectedError",
+    "Size",
     "Snapshot",
     "SnapshotKeys",
     "Stale",
     "Transaction",
     "UnavailableError",
+    "Usage",
     "Undo",
     "UndoChange",
     "UsageWarning",

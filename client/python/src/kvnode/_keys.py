@@ -39,7 +39,7 @@ class Stale:
 
 @dataclass(frozen=True)
 class Index:
-    """An index of one field of the documents with a prefix."""
+    """An index of the documents with a prefix. Several fields have commas between them."""
 
     field: str
     prefix: str = ""
@@ -267,7 +267,10 @@ class KeySpace(Scanner):
         return await _retry.run_operations(self._transport, self._collection, operations, timeout, holding)
 
     async def add_index(self, field: str, prefix: str = "") -> None:
-        """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""
+        """Defines an index, such as one of "spec.replicas", or one of several fields such as "customer, created".
+
+        It makes `find` faster, and lets it order by the last field.
+        """
         index = {"collection": self._collection, "prefix": prefix, "field": field}
         await self._transport.call("documents/add_index", {"index": index})
 

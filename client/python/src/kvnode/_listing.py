@@ -12,6 +12,7 @@ from .errors import RejectedError
 
 PAGE_METHOD = "documents/page"
 PAGE_KEYS = 1000
+PAGE_FOLDERS_MAX = 10_000
 NODE_TOO_OLD = "KV-BAK-013"
 T = TypeVar("T")
 
@@ -82,6 +83,31 @@ class Count(int):
     age: float | None
     missing_partitions: set[int]
     undecided_keys: set[str]
+
+
+@dataclass(frozen=True)
+class Size:
+    """A number of keys, and their names, their values and 148 bytes for each, as a quota counts them."""
+
+    keys: int = 0
+    bytes: int = 0
+
+
+@dataclass(frozen=True)
+class Usage:
+    """The result of `KeySpace.usage`.
+
+    Attributes:
+        total: All keys, including those in no folder.
+        folders: The folders, each with the prefix at its start and the delimiter at its end.
+        age: As in `Listing`, and so are `missing_partitions` and `undecided_keys`.
+    """
+
+    total: Size
+    folders: dict[str, Size]
+    age: float | None = 0.0
+    missing_partitions: frozenset[int] = frozenset()
+    undecided_keys: frozenset[str] = frozenset()
 
 
 class Listing(Pages[T]):
@@ -167,6 +193,17 @@ async def count_keys(transport: Transport, request: Message) -> Count:
     count.age = parts.age
     count.missing_partitions, count.undecided_keys = parts.missing_partitions, parts.undecided_keys
     return count
+
+
+async def measure_keys(transport: Transport, request: Message) -> Usage:
+    parts = Listing(transport, {**request, "usage": True}, None, lambda page: page["usage"], PAGE_FOLDERS_MAX)
+    sizes: dict[str, Size] = {}
+    async for part in parts:
+        earlier = sizes.get(part["folder"], Size())
+        sizes[part["folder"]] = Size(earlier.keys + int(part["keys"]), earlier.bytes + int(part["bytes"]))
+    total = Size(sum(size.keys for size in sizes.values()), sum(size.bytes for size in sizes.values()))
+    folders = {name: size for name, size in sizes.items() if name}
+    return Usage(total, folders, parts.age, frozenset(parts.missing_partitions), frozenset(parts.undecided_keys))
 
 
 async def read_ttl(transport: Transport, method: str, request: Message) -> float | None:

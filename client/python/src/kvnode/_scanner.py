@@ -3,17 +3,37 @@
 import abc
 from collections.abc import Mapping
 
-from ._listing import PAGE_KEYS, Count, Listing, Matches, Page, count_keys, entries_of, names_of, read_page, stale_read
+from ._listing import (
+    PAGE_KEYS,
+    Count,
+    Listing,
+    Matches,
+    Page,
+    Usage,
+    count_keys,
+    entries_of,
+    measure_keys,
+    names_of,
+    read_page,
+    stale_read,
+)
 from ._transport import Transport
 from ._wire import Message, selection
 
 
 def _options(
-    after: str, before: str, reverse: bool, revision: int, stale: bool, max_age: float | None, partial: bool
+    after: str,
+    before: str,
+    reverse: bool,
+    revision: int,
+    stale: bool,
+    max_age: float | None,
+    partial: bool,
+    order_by: str = "",
 ) -> Message:
     """Returns the fields that are set. An older node would refuse some of the others."""
     given = {"after": after, "before": before, "reverse": reverse, "revision": revision, "partial": partial}
-    fields: Message = {name: value for name, value in given.items() if value}
+    fields: Message = {name: value for name, value in (given | {"order_by": order_by}).items() if value}
     if stale or max_age is not None:
         fields["stale"] = stale_read(max_age)
     return fields
@@ -41,6 +61,7 @@ class Scanner(abc.ABC):
         delimiter: str = "",
         after: str = "",
         before: str = "",
+        order_by: str = "",
         reverse: bool = False,
         revision: int = 0,
         stale: bool = False,
@@ -48,7 +69,7 @@ class Scanner(abc.ABC):
         partial: bool = False,
     ) -> Listing[str]:
         """Like `find`, but returns only the keys. With a `delimiter`, the folders are among them."""
-        options = _options(after, before, reverse, revision, stale, max_age, partial)
+        options = _options(after, before, reverse, revision, stale, max_age, partial, order_by)
         request = self._select(prefix, where, params) | options
         request |= {"shows": "SHOWS_KEYS", "delimiter": delimiter}
         return Listing(self._transport, request, limit, lambda page: names_of(page, reverse))
@@ -62,6 +83,7 @@ class Scanner(abc.ABC):
         limit: int | None = None,
         after: str = "",
         before: str = "",
+        order_by: str = "",
         reverse: bool = False,
         revision: int = 0,
         stale: bool = False,
@@ -75,7 +97,7 @@ class Scanner(abc.ABC):
         A collection is read at one revision. Over plain keys, a key that matches throughout is returned, but the
         result shows one instant only in a snapshot. `page` explains the options.
         """
-        options = _options(after, before, reverse, revision, stale, max_age, partial)
+        options = _options(after, before, reverse, revision, stale, max_age, partial, order_by)
         request = self._select(prefix, where, params) | options
         return Matches(self._transport, request, limit, entries_of)
 
@@ -91,6 +113,7 @@ class Scanner(abc.ABC):
         keys_only: bool = False,
         after: str = "",
         before: str = "",
+        order_by: str = "",
         reverse: bool = False,
         revision: int = 0,
         stale: bool = False,
@@ -108,6 +131,8 @@ class Scanner(abc.ABC):
             keys_only: Whether to leave out the values.
             after: The listing starts behind this key or folder, which need not exist.
             before: The listing ends in front of this key or folder, which need not exist.
+            order_by: A field by which to order the documents instead. An index must have it as its last field, and
+                `where` must fix that index's earlier ones with `==`. It excludes `after`, `before` and `delimiter`.
             reverse: Whether to list in descending order. `after` is then the higher of the two keys.
             revision: The revision at which to read a collection; 0 is the latest.
             stale: Whether any reachable replica may answer, without a quorum.
@@ -120,7 +145,7 @@ class Scanner(abc.ABC):
         """
         if limit < 1:
             raise ValueError("limit must be at least 1")
-        options = _options(after, before, reverse, revision, stale, max_age, partial)
+        options = _options(after, before, reverse, revision, stale, max_age, partial, order_by)
         request = self._select(prefix, where, params) | options
         request |= {"limit": limit, "page": token or "", "delimiter": delimiter}
         return await read_page(self._transport, request | {"shows": "SHOWS_KEYS" if keys_only else "SHOWS_ALL"})
@@ -144,3 +169,25 @@ class Scanner(abc.ABC):
         options = _options(after, before, reverse, revision, stale, max_age, partial)
         request = self._select(prefix, where, params) | options
         return await count_keys(self._transport, request | {"delimiter": delimiter})
+
+    async def usage(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        delimiter: str = "",
+        after: str = "",
+        before: str = "",
+        revision: int = 0,
+        stale: bool = False,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Usage:
+        """Returns the number and the size of the keys with a prefix and, with a `delimiter`, of those in each folder.
+
+        The nodes pass a folder in a few steps, except with `where` or in a snapshot.
+        """
+        options = _options(after, before, False, revision, stale, max_age, partial)
+        request = self._select(prefix, where, params) | options
+        return await measure_keys(self._transport, request | {"delimiter": delimiter})

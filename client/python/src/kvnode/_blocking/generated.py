@@ -29,7 +29,7 @@ from .._feed import Event
 from .._history import HistoryRule
 from .._keys import Index, Stale
 from .._lease import LeaseOrId, LeaseRef
-from .._listing import Count, Entry, PAGE_KEYS, Page
+from .._listing import Count, Entry, PAGE_KEYS, Page, Usage
 from .._operation import Operation, Patch
 from .threads import abandons_if_interrupted, call_back, iterate, run, run_next, run_opening
 from .wrapping import Attribute, Wrapper, call_body, inner_guards
@@ -91,6 +91,7 @@ class Scanner(Wrapper):
         delimiter: str = "",
         after: str = "",
         before: str = "",
+        order_by: str = "",
         reverse: bool = False,
         revision: int = 0,
         stale: bool = False,
@@ -106,6 +107,7 @@ class Scanner(Wrapper):
             delimiter=delimiter,
             after=after,
             before=before,
+            order_by=order_by,
             reverse=reverse,
             revision=revision,
             stale=stale,
@@ -122,6 +124,7 @@ class Scanner(Wrapper):
         limit: int | None = None,
         after: str = "",
         before: str = "",
+        order_by: str = "",
         reverse: bool = False,
         revision: int = 0,
         stale: bool = False,
@@ -142,6 +145,7 @@ class Scanner(Wrapper):
             limit=limit,
             after=after,
             before=before,
+            order_by=order_by,
             reverse=reverse,
             revision=revision,
             stale=stale,
@@ -161,6 +165,7 @@ class Scanner(Wrapper):
         keys_only: bool = False,
         after: str = "",
         before: str = "",
+        order_by: str = "",
         reverse: bool = False,
         revision: int = 0,
         stale: bool = False,
@@ -178,6 +183,8 @@ class Scanner(Wrapper):
             keys_only: Whether to leave out the values.
             after: The listing starts behind this key or folder, which need not exist.
             before: The listing ends in front of this key or folder, which need not exist.
+            order_by: A field by which to order the documents instead. An index must have it as its last field, and
+                `where` must fix that index's earlier ones with `==`. It excludes `after`, `before` and `delimiter`.
             reverse: Whether to list in descending order. `after` is then the higher of the two keys.
             revision: The revision at which to read a collection; 0 is the latest.
             stale: Whether any reachable replica may answer, without a quorum.
@@ -198,6 +205,7 @@ class Scanner(Wrapper):
             keys_only=keys_only,
             after=after,
             before=before,
+            order_by=order_by,
             reverse=reverse,
             revision=revision,
             stale=stale,
@@ -229,6 +237,37 @@ class Scanner(Wrapper):
             after=after,
             before=before,
             reverse=reverse,
+            revision=revision,
+            stale=stale,
+            max_age=max_age,
+            partial=partial,
+        ))
+
+    def usage(
+        self,
+        prefix: str = "",
+        where: str | None = None,
+        params: Mapping[str, object] | None = None,
+        *,
+        delimiter: str = "",
+        after: str = "",
+        before: str = "",
+        revision: int = 0,
+        stale: bool = False,
+        max_age: float | None = None,
+        partial: bool = False,
+    ) -> Usage:
+        """Returns the number and the size of the keys with a prefix and, with a `delimiter`, of those in each folder.
+
+        The nodes pass a folder in a few steps, except with `where` or in a snapshot.
+        """
+        return run(self._inner.usage(
+            prefix,
+            where,
+            params,
+            delimiter=delimiter,
+            after=after,
+            before=before,
             revision=revision,
             stale=stale,
             max_age=max_age,
@@ -420,7 +459,10 @@ class KeySpace(Scanner):
         return run(self._inner.commit(operations, timeout=timeout, holding=inner_guards(holding)))
 
     def add_index(self, field: str, prefix: str = "") -> None:
-        """Defines an index, such as one of "spec.replicas". It makes `find` faster, and never changes its result."""
+        """Defines an index, such as one of "spec.replicas", or one of several fields such as "customer, created".
+
+        It makes `find` faster, and lets it order by the last field.
+        """
         run(self._inner.add_index(field, prefix))
 
     def remove_index(self, field: str, prefix: str = "") -> None:
