@@ -6,6 +6,8 @@ import { withExactValues } from "./format.js";
 const ROUTES = "kvnode/v1/documents/";
 /** A page of a find may be short. So many are read for one page of the browser. */
 const FIND_CALLS_MAX = 8;
+/** The most folders that one call can measure. */
+const FOLDERS_MAX = 10000;
 /** A watch that has received this much is ended, because a list is cheaper to read again. */
 const WATCH_BYTES_MAX = 256 << 10;
 const WATCH_START_MS = 5000;
@@ -27,6 +29,22 @@ export async function find({ collection, prefix, where, from }, limit, signal) {
     Object.assign(found, { next: page.next_page, revision: page.revision });
   }
   return found;
+}
+
+/** The keys and bytes of each folder. Those in no folder have the empty name. @type {(list: object, signal: AbortSignal) => Promise<object>} */
+export async function usage({ collection, prefix }, signal) {
+  const parts = new Map();
+  let next;
+  for (let calls = 0; calls < FIND_CALLS_MAX && (!calls || next); calls += 1) {
+    const page = await ask("page", { collection, prefix, delimiter: "/", usage: true, limit: FOLDERS_MAX, page: next }, signal, { routes: ROUTES });
+    if (page.error) return page;
+    for (const { folder, keys, bytes } of page.usage) {
+      const sum = parts.get(folder) ?? { keys: 0, bytes: 0 };
+      parts.set(folder, { folder, keys: sum.keys + Number(keys), bytes: sum.bytes + Number(bytes) });
+    }
+    next = page.next_page;
+  }
+  return { parts: [...parts.values()], isWhole: !next };
 }
 
 /** Versions of a key before one of them, newest first. @type {(request: object, signal: AbortSignal) => Promise<object>} */

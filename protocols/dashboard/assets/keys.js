@@ -6,6 +6,7 @@ import { h } from "./dom.js";
 import { entry } from "./entry.js";
 import { go } from "./route.js";
 import { rules } from "./rules.js";
+import { usage } from "./usage.js";
 import { labelled, submitted, task, textInput } from "./view.js";
 
 export function keys() {
@@ -14,7 +15,7 @@ export function keys() {
   const folders = h("input", { id: "folders", type: "checkbox", onchange: () => search() });
   const grouping = h("label", { class: "check" }, folders, "Folders");
   const space = collectionPicker("Key space", "Plain keys", (collection) => go("keys", { collection }));
-  const list = browse(), chosen = entry(), collections = collectionTable("keys"), kept = rules();
+  const list = browse(), chosen = entry(), collections = collectionTable("keys"), sizes = usage(), kept = rules();
   const following = task();
   let params = {};
 
@@ -30,6 +31,7 @@ export function keys() {
     grouping.hidden = Boolean(params.where);
     folders.checked = !params.flat;
     list.show(params);
+    sizes.show(params);
     collections.element.hidden = chosen.show(params);
     if (collections.element.hidden) chosen.element.querySelector("h2").scrollIntoView({ block: "nearest" });
   }
@@ -44,7 +46,7 @@ export function keys() {
       h("div", { class: "row" }, space.elements, labelled("Key or prefix", key, "grow"), labelled("Filter by field", where, "grow"),
         h("button", { class: "main", type: "submit" }, "Search"),
         h("button", { type: "button", onclick: () => select({ key: key.value }) }, "Look up"), grouping)),
-    h("div", { class: "grid two split" }, list.element, chosen.element, collections.element), kept.element);
-  return { element, show, close: () => { following.stop(); list.close(); chosen.close(); kept.close(); } };
+    h("div", { class: "grid two split" }, list.element, chosen.element, collections.element), sizes.element, kept.element);
+  return { element, show, close: () => { following.stop(); list.close(); chosen.close(); sizes.close(); kept.close(); } };
 }
 keys.title = "Keys";

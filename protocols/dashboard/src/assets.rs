@@ -42,6 +42,7 @@ assets! {
     "/ui/browse.js" "browse.js" JS;
     "/ui/documents.js" "documents.js" JS;
     "/ui/history.js" "history.js" JS;
+    "/ui/usage.js" "usage.js" JS;
     "/ui/rules.js" "rules.js" JS;
     "/ui/log.js" "log.js" JS;
     "/ui/login.js" "login.js" JS;

@@ -115,6 +115,8 @@ def history(context: BrowserContext) -> None:
     expect(versions.first).to_contain_text(str(large))
     tab.locator("#rules > summary").click()
     expect(tab.locator("#rules tbody tr")).to_contain_text(re.compile("user/.*Plain keys.*2 h.*whole"))
+    tab.locator("#usage > summary").click()
+    expect(tab.locator("#usage tbody tr", has_text="user/")).to_contain_text(re.compile(r"\d+ %"))
     inspect(tab, "plain history")
     run("keep-history", "user/", "--remove")
     tab.close()
