@@ -16,6 +16,7 @@ mod commands {
     pub(crate) mod history_writes;
     pub(crate) mod memory;
     pub(crate) mod network;
+    pub(crate) mod order_and_usage;
     pub(crate) mod peers;
     pub(crate) mod regressions;
     pub(crate) mod ring_sizes;
@@ -33,8 +34,8 @@ mod commands {
 use clap::Parser;
 use commands::{
     agents, calls, churn, compare, contention, continuous_backup, costs, documents, echo, extremes,
-    history_writes, memory, network, peers, regressions, ring_sizes, scale, scheduled_backup, size, standby,
-    threads, transactions, watches, width,
+    history_writes, memory, network, order_and_usage, peers, regressions, ring_sizes, scale,
+    scheduled_backup, size, standby, threads, transactions, watches, width,
 };
 use std::process::ExitCode;
 
@@ -69,6 +70,8 @@ enum Command {
     Agents(agents::Settings),
     /// Finds with and without an index, compared with listing from etcd, and their cost for writes and other clients
     Documents(documents::Settings),
+    /// The CPU time of a find in the order of a field, and of the usage of folders with few keys and with many
+    OrderAndUsage(order_and_usage::Settings),
     /// The CPU time of a write with a history and a consumer, and of one without a history
     HistoryWrites(history_writes::Settings),
     /// The delay of a watch of every change compared with etcd's, its catching up, and the cost of idle watchers and collections
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         Command::Standby(settings) => standby::run(&settings),
         Command::Agents(settings) => agents::run(&settings),
         Command::Documents(settings) => documents::run(&settings),
+        Command::OrderAndUsage(settings) => order_and_usage::run(&settings),
         Command::HistoryWrites(settings) => history_writes::run(&settings),
         Command::Transactions(settings) => transactions::run(&settings),
         Command::Watches(settings) => watches::run(&settings),

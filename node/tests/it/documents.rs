@@ -6,6 +6,7 @@ mod every_change;
 mod find;
 mod history;
 mod moving;
+mod order_and_usage;
 mod revisions;
 mod undo;
 mod watch;

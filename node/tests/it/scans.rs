@@ -152,6 +152,12 @@ async fn every_combination_equals_a_sorted_map_beside_locks_and_while_an_index_c
         // The index is added and dropped without waiting, so some cases meet it in only some partitions.
         for (part, cases) in cases(3).chunks(160).enumerate() {
             set_indexes(&kv, part % 2 == 0).await;
+            for case in cases.iter().step_by(2) {
+                if part % 2 == 0 {
+                    subject.check_order(case).await;
+                }
+                subject.check_usage(case).await;
+            }
             reached.extend(check_all(&subject, cases).await);
             for case in cases.iter().filter(|case| case.at != At::Snapshot && !case.is_restricted).take(20) {
                 check_pager(&kv, &subject, case).await;
@@ -172,6 +178,7 @@ async fn only_a_partial_scan_leaves_out_a_missing_partition() {
     let folder = Folder::new("scans-missing");
     let (mut nodes, kv, mut subject) = spread_ring(&folder).await;
     let victim = nodes.pop().unwrap();
+    set_indexes(&kv, true).await;
     for key in subject.current.keys() {
         let place = folder.root(&nodes[0], &format!("locate {key} -o json")).ok();
         subject.lost.extend(place.contains(&format!("{}:", victim.ip())).then(|| key.clone()));
@@ -189,6 +196,8 @@ async fn only_a_partial_scan_leaves_out_a_missing_partition() {
     }
     for case in of_plain_keys().filter(|case| case.is_partial()).filter(is_useful) {
         subject.check(case).await;
+        subject.check_order(case).await;
+        subject.check_usage(case).await;
         check_pager(&kv, &subject, case).await;
     }
 }
@@ -214,10 +223,19 @@ async fn check_before_the_finish(subject: &Subject, cases_max: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, but in the gate"]
-async fn only_a_reversed_snapshot_waits_for_the_end_of_an_upgrade() {
+async fn only_an_order_usage_and_a_reversed_snapshot_wait_for_the_end_of_an_upgrade() {
     let node = FaultyNode::at_oldest_level().await;
     let (kv, subject) = fill(node.addr, Default::default()).await;
     check_before_the_finish(&subject, 200).await;
+    set_indexes(&kv, true).await;
+    for (collection, (option, value)) in ["", COLLECTION]
+        .into_iter()
+        .flat_map(|name| [(name, ("order_by", json!("n"))), (name, ("usage", json!(true)))])
+    {
+        let request = json!({ "collection": collection, option: value });
+        let (_, refusal) = subject.try_call(false, "documents/page", &request).await;
+        assert!(refusal.to_string().contains(errors::UPGRADE_UNFINISHED.code), "{request}: {refusal}");
+    }
     let revisions = kv.collection(COLLECTION).revisions("a", None, 1).await.unwrap();
     assert!(revisions.is_more && revisions.revisions[0].deletes > 0, "{revisions:?}");
 }
@@ -237,7 +255,11 @@ async fn both_releases_answer_alike_in_a_mixed_ring() {
         let is_settled = |node| count(node, "kvnode_partitions_misplaced", "") == 0;
         nodes.iter().all(|node| is_settled(node) && count(node, "kvnode_partitions_led", "") > 0)
     });
-    let (_, at_new) = fill(nodes[1].client_addr(), Default::default()).await;
+    let (kv, at_new) = fill(nodes[1].client_addr(), Default::default()).await;
+    // The old release keeps an index of several fields, and builds nothing that could change its answers.
+    let index = v1::Index { field: "n, other".to_owned(), ..Default::default() };
+    kv.add_index(&index).await.unwrap();
+    assert_eq!(Client::connect([nodes[0].endpoint()]).await.unwrap().indexes().await.unwrap(), [index]);
     check_before_the_finish(&at_new, 60).await;
 
     let at_old = Subject { addr: nodes[0].client_addr(), ..at_new.clone() };

@@ -194,7 +194,7 @@ fn a_standby_of_another_size_equals_its_source_and_is_promoted_without_it() {
         &[
             "collection quota jobs --keys 7",
             "index remove city --prefix user/",
-            "index add age --prefix user/",
+            "index add age name --prefix user/",
         ],
     );
     sites.run(

@@ -11,7 +11,7 @@ fn indexes_are_restored_and_copied_and_what_is_left_is_named() {
     let ([from], [to]) = (&folder.rooted_ring(&[]), &folder.rooted_ring(&[]));
     for line in [
         "put k v --collection jobs",
-        "index add state --collection jobs",
+        "index add state age --collection jobs",
         "index add city",
         "collection quota jobs 1MiB",
         "user add shop",
@@ -26,10 +26,10 @@ fn indexes_are_restored_and_copied_and_what_is_left_is_named() {
     };
     let indexed = || {
         let list = folder.root(to, "index list").ok();
-        ["first", "second", "jobs", "city"].map(|word| list.contains(word))
+        ["first", "second", "state, age\t\tjobs", "city"].map(|word| list.contains(word))
     };
     says(from, "export all.jsonl", "left out the indexes and quotas and users");
-    says(to, "import one", "kvnode index add state --collection jobs");
+    says(to, "import one", "kvnode index add 'state, age' --collection jobs");
     folder.root(to, "restore one --as first").ok();
     says(to, "restore all --collection jobs --as second", "also has 1 user");
     assert_eq!(indexed(), [true, true, false, false]);

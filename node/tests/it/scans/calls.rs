@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use proto::tokens::PageToken;
 use serde_json::{Value as Json, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 pub(super) const COLLECTION: &str = "c";
@@ -126,6 +126,68 @@ impl Subject {
         let found: Vec<Entry> = pages.iter().flat_map(|page| entries(case, page)).collect();
         assert_eq!(found, self.expected(case), "{method} {request}, as {case:?}");
         pages
+    }
+
+    /// Checks the usage of a case's keys and folders.
+    pub(super) async fn check_usage(&self, case: &Case) {
+        let mut case = case.clone();
+        if case.is_reversed {
+            (case.is_reversed, case.after, case.before) = (false, case.before, case.after);
+        }
+        case.limit = case.limit.min(2 + case.limit / 100);
+        let (listed, mut expected) = (self.expected(&case), BTreeMap::<String, [u64; 2]>::new());
+        let all = Case {
+            after: String::new(),
+            before: String::new(),
+            delimiter: "",
+            has_values: true,
+            ..case.clone()
+        };
+        for (key, number) in self.expected(&all) {
+            let folder = case.folder_of(&key);
+            if listed.iter().any(|(name, _)| name == folder.unwrap_or(&key)) {
+                let value = crate::documents::document(json!({ "n": number }));
+                let [keys, bytes] = expected.entry(folder.unwrap_or_default().to_owned()).or_default();
+                (*keys, *bytes) =
+                    (*keys + 1, *bytes + ring::to_u64(148 + key.len() + value.as_bytes().len()));
+            }
+        }
+        let (mut request, mut found) = (self.request(&case), BTreeMap::<String, [u64; 2]>::new());
+        request["usage"] = json!(true);
+        for page in self.pages(&case, "documents/page", request.clone()).await {
+            for part in list(&page, "usage") {
+                let [keys, bytes] = found.entry(text(&part["folder"])).or_default();
+                (*keys, *bytes) = (*keys + number(&part["keys"]), *bytes + number(&part["bytes"]));
+            }
+        }
+        assert_eq!(found, expected, "{request}, as {case:?}");
+    }
+
+    /// Checks the keys of a case in the order of their numbers, of which an index must be defined.
+    pub(super) async fn check_order(&self, case: &Case) {
+        let (after, before) = (String::new(), String::new());
+        let case = Case {
+            after,
+            before,
+            delimiter: "",
+            has_values: true,
+            limit: case.limit.max(20),
+            ..case.clone()
+        };
+        let (mut request, mut found) = (self.request(&case), Vec::new());
+        request["order_by"] = json!("n");
+        if !case.may_read(&case.prefix) {
+            return assert_eq!(self.try_call(true, "documents/page", &request).await.0, 403, "{request}");
+        }
+        while request["page"] != "" {
+            let page = self.call(case.is_restricted, "documents/page", &request).await;
+            found
+                .extend(list(&page, "documents").iter().map(|d| (text(&d["key"]), d["value"]["n"].as_u64())));
+            request["page"] = page["next_page"].clone();
+        }
+        let mut expected = self.expected(&case);
+        expected.sort_by(|(_, a), (_, b)| if case.is_reversed { b.cmp(a) } else { a.cmp(b) });
+        assert_eq!(found, expected, "{request}, as {case:?}");
     }
 
     /// Checks all calls. Returns those that it has made, and "index" if one was used.

@@ -114,7 +114,7 @@ impl Case {
         !self.is_restricted || READABLE.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    fn folder_of<'a>(&self, key: &'a str) -> Option<&'a str> {
+    pub(super) fn folder_of<'a>(&self, key: &'a str) -> Option<&'a str> {
         if self.delimiter.is_empty() {
             return None;
         }
