@@ -70,13 +70,8 @@ async fn write(keys: &Keys, entries: &Model) {
 }
 
 /// Compares an ordered find and the usage with the model. Returns whether the find used only indexes.
-async fn check(
-    keys: &Keys,
-    model: &Model,
-    mut listing: Listing<'_>,
-    (expression, holds): Expression,
-) -> bool {
-    let filter = Filter::new(expression);
+async fn check(keys: &Keys, model: &Model, listing: Listing<'_>, (expression, holds): Expression) -> bool {
+    let (filter, mut listing) = (Filter::new(expression), listing);
     listing.filter = if expression.is_empty() { None } else { Some(&filter) };
     let with_prefix = || model.iter().filter(|(key, _)| key.starts_with(listing.prefix));
 
@@ -87,7 +82,7 @@ async fn check(
     if listing.is_reversed {
         expected.reverse();
     }
-    let (mut ordered, mut found, mut token, mut is_indexed) = (listing, Vec::new(), None, true);
+    let (mut ordered, mut found, mut token, mut is_indexed) = (listing, Vec::new(), None::<Vec<u8>>, true);
     (ordered.order_by, ordered.has_values) = ("at", true);
     loop {
         let page = keys.page(ordered, token.as_deref()).await.unwrap();
@@ -197,7 +192,7 @@ fn the_commands_order_page_and_measure_both_kinds_of_keys() {
             ["find", "order/", "--where", r#"customer == "ann""#, "--order-by", "created", "--reverse"];
         let refused = run(&newest, 2, "KV-FIND-004");
         let command = refused.lines().find_map(|line| line.split_once("kvnode index add ")).unwrap().1;
-        assert_eq!(command, [&["customer", "created", "--prefix", "order/"], space].concat().join(" "));
+        assert_eq!(command, [&["customer", "created", "--prefix", "order/"][..], space].concat().join(" "));
         run(
             &["index", "add", "customer", "created", "--prefix", "order/"],
             0,

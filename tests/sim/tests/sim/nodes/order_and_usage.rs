@@ -71,7 +71,7 @@ fn check_order(h: &mut Hosts, mut scan: Scan, documents: &Documents, reached: &m
         scan.span.contains(key) && matches(&scan, value) && filter::is_document(*value)
     });
     let ranked: BTreeMap<_, _> =
-        selected.map(|(key, value)| (field.rank(key, value).unwrap(), value.clone())).collect();
+        selected.map(|(key, value)| (field.rank(key, value).expect("a document"), value.clone())).collect();
     (scan.order, scan.shows) = (Some(Order::new(field)), Shows::Values);
     let (first, mut found) = (scan.clone(), Vec::new());
     loop {
