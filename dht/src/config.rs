@@ -17,6 +17,8 @@ use ring::{NodeId, NodeRef, Profile, RingId, Zone};
 pub(crate) const REPLICATION_FACTOR_DEFAULT: u8 = 3;
 /// In one iteration of the event loop, *finds* (queries by a filter on JSON values) may do `slice_work_bytes` divided by this.
 const FIND_SLICE_DIVISOR: usize = 16;
+/// Work is light if this many inputs like it fit into a slice.
+const LIGHT_INPUTS_PER_SLICE: usize = 16;
 /// The work of one step of the bookkeeping that large entries leave for later, see `Config::settle_steps`.
 const SETTLE_STEP_WORK_BYTES: usize = 4 << 10;
 /// A slice has at least this many such steps, however small it is.
@@ -88,6 +90,10 @@ pub struct Config {
     pub override_hold: Duration,
     /// The approximate total of log retained for lagging members. Beyond it, they get a snapshot instead.
     pub log_bytes_max: usize,
+    /// Whether partitions with the same members share one log. If not, this node has all its partitions released.
+    pub shares_logs: bool,
+    /// How long the placement must be unchanged before partitions join a shared log.
+    pub sharing_delay: Duration,
 
     // Clients' operations.
     /// The time within which a client's operation gets a reply.
@@ -233,6 +239,11 @@ impl Config {
         self.operation_deadline * 3
     }
 
+    /// Whether an input with this much work is heavy. Light ones have slices of their own.
+    pub(crate) fn is_heavy(&self, work_bytes: usize) -> bool {
+        work_bytes >= self.slice_work_bytes / LIGHT_INPUTS_PER_SLICE
+    }
+
     /// The size of the smallest large write.
     pub(crate) fn large_bytes_min(&self) -> usize {
         self.undecided_bytes_max / LARGE_WRITES_UNDECIDED_MAX
@@ -320,6 +331,8 @@ impl Default for Config {
             busy_operations_per_second: 100,
             override_hold: Duration::from_secs(60),
             log_bytes_max: usize::MAX,
+            shares_logs: false,
+            sharing_delay: Duration::from_secs(1),
             operation_deadline: Duration::from_secs(5),
             attempt_timeout: Duration::from_millis(700),
             operations_max: 65_536,

@@ -32,7 +32,9 @@ use crate::replication::Replicas;
 use messages::api::Phase;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
 use messages::{Effect, Event, Message, Reply};
-use paxos::EntryPayload;
+
+/// The shared logs are written again whenever the WAL has grown by `wal_slack_bytes` divided by this.
+const BASES_PER_SLACK: usize = 8;
 
 /// The parts of the node's state that change without setting `Journal::has_node_changed`, so they are compared instead.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -66,6 +68,8 @@ pub(crate) struct WalWriter {
     last_vote: u64,
     /// The batches before this one are in or before a damaged file, and have to become obsolete.
     intact_from: u64,
+    /// Whether the last batch has had checkpoints of replicas.
+    has_rewritten: bool,
 }
 
 impl WalWriter {
@@ -108,6 +112,7 @@ impl WalWriter {
         }
         let journal = ctx.journal.as_mut()?;
         self.add_replica_changes(journal, replicas, node.is_some());
+        let has_changes = !journal.records.is_empty();
         let records_before_checkpoints = journal.records.len();
         // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no checkpoint
         // meanwhile, because the release that wrote its directory may be unable to read one.
@@ -115,7 +120,12 @@ impl WalWriter {
             // If the WAL has grown too long, this writes new checkpoints for the replicas with the oldest pins, which moves
             // those pins forward. The more data the batch has, the more it writes, so that checkpoints outpace the writes.
             let written_bytes = journal.records.iter().map(record_bytes).sum();
-            checkpoints::rewrite_oldest(ctx, replicas, self.last_change, self.intact_from, written_bytes);
+            if let Some(intact_from) = self.add_base(ctx, replicas, has_changes) {
+                let count = |ctx: &Context| ctx.journal.as_ref().map_or(0, |journal| journal.records.len());
+                let before = count(ctx);
+                checkpoints::rewrite_oldest(ctx, replicas, self.last_change, intact_from, written_bytes);
+                self.has_rewritten = count(ctx) > before;
+            }
         }
         let journal = ctx.journal.as_mut()?;
         let retain_from = self.first_needed_batch(journal, incoming);
@@ -141,6 +151,27 @@ impl WalWriter {
         self.issue(ctx)
     }
 
+    /// Writes the shared logs again if their last base is old or damaged. Returns the first batch in which a replica's checkpoint
+    /// depends on no damaged part of the WAL, or `None` if there is none yet.
+    fn add_base(&self, ctx: &mut Context, replicas: &mut Replicas, has_changes: bool) -> Option<u64> {
+        let journal = ctx.journal.as_mut()?;
+        let (Some(first), Some(last)) = (journal.bases.front().copied(), journal.bases.back().copied())
+        else {
+            return Some(self.intact_from);
+        };
+        let grown_bytes = journal.head.position.saturating_sub(last.position);
+        // An idle node must not keep writing bases because of their own size.
+        let is_old = grown_bytes >= ring::to_u64(ctx.config.wal_slack_bytes / BASES_PER_SLACK)
+            && (has_changes || self.has_rewritten);
+        if (is_old || last.batch < self.intact_from) && journal.can_be_base() {
+            replicas.write_shared_logs(journal);
+        }
+        if first.batch >= self.intact_from {
+            return Some(self.intact_from);
+        }
+        journal.bases.iter().map(|base| base.batch).find(|batch| *batch >= self.intact_from)
+    }
+
     /// Adds the unwritten state of the dirty replicas to the batch, and that of the lazy ones if it is due.
     fn add_replica_changes(&mut self, journal: &mut Journal, replicas: &mut Replicas, has_node_record: bool) {
         // If a batch is written anyway, it includes the lazy replicas.
@@ -156,10 +187,10 @@ impl WalWriter {
 
     /// The first batch that is still needed once the next one is synced: that of the oldest pin, or without any pin the next
     /// batch itself. It never moves back.
-    fn first_needed_batch(&self, journal: &Journal, incoming: Option<WalPosition>) -> u64 {
+    fn first_needed_batch(&self, journal: &mut Journal, incoming: Option<WalPosition>) -> u64 {
         let pins = journal.oldest_pin().map(|(pin, _)| pin).into_iter().chain(incoming);
         let first_pinned_batch = pins.map(|pin| pin.batch).fold(journal.head.batch, u64::min);
-        first_pinned_batch.max(self.retain_from)
+        journal.keep_from(first_pinned_batch).max(self.retain_from)
     }
 
     /// Adds the node's state to the batch: `node` if it has changed, or else the last one if that has to be repeated.
@@ -331,16 +362,16 @@ fn is_vote(effect: &Effect) -> bool {
 /// The approximate size of a record's data.
 fn record_bytes(record: &WalRecord) -> usize {
     match record {
-        WalRecord::Log { update, .. } => {
-            let bytes = |payload: &EntryPayload<store::Command>| match payload {
-                EntryPayload::Apply(command) => command.size_bytes(),
-                EntryPayload::NewLeader | EntryPayload::Reconfigure(_) => 0,
-            };
-            update.entries.iter().map(|(_, entry)| bytes(&entry.command)).sum()
-        }
+        WalRecord::Log { update, .. } => update
+            .entries
+            .iter()
+            .flat_map(|(_, entry)| entry.commands())
+            .map(store::Command::size_bytes)
+            .sum(),
         WalRecord::Chunk { chunk, .. } => chunk.size_bytes(),
         WalRecord::Node(_)
         | WalRecord::Checkpoint { .. }
+        | WalRecord::SharedCheckpoint { .. }
         | WalRecord::Remove { .. }
         | WalRecord::Clear
         | WalRecord::Times(_) => 0,

@@ -82,7 +82,8 @@ use messages::message::{AttemptResult, Message, PartitionOp, Rejection};
 use messages::previous_scans::Dialect;
 use messages::trace::Trace;
 use messages::verify::Provenance;
-use paxos::{EntryPayload, Index, Outbox, Replica};
+use paxos::shared::SharedTable;
+use paxos::{EntryPayload, Index, Outbox, Part, Replica};
 use points::KeptPoints;
 use proposals::Proposals;
 pub(crate) use quota::SERVICE_REGISTRY;
@@ -302,6 +303,16 @@ pub struct Partition {
     /// The secondary indexes over the records' values.
     pub(crate) indexes: Indexes,
 
+    // Shared logs.
+    /// If this is a shared log, its partitions. It then has no records.
+    pub table: SharedTable,
+    /// If this is a shared log, the size of its partitions' replicas.
+    pub(crate) joined_bytes: usize,
+    /// The partition joins no shared log before this time.
+    pub(crate) own_log_until: Time,
+    /// Whether it had joined one when its membership last changed.
+    pub(crate) was_joined: bool,
+
     // The state of the submodules.
     pending: PendingRequests,
     /// When this replica was last known to be current.
@@ -371,8 +382,12 @@ impl Partition {
         records.change_log = ChangeLog::starting_at(log.chosen());
         Partition {
             id,
+            was_joined: log.shared_log().is_some(),
             log,
             records,
+            table: SharedTable::default(),
+            joined_bytes: 0,
+            own_log_until: Time(0),
             provenance: Provenance::Unknown,
             indexes: Indexes::default(),
             pending: PendingRequests::default(),
@@ -399,6 +414,22 @@ impl Partition {
         }
     }
 
+    /// A shared log.
+    pub(crate) fn shared(id: PartitionId, mut log: Replica<Command>, table: SharedTable) -> Partition {
+        log.set_retains_all(true);
+        Partition { table, ..Partition::new(id, log, Records::default()) }
+    }
+
+    /// Appends a part that the shared log has decided. Returns false if earlier entries are missing. `written_ms` is the time
+    /// of its record, if it was read from the WAL.
+    #[inline]
+    pub(crate) fn decide_part(&mut self, part: &Part<Command>, written_ms: Option<i64>) -> bool {
+        if let Some(time_ms) = written_ms {
+            self.note_written_part(part, time_ms);
+        }
+        self.log.decide_part(part)
+    }
+
     /// Takes the records of a snapshot that the log has just installed.
     pub(crate) fn replace_records(&mut self, records: Records, source: NodeId) {
         self.records = records;
@@ -423,11 +454,10 @@ impl Partition {
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_client_command = |payload: &EntryPayload<Command>| {
-            let EntryPayload::Apply(Command::Execute { action, .. }) = payload else { return false };
-            !writes_layout(action)
-        };
-        !self.records.is_empty() || self.log.undecided().any(|(_, entry)| is_client_command(&entry.command))
+        let is_client_command =
+            |command: &Command| matches!(command, Command::Execute { action, .. } if !writes_layout(action));
+        !self.records.is_empty()
+            || self.log.undecided().any(|(_, entry)| entry.commands().any(is_client_command))
     }
 
     /// The replica's current keys and memory usage.
@@ -774,7 +804,7 @@ impl Partition {
             // The entry met a key lock and had no effect, so the write goes through the queue for locks again.
             if let (CommandResult::Locked(_), Command::Execute { seq, action }) = (answer, command) {
                 self.execute(ctx, caller, *seq, action.clone());
-            } else if !learns_result_locally(&self.log, caller, index, command, answer) {
+            } else if !learns_result_locally(ctx, &self.log, caller, index, command, answer) {
                 caller.respond_applied(ctx, answer);
             }
         }
@@ -880,6 +910,7 @@ fn is_served_during_restore(op: &PartitionOp) -> bool {
 
 /// Whether the caller learns the result of a first attempt from its own replica, and so needs no reply.
 fn learns_result_locally(
+    ctx: &Context,
     log: &Replica<Command>,
     caller: AttemptCaller,
     index: Index,
@@ -895,7 +926,7 @@ fn learns_result_locally(
         matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
     let is_commit_step = action.accesses().is_some();
     let is_taken_locally = (is_single_entry_write || is_commit_step) && !answer.has_reads(action);
-    may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(caller.node.id, index)
+    may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(&ctx.process, caller.node.id, index)
 }
 
 /// Whether an action only replaces the record of the ring's layout, which is no client data.

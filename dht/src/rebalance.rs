@@ -183,7 +183,7 @@ impl Rebalancer {
 
     /// The partitions that are not known to be at their target placement.
     pub(crate) fn pending(&self) -> impl Iterator<Item = PartitionId> {
-        self.pending.iter().copied()
+        self.pending.iter().copied().filter(|id| !id.is_shared_log())
     }
 
     /// Checks the strays and the queued partitions, if that is due.
@@ -252,7 +252,9 @@ impl Rebalancer {
     /// Queues every partition that this node leads, because the placement has changed.
     fn queue_all_led(&mut self, ctx: &Context, replicas: &Replicas) {
         self.checked_version = ctx.placement.version();
-        self.pending.extend(replicas.iter().filter(|p| p.log.is_leader()).map(|p| p.id));
+        self.pending.extend(
+            replicas.iter().chain(replicas.shared_logs()).filter(|p| p.log.is_leader()).map(|p| p.id),
+        );
         self.due.clone_from(&self.pending);
         self.next_hint = ctx.now;
         self.next_sweep = ctx.now + ctx.config.rebalance_interval;
@@ -281,7 +283,7 @@ impl Rebalancer {
         self.next_hint = ctx.now + LEADER_HINT_INTERVAL;
         let is_advancing = transfers.is_advancing(ctx, LEADER_HINT_INTERVAL);
         let mut hints: BTreeMap<NodeRef, Vec<PartitionId>> = BTreeMap::new();
-        for p in self.pending.iter().filter_map(|id| replicas.get(*id)).filter(|p| p.log.is_leader()) {
+        for p in self.pending().filter_map(|id| replicas.get(id)).filter(|p| p.log.is_leader()) {
             let targets = ctx.target_members(p.id);
             let learners = targets.into_iter().filter(|n| !p.log.members().contains(n.id));
             let leaving = p.log.members().nodes.iter().filter(|n| is_advancing && is_leaving(ctx, n.id));
@@ -311,6 +313,9 @@ impl Rebalancer {
         id: PartitionId,
         is_disputed: bool,
     ) -> RebalanceProgress {
+        if id.is_shared_log() {
+            return self.balance_shared_log(ctx, replicas, id);
+        }
         // The entry is removed, so that any early return ends the wait. `call_off_if_stuck` puts it back if the move is still
         // blocked.
         let blocked_since = self.blocked_since.remove(&id).unwrap_or(ctx.now);
@@ -331,6 +336,15 @@ impl Rebalancer {
         if targets.is_empty() || (ctx.is_placement_provisional() && can_wait(ctx, present, targets)) {
             return RebalanceProgress::Done;
         }
+        if p.log.shared_log().is_some() {
+            // A shared log changes no members, and has one leader for all its partitions.
+            let is_placed = present.len() == targets.len() && needs_only_leader(ctx, present, targets);
+            if is_placed && p.records.placement_override().is_empty() {
+                return RebalanceProgress::Done;
+            }
+            replicas.release(ctx, id);
+            return RebalanceProgress::Pending;
+        }
         let has_ready_learner = retain_target_learners(p, targets);
         if needs_only_leader(ctx, present, targets) {
             let is_placed = self.leadership.balance(ctx, replicas, id, targets);
@@ -344,6 +358,23 @@ impl Rebalancer {
         }
         self.send_snapshots(ctx, replicas, transfers, id, targets);
         self.change_members(ctx, replicas, transfers, &planned, blocked_since)
+    }
+
+    /// Passes the leadership of a shared log to the member that should have it.
+    fn balance_shared_log(
+        &mut self,
+        ctx: &mut Context,
+        replicas: &mut Replicas,
+        id: PartitionId,
+    ) -> RebalanceProgress {
+        let Some(shared) =
+            replicas.get(id).filter(|shared| shared.log.is_leader() && !replicas.is_dormant(id))
+        else {
+            return RebalanceProgress::Done;
+        };
+        let members = shared.log.members().nodes.clone();
+        let is_placed = shared.log.is_serving() && self.leadership.balance(ctx, replicas, id, &members);
+        if is_placed { RebalanceProgress::Done } else { RebalanceProgress::Pending }
     }
 
     /// Settles who a partition's targets are. Returns `Break` if there is no move to carry out now: this node does not lead, the
@@ -362,6 +393,10 @@ impl Rebalancer {
         }
         // An undecided override is about to change the targets.
         if !p.log.is_serving() || overrides::is_proposed(p) {
+            return ControlFlow::Break(RebalanceProgress::Pending);
+        }
+        if is_disputed && p.log.shared_log().is_some() {
+            replicas.release(ctx, id);
             return ControlFlow::Break(RebalanceProgress::Pending);
         }
         // This copies the partition's logged override into this node's placement, from which the targets are read below.

@@ -4,7 +4,7 @@
 //! creates, installs and removes replicas, and has the path that every input takes: the input goes to the log, and
 //! `process_outputs` then sends the log's messages, applies the decided entries and handles its events. New proposals and reads
 //! are only queued. The *flush* at the end of the node's loop iteration sends them together, with one *leadership check* (like
-//! Raft's ReadIndex) for all reads. The submodules add elections, admission, memory limits and persistence.
+//! Raft's ReadIndex) for all reads. The submodules add elections, shared logs, admission, memory limits and persistence.
 //!
 //! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. *Target* members are the
 //! nodes that should hold a partition according to the ring's placement. `ctx.journal` collects the next batch for the
@@ -38,6 +38,7 @@ mod pins;
 mod prefetch;
 pub(crate) mod proofs;
 mod settle;
+mod shared;
 mod smaller_members;
 
 use crate::context::Context;
@@ -59,6 +60,7 @@ use paxos::{ElectionDelay, Index, LogSnapshot, Membership, Outbox, Replica, Repl
 use ring::members::Vote;
 use ring::{NodeId, NodeRef, PartitionId, PartitionMap, Placement, Time};
 use settle::Settling;
+use shared::Sharing;
 use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use store::expiry::starts::{TtlEvent, event_time_ms};
@@ -99,6 +101,8 @@ pub(crate) struct Replicas {
     recovering: BTreeSet<PartitionId>,
     /// The leaders of partitions of which this node is a target member, but not a member yet.
     leader_hints: BTreeMap<PartitionId, NodeRef>,
+
+    sharing: Sharing,
 
     // Elections.
     /// When this node will campaign in each partition without a leader.
@@ -200,7 +204,7 @@ impl Replicas {
 
     /// Whether any replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        self.iter().any(Partition::may_have_data)
+        self.iter().chain(self.shared_logs()).any(Partition::may_have_data)
     }
 
     /// Creates this node's initial replicas, when it is one of the nodes that create a new ring.
@@ -333,22 +337,21 @@ impl Replicas {
     ) -> usize {
         let mut records = Records::starting_at(start_index, version);
         if let Some(replica) = self.remove(ctx, id) {
+            let undecided = self.possibly_decided(&replica);
             records = replica.records;
             // The records may be collecting the written keys for secondary indexes. The new replica has none, so that is turned
             // off.
             let collects_written_keys = false;
             records.report_replaced(collects_written_keys);
             // The lost members may have decided these entries, so they are kept.
-            for (index, entry) in replica.log.undecided() {
-                if let paxos::EntryPayload::Apply(command) = &entry.command {
-                    records.apply(index, command);
-                    if let Some(event) = TtlEvent::of(command) {
-                        records.note_ttl_event(event, index, event_time_ms(ctx.running_time));
-                    }
+            for (index, command) in &undecided {
+                records.apply(*index, command);
+                if let Some(event) = TtlEvent::of(command) {
+                    records.note_ttl_event(event, *index, event_time_ms(ctx.running_time));
                 }
             }
             // One of those entries may have raised the versions.
-            let last = records.version_at(replica.log.undecided().last().map_or(0, |(index, _)| index));
+            let last = records.version_at(undecided.last().map_or(0, |(index, _)| *index));
             records.continue_at(start_index, version.max(last));
         }
         let keys = records.len();
@@ -369,6 +372,9 @@ impl Replicas {
         self.recovering.remove(&id);
         self.usage.replace(replica.counted, ReplicaUsage::default());
         replica.fail_pending(ctx);
+        if replica.log.shared_log().is_some() {
+            self.sharing.tend_at(ctx.now);
+        }
         Some(replica)
     }
 
@@ -559,8 +565,11 @@ impl Replicas {
         ctx: &mut Context,
         from: NodeRef,
         id: PartitionId,
-        message: paxos::PaxosMessage<Command>,
+        mut message: paxos::PaxosMessage<Command>,
     ) {
+        if id.is_shared_log() && !self.admit_to_shared(ctx, id, &mut message) {
+            return;
+        }
         // These two messages announce a change of leader, which the node prepares for before the log handles them.
         if matches!(message.body, paxos::PaxosBody::TransferLeadership) {
             self.begin_handover(ctx, id);
@@ -585,6 +594,9 @@ impl Replicas {
 
     /// Sends the log's messages, applies its decided entries and handles its events.
     fn process_outputs(&mut self, ctx: &mut Context, id: PartitionId) {
+        if id.is_shared_log() {
+            return self.process_shared_outputs(ctx, id);
+        }
         let events = core::mem::take(&mut self.out.events);
         self.stepped.insert(id);
         let Some(replica) = self.all.get_mut(id) else { return };
@@ -592,7 +604,9 @@ impl Replicas {
             return self.stop(ctx, id);
         }
         replica.send_messages(ctx, &mut self.out);
+        let applied_before = replica.applied_bytes;
         let work_bytes = replica.apply_decided(ctx);
+        replica.note_applied(ctx, replica.applied_bytes.wrapping_sub(applied_before), work_bytes);
         if replica.records.violation().is_some() {
             return self.stop(ctx, id);
         }
@@ -639,7 +653,9 @@ impl Replicas {
         {
             ctx.emit(Event::InvariantViolated(id, invariant));
         }
-        replica.is_stopped = true;
+        if !core::mem::replace(&mut replica.is_stopped, true) && replica.log.shared_log().is_some() {
+            self.sharing.tend_at(ctx.now);
+        }
         // The replica neither leads nor follows from now on. What these calls put into the outbox is dropped below (invariant
         // 4).
         replica.log.resign(&mut self.out);
@@ -669,8 +685,15 @@ impl Replicas {
                 self.schedule_election(ctx, id, wait);
             }
             ReplicaEvent::ElectionProgress(bytes) => self.postpone_election(ctx, id, bytes),
-            ReplicaEvent::MembershipChanged => self.notices.push(PartitionNotice::Changed(id)),
-            ReplicaEvent::NeedsSnapshot(node) => self.notices.push(PartitionNotice::NeedsSnapshot(id, node)),
+            ReplicaEvent::MembershipChanged => {
+                self.on_log_changed(ctx, id);
+                self.notices.push(PartitionNotice::Changed(id));
+            }
+            ReplicaEvent::NeedsSnapshot(node) => {
+                if !self.awaits_shared_log(ctx, id) {
+                    self.notices.push(PartitionNotice::NeedsSnapshot(id, node));
+                }
+            }
             ReplicaEvent::Removed(members) => self.on_removed(ctx, id, &members),
         }
     }
@@ -678,7 +701,8 @@ impl Replicas {
     /// Takes up a leader's duties, once the first entry of this node's term is decided.
     fn on_elected(&mut self, ctx: &mut Context, id: PartitionId) {
         let Some(replica) = self.all.get_mut(id) else { return };
-        ctx.totals.elections_won += 1;
+        let has_own_log = replica.log.shared_log().is_none();
+        ctx.totals.elections_won += u64::from(has_own_log);
         // `led_until` is when this node's last term ended, and lies in the far future during a term.
         replica.led_until = Some(Time(u64::MAX));
         replica.start_expiry(ctx);
@@ -691,8 +715,11 @@ impl Replicas {
             replica.propose_internal(Command::RaiseVersions { first });
         }
         self.usage.recount(replica);
+        self.flush_queue.enqueue(replica);
         self.end_election(id);
-        self.schedule_tick(ctx, id);
+        if has_own_log {
+            self.schedule_tick(ctx, id);
+        }
         if ctx.placement.has_durable() {
             // The gateways of its client sessions may have restarted while there was no leader.
             self.close_dead_sessions(ctx, id);
@@ -736,6 +763,9 @@ impl Replicas {
         // To save messages, a leadership check may go to just a quorum (a *thrifty* check). If that is overdue, all members are
         // asked.
         self.retry_thrifty_check(ctx);
+        if self.sharing.next_tending.is_some_and(|at| at <= now) {
+            self.tend_shared_logs(ctx);
+        }
         self.propose_due_finishes(ctx);
         self.expire_due(ctx);
         self.expire_pins(ctx);
@@ -756,6 +786,9 @@ impl Replicas {
     /// Campaigns in a partition whose election is due, unless this node reaches no quorum, a large message is still in transit,
     /// or it could not win now, for example because its disk has stalled.
     fn campaign_or_postpone(&mut self, ctx: &mut Context, id: PartitionId) {
+        if self.is_dormant(id) {
+            return self.end_election(id);
+        }
         // If this returns true, it has scheduled the election again.
         let awaits_quorum = self.await_quorum(ctx, id);
         if awaits_quorum {
@@ -790,7 +823,7 @@ impl Replicas {
         self.answer_reads(ctx);
         // These reads are still unconfirmed, so their leadership check may be lost. The votes for an empty `Accept` confirm them
         // too.
-        for id in self.flush_queue.reading.clone() {
+        for id in self.deciding_logs(self.flush_queue.reading.clone()) {
             self.drive(ctx, id, |replica, ctx, out| replica.log.send_empty_accepts(&ctx.process, out));
         }
         if !self.ticking.is_empty() || !self.flush_queue.reading.is_empty() {
@@ -830,6 +863,7 @@ impl Replicas {
         self.next_election
             .into_iter()
             .chain(self.next_tick)
+            .chain(self.sharing.next_tending)
             .chain(self.handovers.next_timeout)
             .chain(self.flush_queue.thrifty.map(|check| check.due))
             .chain(self.finishes.next_timeout())

@@ -1,8 +1,10 @@
 //! Basic types of the replicated log: ballots, entries and memberships.
 
 use core::fmt;
-use ring::{NodeId, NodeRef};
-use serde::{Deserialize, Serialize};
+use ring::{NodeId, NodeRef, PartitionId};
+use serde::ser::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::sync::Arc;
 
 /// The position of an entry in its partition's log. The first entry has index 1.
 pub type Index = u64;
@@ -14,6 +16,11 @@ pub struct Ballot {
     pub round: u64,
     /// The proposer.
     pub node: NodeId,
+}
+
+impl Ballot {
+    /// Stands for the shared log as the creator of a joined partition's entries. No election uses round 0.
+    pub const SHARED: Ballot = Ballot { round: 0, node: NodeId(1) };
 }
 
 impl fmt::Display for Ballot {
@@ -56,6 +63,56 @@ pub enum EntryPayload<C> {
     Reconfigure(Vec<NodeRef>),
     /// A command for the state machine.
     Apply(C),
+    /// Ends the current membership like a `Reconfigure`, and leaves the next entries to the members' shared log.
+    Join,
+    /// An entry of a shared log.
+    Shared(SharedOp<C>),
+}
+
+/// What an entry of a shared log does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SharedOp<C> {
+    /// Commands for joined partitions, which are decided together.
+    Parts(Vec<Part<C>>),
+    /// Takes over these partitions after their `Join` entries, which have these indexes.
+    Adopt(Vec<(PartitionId, Index)>),
+    /// Releases these partitions right after their `Join` entries, unless those are adopted already.
+    Cancel(Vec<(PartitionId, Index)>),
+    /// Returns these partitions to their own logs. That takes the next index of each.
+    Release(Vec<PartitionId>),
+}
+
+/// One partition's command in an entry of a shared log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part<C> {
+    /// The partition.
+    pub partition: PartitionId,
+    /// The command's index in that partition.
+    pub index: Index,
+    /// The command, as the entry that the partition's log holds. Only the command is encoded.
+    pub entry: Arc<Entry<C>>,
+}
+
+impl<C> Part<C> {
+    /// A part with this command.
+    pub fn new(partition: PartitionId, index: Index, command: C) -> Part<C> {
+        let entry = Entry { created_by: Ballot::SHARED, command: EntryPayload::Apply(command) };
+        Part { partition, index, entry: Arc::new(entry) }
+    }
+}
+
+impl<C: Serialize> Serialize for Part<C> {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let command = self.entry.command().ok_or_else(|| S::Error::custom("a part has a command"))?;
+        (self.partition, self.index, command).serialize(to)
+    }
+}
+
+impl<'de, C: Deserialize<'de>> Deserialize<'de> for Part<C> {
+    #[inline]
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Part<C>, D::Error> {
+        Deserialize::deserialize(from).map(|(partition, index, command)| Part::new(partition, index, command))
+    }
 }
 
 /// An entry of the replicated log.
@@ -71,18 +128,48 @@ pub struct Entry<C> {
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 /// The encoded size of a member.
 const MEMBER_BYTES: usize = 32;
+/// The encoded size of a partition and an index.
+const ROW_BYTES: usize = 12;
+
+impl<C> Entry<C> {
+    /// The command, if it is an entry of a partition that has one.
+    #[inline]
+    pub fn command(&self) -> Option<&C> {
+        if let EntryPayload::Apply(command) = &self.command { Some(command) } else { None }
+    }
+
+    /// The parts, if it is an entry of a shared log that has any.
+    #[inline]
+    pub fn parts(&self) -> &[Part<C>] {
+        if let EntryPayload::Shared(SharedOp::Parts(parts)) = &self.command { parts } else { &[] }
+    }
+
+    /// Its own command, or those of its parts.
+    #[inline]
+    pub fn commands(&self) -> impl Iterator<Item = &C> {
+        self.command().into_iter().chain(self.parts().iter().filter_map(|part| part.entry.command()))
+    }
+}
 
 impl<C: Payload> Entry<C> {
-    /// The approximate memory that its command owns.
+    /// The approximate memory that its commands own.
     pub(crate) fn heap_bytes(&self) -> usize {
-        if let EntryPayload::Apply(command) = &self.command { command.heap_bytes() } else { 0 }
+        let part_bytes = size_of::<Part<C>>() + size_of::<Entry<C>>() + 2 * size_of::<usize>();
+        self.parts().len() * part_bytes + self.commands().map(C::heap_bytes).sum::<usize>()
     }
 
     /// The approximate encoded size.
     pub fn size_bytes(&self) -> usize {
         ENTRY_OVERHEAD_BYTES
             + match &self.command {
-                EntryPayload::NewLeader => 0,
+                EntryPayload::NewLeader | EntryPayload::Join => 0,
+                EntryPayload::Shared(SharedOp::Parts(_)) => {
+                    self.commands().map(|command| ROW_BYTES + command.size_bytes()).sum()
+                }
+                EntryPayload::Shared(SharedOp::Adopt(joins) | SharedOp::Cancel(joins)) => {
+                    joins.len() * ROW_BYTES
+                }
+                EntryPayload::Shared(SharedOp::Release(ids)) => ids.len() * ROW_BYTES,
                 EntryPayload::Reconfigure(nodes) => nodes.len() * MEMBER_BYTES,
                 EntryPayload::Apply(command) => command.size_bytes(),
             }

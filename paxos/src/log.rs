@@ -148,12 +148,15 @@ impl<C: Payload> Log<C> {
         }
     }
 
-    /// Drops all entries up to and including `index`, except those that are still to be written.
-    pub(crate) fn truncate_prefix(&mut self, index: Index) {
+    /// Drops the entries up to and including `index`, except those that are still to be written. It stops after
+    /// `commands_max` commands.
+    pub(crate) fn truncate_prefix(&mut self, index: Index, mut commands_max: usize) {
         let index = self.changed_from.map_or(index, |from| index.min(from - 1));
         while self.truncated < index
+            && commands_max > 0
             && let Some(dropped) = self.entries.pop_front()
         {
+            commands_max = commands_max.saturating_sub(dropped.entry.parts().len().max(1));
             self.payload_bytes -= dropped.entry.heap_bytes();
             self.truncated += 1;
         }

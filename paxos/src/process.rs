@@ -14,7 +14,7 @@
 //!
 //! Source: `docs/design/reads.md`.
 
-use ring::{NodeId, NodeRef};
+use ring::{NodeId, NodeRef, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Peers still hold the counters of a durable node's earlier boots, so each boot counts from its number shifted
@@ -30,6 +30,17 @@ pub struct LinkRoom {
     pub batch_bytes: usize,
 }
 
+/// What a leader knows from one follower's votes under its ballot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Support {
+    /// The promise count in the latest vote, if there was one.
+    pub(crate) promise_count: Option<u64>,
+    /// The highest leadership check id that the votes have echoed.
+    pub(crate) check_id: u64,
+    /// Whether the follower learns by itself of all that the leader has decided.
+    pub(crate) learns_chosen: bool,
+}
+
 /// State shared by all replicas of one process.
 #[derive(Clone, Debug)]
 pub struct ProcessState {
@@ -43,6 +54,8 @@ pub struct ProcessState {
     check_id: u64,
     /// Per peer: the latest leadership check that it answered, and the promise count in that reply.
     check_replies: BTreeMap<NodeId, (u64, u64)>,
+    /// The followers of the shared logs that this process leads. They confirm the reads of all joined partitions.
+    shared_support: Vec<(PartitionId, NodeId, Support)>,
 }
 
 impl ProcessState {
@@ -61,6 +74,7 @@ impl ProcessState {
             counter_base: boot << BOOT_SHIFT,
             check_id: boot << BOOT_SHIFT,
             check_replies: BTreeMap::new(),
+            shared_support: Vec::new(),
         }
     }
 
@@ -91,6 +105,20 @@ impl ProcessState {
     #[inline]
     pub(crate) fn link_room(&self, node: NodeId) -> Option<LinkRoom> {
         self.link_room.get(&node).copied()
+    }
+
+    pub(crate) fn set_shared_support(
+        &mut self,
+        log: PartitionId,
+        supports: impl Iterator<Item = (NodeId, Support)>,
+    ) {
+        self.shared_support.retain(|(other, ..)| *other != log);
+        self.shared_support.extend(supports.map(|(node, support)| (log, node, support)));
+    }
+
+    #[inline]
+    pub(crate) fn shared_support(&self, log: PartitionId, node: NodeId) -> Option<Support> {
+        self.shared_support.iter().find(|known| (known.0, known.1) == (log, node)).map(|known| known.2)
     }
 
     /// Starts a leadership check for the pending reads. The caller sends the returned id to their voters.

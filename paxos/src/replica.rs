@@ -23,6 +23,7 @@ mod follower;
 mod freshness;
 mod invariants;
 mod leader;
+mod mirror;
 mod persistence;
 mod promise;
 mod reconfiguration;
@@ -34,6 +35,7 @@ use crate::message::{PaxosBody, PaxosMessage};
 use crate::process::ProcessState;
 use election::Candidate;
 use leader::Leader;
+use mirror::Mirror;
 use persistence::{Vote, Written};
 use promise::Promise;
 use reconfiguration::Learner;
@@ -188,6 +190,8 @@ pub struct Replica<C> {
     /// Whether the limit on the number of retained entries is lifted.
     retains_all: bool,
     role: Role<C>,
+    /// Set while a shared log decides the entries. The role is then that of a follower.
+    mirror: Option<Mirror>,
     /// `None` on a memory-only node.
     written: Option<Box<Written>>,
     /// The first invariant that a message has violated.
@@ -204,6 +208,7 @@ impl<C: Payload> Replica<C> {
     /// Creates a replica from a snapshot.
     pub fn from_snapshot(snapshot: LogSnapshot) -> Replica<C> {
         Replica {
+            mirror: Mirror::of(snapshot.led_by, &snapshot.members),
             members: snapshot.members,
             removed: Vec::new(),
             removal_notice_ticks: 0,
@@ -232,6 +237,9 @@ impl<C: Payload> Replica<C> {
         if snapshot.index <= self.chosen {
             return false;
         }
+        if self.leading_mirror().is_some() {
+            self.step_down(ElectionDelay::Random, out);
+        }
         let is_same_membership = snapshot.members.index == self.members.index;
         let last = self.log.last();
         if self.written.is_some() {
@@ -239,7 +247,7 @@ impl<C: Payload> Replica<C> {
             self.log.mark_written();
         }
         if is_same_membership && last > snapshot.index {
-            self.log.truncate_prefix(snapshot.index);
+            self.log.truncate_prefix(snapshot.index, usize::MAX);
         } else {
             self.log = Log::new(snapshot.index);
         }
@@ -259,6 +267,7 @@ impl<C: Payload> Replica<C> {
         }
         if !is_same_membership {
             self.removed = Vec::new();
+            self.mirror = Mirror::of(self.led_by, &self.members);
             out.events.push(ReplicaEvent::MembershipChanged);
         }
         true
@@ -288,7 +297,11 @@ impl<C: Payload> Replica<C> {
     /// Whether this replica serves as leader, or has accepted its leader's entries up to the latest one that
     /// was decided under that leader's ballot.
     pub fn is_current(&self) -> bool {
-        self.is_serving() || self.leader().is_some() && self.led_by == self.promised && !self.has_gap
+        let follows = self
+            .mirror
+            .as_ref()
+            .map_or(self.led_by == self.promised && !self.has_gap, |mirror| mirror.is_current);
+        self.is_serving() || self.leader().is_some() && follows
     }
 
     /// The highest ballot promised.
@@ -331,7 +344,7 @@ impl<C: Payload> Replica<C> {
 
     /// Whether this replica is the leader, even if it is not serving yet.
     pub fn is_leader(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
+        matches!(self.role, Role::Leader(_)) || self.leading_mirror().is_some()
     }
 
     /// Whether this replica is campaigning.
@@ -359,9 +372,7 @@ impl<C: Payload> Replica<C> {
         }
         self.delivered += 1;
         let accepted = self.log.get(self.delivered).expect("chosen entries are retained until delivered");
-        if matches!(accepted.entry.command, EntryPayload::NewLeader) {
-            self.delivered_led_by = accepted.entry.created_by;
-        }
+        self.delivered_led_by = led_by_after(&accepted.entry, self.delivered_led_by);
         Some((self.delivered, Arc::clone(&accepted.entry)))
     }
 
@@ -433,7 +444,7 @@ impl<C: Payload> Replica<C> {
             | PaxosBody::Accepted { .. }
                 if !is_same_membership => {}
             PaxosBody::Prepare { .. } | PaxosBody::Accept { .. } | PaxosBody::TransferLeadership
-                if !self.is_member(process) || !self.members.contains(from.id) => {}
+                if !self.is_member(process) || !self.members.contains(from.id) || self.mirror.is_some() => {}
             PaxosBody::Prepare { ballot, chosen } => self.on_prepare(process, from, ballot, chosen, out),
             PaxosBody::Promise { ballot, chosen, after, entries } => {
                 self.on_promise(process, from, ballot, Promise { chosen, after, entries }, out);
@@ -495,14 +506,16 @@ impl<C: Payload> Replica<C> {
         while self.chosen < to {
             let Some(next) = self.log.get(self.chosen + 1) else { break };
             self.chosen += 1;
-            match &next.entry.command {
-                EntryPayload::NewLeader => self.led_by = next.entry.created_by,
-                EntryPayload::Reconfigure(nodes) if next.entry.created_by == self.led_by => {
-                    let nodes = nodes.clone();
-                    self.change_members(nodes, out);
-                    break;
-                }
-                EntryPayload::Reconfigure(_) | EntryPayload::Apply(_) => {}
+            let is_last = ends_membership(&next.entry, self.led_by);
+            self.led_by = led_by_after(&next.entry, self.led_by);
+            if is_last {
+                let nodes = if let EntryPayload::Reconfigure(nodes) = &next.entry.command {
+                    nodes
+                } else {
+                    &self.members.nodes
+                };
+                self.change_members(nodes.clone(), out);
+                break;
             }
         }
         self.accepted_up_to = self.accepted_up_to.max(self.chosen);
@@ -515,5 +528,20 @@ impl<C: Payload> Replica<C> {
 
 /// Whether `entry` ends its membership. `led_by` is the ballot of the last `NewLeader` entry before it.
 fn ends_membership<C>(entry: &Entry<C>, led_by: Ballot) -> bool {
-    matches!(entry.command, EntryPayload::Reconfigure(_)) && entry.created_by == led_by
+    matches!(entry.command, EntryPayload::Reconfigure(_) | EntryPayload::Join) && entry.created_by == led_by
+}
+
+/// Whose entries take effect after `entry`, if those of `led_by` did before it.
+#[inline]
+fn led_by_after<C>(entry: &Entry<C>, led_by: Ballot) -> Ballot {
+    match entry.command {
+        EntryPayload::NewLeader => entry.created_by,
+        EntryPayload::Join if entry.created_by == led_by => Ballot::SHARED,
+        // A release. The log has had no leader of its own since.
+        EntryPayload::Reconfigure(_) if entry.created_by == Ballot::SHARED => Ballot::default(),
+        EntryPayload::Join
+        | EntryPayload::Reconfigure(_)
+        | EntryPayload::Apply(_)
+        | EntryPayload::Shared(_) => led_by,
+    }
 }

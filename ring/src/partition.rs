@@ -13,11 +13,26 @@ use crate::space::{Extent, Offset, Position, Slot, Space};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// The number of a partition, `0..P`.
+/// The bit that marks the id of a shared log.
+const SHARED_LOG_BIT: u32 = 1 << 31;
+
+/// The number of a partition, `0..P`. Where it names a log, it can also be the id of a shared log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionId(pub u32);
 
 impl PartitionId {
+    /// The id of the shared log whose members have this hash. It is never `u32::MAX`, which frames reserve.
+    pub fn of_shared_log(hash: u64) -> PartitionId {
+        let [a, b, c, d, ..] = hash.to_le_bytes();
+        PartitionId((u32::from_le_bytes([a, b, c, d]) | SHARED_LOG_BIT).min(u32::MAX - 1))
+    }
+
+    /// Whether it names a shared log instead of a partition.
+    #[inline]
+    pub fn is_shared_log(self) -> bool {
+        self.0 & SHARED_LOG_BIT != 0
+    }
+
     /// The partition's place in a list of all partitions.
     #[inline]
     pub fn index(self) -> usize {
@@ -27,7 +42,7 @@ impl PartitionId {
 
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "p{}", self.0)
+        if self.is_shared_log() { write!(f, "log-{:08x}", self.0) } else { write!(f, "p{}", self.0) }
     }
 }
 

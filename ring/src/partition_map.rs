@@ -1,17 +1,20 @@
 //! A map from partition ids to values, with constant-time lookup.
 
 use crate::partition::PartitionId;
+use std::collections::BTreeMap;
 
-/// An ordered map backed by a vector. It suits dense ids: its size grows with the highest id.
+/// An ordered map backed by a vector. It suits dense ids: its size grows with the highest id. The few shared
+/// logs have sparse ids. They are kept apart, and only their own iterators yield them.
 #[derive(Clone, Debug)]
 pub struct PartitionMap<T> {
     all: Vec<Option<Box<T>>>,
+    shared: BTreeMap<PartitionId, Box<T>>,
     len: usize,
 }
 
 impl<T> Default for PartitionMap<T> {
     fn default() -> PartitionMap<T> {
-        PartitionMap { all: Vec::new(), len: 0 }
+        PartitionMap { all: Vec::new(), shared: BTreeMap::new(), len: 0 }
     }
 }
 
@@ -23,13 +26,19 @@ impl<T> PartitionMap<T> {
     /// The value for a partition.
     #[inline]
     pub fn get(&self, id: PartitionId) -> Option<&T> {
-        self.all.get(index_of(id))?.as_deref()
+        match self.all.get(index_of(id)) {
+            Some(slot) => slot.as_deref(),
+            None => self.shared.get(&id).map(|value| &**value),
+        }
     }
 
     /// The value for a partition, mutably.
     #[inline]
     pub fn get_mut(&mut self, id: PartitionId) -> Option<&mut T> {
-        self.all.get_mut(index_of(id))?.as_deref_mut()
+        match self.all.get_mut(index_of(id)) {
+            Some(slot) => slot.as_deref_mut(),
+            None => self.shared.get_mut(&id).map(|value| &mut **value),
+        }
     }
 
     /// Whether the partition has a value.
@@ -39,6 +48,9 @@ impl<T> PartitionMap<T> {
 
     /// Sets the value for a partition and returns the previous one.
     pub fn insert(&mut self, id: PartitionId, value: T) -> Option<T> {
+        if id.is_shared_log() {
+            return self.shared.insert(id, Box::new(value)).map(|old| *old);
+        }
         let i = index_of(id);
         if i >= self.all.len() {
             self.all.resize_with(i + 1, || None);
@@ -50,6 +62,9 @@ impl<T> PartitionMap<T> {
 
     /// Removes and returns the value for a partition.
     pub fn remove(&mut self, id: PartitionId) -> Option<T> {
+        if id.is_shared_log() {
+            return self.shared.remove(&id).map(|old| *old);
+        }
         let old = self.all.get_mut(index_of(id))?.take()?;
         self.len -= 1;
         Some(*old)
@@ -70,6 +85,16 @@ impl<T> PartitionMap<T> {
         self.all.iter().filter_map(|slot| slot.as_deref())
     }
 
+    /// The values of the shared logs.
+    pub fn shared_values(&self) -> impl Iterator<Item = &T> + Clone {
+        self.shared.values().map(|value| &**value)
+    }
+
+    /// The same, mutably.
+    pub fn shared_values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.shared.values_mut().map(|value| &mut **value)
+    }
+
     /// Consumes the map and yields its values in partition order.
     pub fn into_values(self) -> impl Iterator<Item = T> {
         self.all.into_iter().flatten().map(|value| *value)
@@ -80,7 +105,6 @@ impl<T> PartitionMap<T> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use std::collections::BTreeMap;
 
     proptest! {
         #[test]

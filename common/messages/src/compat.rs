@@ -36,6 +36,8 @@ pub enum Capability {
     /// A replica reads a whole `Scan`: in either order, with folders and counts, and also as a stale read. A leader
     /// summarizes revisions.
     Scan,
+    /// Partitions with the same members share one log.
+    SharedLogs,
 }
 
 /// What a capability depends on.
@@ -56,7 +58,8 @@ impl Capability {
             | Self::Demotion
             | Self::ExpiringLeases
             | Self::HiddenMachines
-            | Self::NoBuiltInToken => Need::Level(Level::L8),
+            | Self::NoBuiltInToken
+            | Self::SharedLogs => Need::Level(Level::L8),
         }
     }
 

@@ -194,6 +194,7 @@ impl MessageKind {
                 | PaxosBody::CatchUpHint { .. }
                 | PaxosBody::Removed { .. } => MessageKind::CatchUp,
             },
+            Message::SharedLog { .. } => MessageKind::Elect,
             Message::LeadershipCheck { .. } | Message::LeadershipCheckReply { .. } => {
                 MessageKind::LeadershipCheck
             }

@@ -26,6 +26,7 @@ pub mod page_merge;
 pub mod partition_set;
 pub mod previous_scans;
 pub mod scan;
+pub mod shared_log;
 pub mod stale;
 pub mod storage;
 pub mod sweep;

@@ -52,6 +52,7 @@ impl Lane {
                 if let [slice] = &slices[..] { Lane::Log(slice.partition) } else { Lane::Control }
             }
             Message::Log { partition, .. }
+            | Message::SharedLog { log: partition, .. }
             | Message::SnapshotRequest { partition }
             | Message::SnapshotAck { partition, .. }
             | Message::ForceRecovery { partition, .. } => Lane::Log(*partition),

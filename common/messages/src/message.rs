@@ -32,6 +32,7 @@ use crate::keys::{KeyPage, KeyQuery};
 use crate::options::Options;
 use crate::previous_scans::{FindPage, FindQuery, SweepReply, SweepRequest};
 use crate::scan::{Scan, ScanPage};
+use crate::shared_log::SharedLogMessage;
 use crate::stale::{StaleAnswer, StaleTarget, VotesDigest};
 use crate::sweep::{ScanReply, ScanRequest};
 use crate::tx::{ReservingRead, TurnEnd};
@@ -568,6 +569,15 @@ pub enum Message {
     Scan(Options<()>, Box<ScanRequest>),
     /// Replies to a `Scan`.
     ScanReply(Options<()>, Box<ScanReply>),
+    /// Moves partitions into a shared log or out of it. The log's Paxos messages are `Log` messages with its id.
+    SharedLog {
+        /// There are none yet.
+        options: Options<()>,
+        /// The shared log.
+        log: PartitionId,
+        /// The content.
+        body: Box<SharedLogMessage>,
+    },
 }
 
 impl From<VerifyMessage> for Message {

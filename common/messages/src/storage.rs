@@ -13,6 +13,7 @@ use crate::compat::Level;
 use crate::greeting::BootMark;
 use crate::message::RingInfo;
 use crate::partition_set::PartitionSet;
+use paxos::shared::SharedTable;
 use paxos::{Index, LogSnapshot, LogUpdate};
 use ring::layout::Layout;
 use ring::members::MemberInfo;
@@ -64,6 +65,17 @@ pub enum WalRecord {
         /// The promise, and the entries after the snapshot.
         update: LogUpdate<Command>,
     },
+    /// The whole state of a shared log. Its changes are `Log` records with its id, and `Remove` drops it.
+    SharedCheckpoint {
+        /// The shared log.
+        log: PartitionId,
+        /// Its index and members.
+        snapshot: LogSnapshot,
+        /// Its partitions at that index.
+        table: SharedTable,
+        /// The promise, and the entries after the snapshot.
+        update: LogUpdate<Command>,
+    },
     /// Drops a replica.
     Remove {
         /// The partition.
@@ -71,7 +83,7 @@ pub enum WalRecord {
     },
     /// Drops all replicas, because the node has abandoned a ring without data.
     Clear,
-    /// Precedes a `Log` or `Checkpoint` record that concerns TTLs, and says when that was written.
+    /// Precedes a record with an update that concerns TTLs, and says when that was written.
     Times(Box<RecordTimes>),
 }
 

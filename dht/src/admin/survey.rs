@@ -92,7 +92,7 @@ pub(crate) fn answer(ctx: &mut Context, replicas: &Replicas, to: NodeRef, survey
     let summarize = |p: &Partition| ReplicaSummary {
         partition: p.id,
         members: p.log.members().clone(),
-        recency: p.log.recency(),
+        recency: replicas.recency(p),
         keys: ring::to_u64(p.records.len()),
     };
     let summaries = replicas.iter().map(summarize).collect();

@@ -268,13 +268,24 @@ impl Context {
     ) -> impl Iterator<Item = NodeRef> + Clone + use<'a> {
         let count = members.len().max(1);
         let round = partition.index() / count;
-        let preferred = partition.index() % count;
+        let first_on_ring = if partition.is_shared_log() { self.first_on_ring(members) } else { None };
+        let preferred = first_on_ring.unwrap_or(partition.index() % count);
         // A *round* is `count` consecutive partitions, each with another preferred leader. Every second round goes through the
         // members backwards, so that the partitions of a member that does not lead go to both of its neighbours.
         let is_reversed = round % 2 == 1 && self.ranking.is_in_force;
         // Modulo `count`, a step of `count - 1` is one step back.
         let step = if is_reversed { count - 1 } else { 1 };
         (0..members.len()).map(move |nth| members[(preferred + nth * step) % count])
+    }
+
+    /// The place in `members` of the node with which they begin on the hash ring, unless they are all of it. Each node is the
+    /// first of one set of successors, so this spreads the leaders of the shared logs.
+    fn first_on_ring(&self, members: &[NodeRef]) -> Option<usize> {
+        let places = || {
+            self.hash_ring().iter().map(|(_, node)| members.iter().position(|member| member.id == node.id))
+        };
+        let predecessors = places().next_back().into_iter().chain(places());
+        predecessors.zip(places()).find_map(|(before, place)| if before.is_none() { place } else { None })
     }
 
     /// The one of a partition's members that would lead best.

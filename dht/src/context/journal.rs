@@ -15,11 +15,14 @@
 //! 2. A *barrier* holds back every effect until its batch is synced. It is for rare changes on which anything
 //!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
 //! 3. Each replica *pins* the WAL from the first chunk of its latest checkpoint.
+//! 4. The parts that follow a replica's checkpoint can be read only from an earlier checkpoint of their shared log. So the WAL
+//!    is also kept from the last *base* before each pin: a batch that has all shared logs before any replica's checkpoint.
 
 use core::time::Duration;
 use messages::Effect;
 use messages::storage::{RecordTimes, WalRecord};
-use paxos::{Entry, EntryPayload, LogUpdate, Replica, SyncPoint};
+use paxos::shared::SharedTable;
+use paxos::{Entry, LogUpdate, Replica, SyncPoint};
 use ring::{PartitionId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use store::expiry::starts::{TtlAges, TtlEvent};
@@ -31,7 +34,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// What an entry means for the times of TTLs.
 #[inline]
 pub(crate) fn ttl_event(entry: &Entry<Command>) -> Option<TtlEvent> {
-    if let EntryPayload::Apply(command) = &entry.command { TtlEvent::of(command) } else { None }
+    entry.command().and_then(TtlEvent::of)
+}
+
+/// Whether an entry, or one of its parts, means anything for the times of TTLs.
+#[inline]
+pub(crate) fn concerns_ttls(entry: &Entry<Command>) -> bool {
+    entry.commands().any(|command| TtlEvent::of(command).is_some())
 }
 
 /// A position in the WAL.
@@ -123,6 +132,8 @@ pub(crate) struct Journal {
     /// The pin of each replica. `pins_by_age` has the same pairs, oldest first.
     pins: BTreeMap<PartitionId, WalPosition>,
     pins_by_age: BTreeSet<(WalPosition, PartitionId)>,
+    /// The bases that may still be needed, oldest first (invariant 4).
+    pub(crate) bases: VecDeque<WalPosition>,
 }
 
 impl Journal {
@@ -179,9 +190,41 @@ impl Journal {
         self.pin(partition, Some(start));
     }
 
+    /// Whether the batch that is being collected can still become a base.
+    pub(crate) fn can_be_base(&self) -> bool {
+        !self.records.iter().any(|record| matches!(record, WalRecord::Checkpoint { .. }))
+    }
+
+    /// Notes that checkpoints of all shared logs follow. Before the first, no partition has joined one.
+    pub(crate) fn begin_shared_checkpoints(&mut self) {
+        if self.bases.back().is_none_or(|last| last.batch < self.head.batch && self.can_be_base()) {
+            self.bases.push_back(self.head);
+        }
+    }
+
+    pub(crate) fn write_shared_checkpoint(
+        &mut self,
+        id: PartitionId,
+        log: &mut Replica<Command>,
+        table: SharedTable,
+    ) {
+        let (snapshot, update, point) = log.take_checkpoint();
+        self.write_times(&update, None);
+        self.records.push(WalRecord::SharedCheckpoint { log: id, snapshot, table, update });
+        self.next.points.push((id, point));
+    }
+
+    /// The first batch that a replay needs if nothing is pinned before the batch `pinned`. Forgets the earlier bases.
+    pub(crate) fn keep_from(&mut self, pinned: u64) -> u64 {
+        while self.bases.get(1).is_some_and(|next| next.batch <= pinned) {
+            self.bases.pop_front();
+        }
+        self.bases.front().map_or(pinned, |base| base.batch.min(pinned))
+    }
+
     /// Has the time stored with the record that follows, if that concerns TTLs.
     pub(crate) fn write_times(&mut self, update: &LogUpdate<Command>, ages: Option<TtlAges>) {
-        if ages.is_some() || update.entries.iter().any(|(_, entry)| ttl_event(entry).is_some()) {
+        if ages.is_some() || update.entries.iter().any(|(_, entry)| concerns_ttls(entry)) {
             let times = RecordTimes { unix_ms: 0, ages: ages.unwrap_or_default() };
             self.records.push(WalRecord::Times(Box::new(times)));
         }
@@ -222,6 +265,7 @@ impl Journal {
         self.rewrite = None;
         self.pins.clear();
         self.pins_by_age.clear();
+        self.bases.clear();
         self.replay_work.clear();
         self.dirty.clear();
         self.lazy.clear();

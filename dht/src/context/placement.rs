@@ -118,6 +118,9 @@ impl Context {
     /// A partition's target members, according to the member table and any override. Their order determines the preferred
     /// leader.
     pub(crate) fn target_members(&self, partition: PartitionId) -> Vec<NodeRef> {
+        if partition.is_shared_log() {
+            return Vec::new();
+        }
         self.placement.computed.overridden(partition, self.placement.overrides.members(partition))
     }
 

@@ -13,6 +13,9 @@
 //! `apply_deferred` later applies them one partition at a time. In the order of the WAL they alternate between all partitions,
 //! and most of their time would go to cache misses.
 //!
+//! The records of a shared log are passed on to its partitions as they are read. A partition skips the parts that its checkpoint
+//! has, so the checkpoints can be of any age.
+//!
 //! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot. The replay limits
 //! their size.
 
@@ -24,9 +27,10 @@ use core::fmt;
 use messages::compat::Level;
 use messages::greeting::BootMark;
 use messages::storage::{NodeRecord, RecordTimes, WalRecord, WriteBatch};
+use paxos::shared::SharedTable;
 use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Replica};
 use ring::{NodeId, PartitionId, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use store::{Action, Change, Command, IncomingSnapshot, Records, SnapshotChunk};
 
 /// The most bytes of deferred puts that wait to be applied.
@@ -139,6 +143,10 @@ pub struct Replay {
     pub(crate) predecessor: Option<NodeId>,
     pub(crate) node: Option<NodeRecord>,
     pub(crate) replicas: BTreeMap<PartitionId, ReplayedReplica>,
+    /// The shared logs, each with whether it has a gap.
+    pub(crate) shared: BTreeMap<PartitionId, (Partition, bool)>,
+    /// The batches from which a replay of the shared logs can begin.
+    pub(crate) bases: VecDeque<WalPosition>,
     /// A partition can have one open stream of each kind: of its own replica, and of one that another node was sending.
     streams: BTreeMap<(PartitionId, StreamKind), ReplayedStream>,
     /// The number and the end of the last batch.
@@ -176,11 +184,22 @@ impl Replay {
         let start_position = if is_first_batch { end_position } else { self.last.position };
         let start = WalPosition { batch: batch.number, position: start_position };
         let mut next_times = None;
+        let mut can_be_base = true;
         for record in batch.records {
             let times: Option<Box<RecordTimes>> = next_times.take();
             match record {
                 WalRecord::Times(next) => next_times = (next.unix_ms >= SET_CLOCK_MS_MIN).then_some(next),
                 WalRecord::Node(node) => self.node = Some(*node),
+                WalRecord::Log { partition, update } if partition.is_shared_log() => {
+                    self.apply_shared_update(partition, update, times.as_deref())?
+                }
+                WalRecord::SharedCheckpoint { log, snapshot, table, update } => {
+                    if self.bases.back().is_none_or(|last| last.batch < start.batch && can_be_base) {
+                        self.bases.push_back(start);
+                    }
+                    self.apply_shared_checkpoint(log, snapshot, table);
+                    self.apply_shared_update(log, update, times.as_deref())?;
+                }
                 WalRecord::Log { partition, update } => {
                     self.apply_update(partition, update, times.as_deref())?
                 }
@@ -188,6 +207,7 @@ impl Replay {
                     self.apply_chunk(Stream { partition, id: stream, start }, chunk);
                 }
                 WalRecord::Checkpoint { partition, stream, snapshot, update } => {
+                    can_be_base = false;
                     self.apply_checkpoint(
                         Stream { partition, id: stream, start },
                         snapshot,
@@ -195,8 +215,15 @@ impl Replay {
                     );
                     self.apply_update(partition, update, times.as_deref())?;
                 }
+                WalRecord::Remove { partition } if partition.is_shared_log() => {
+                    drop(self.shared.remove(&partition))
+                }
                 WalRecord::Remove { partition } => drop(self.replicas.remove(&partition)),
-                WalRecord::Clear => self.replicas.clear(),
+                WalRecord::Clear => {
+                    self.replicas.clear();
+                    self.shared.clear();
+                    self.bases.clear();
+                }
             }
         }
         self.last = WalPosition { batch: batch.number, position: end_position };
@@ -213,6 +240,17 @@ impl Replay {
     /// more memory than the running node did, because the WAL also has the entries that the node had already dropped.
     fn limit_logs(&mut self) {
         let bytes_max = self.log_bytes_max();
+        let shared_bytes_max = bytes_max / 2 / self.shared.len().max(1);
+        for (shared, _) in
+            self.shared.values_mut().filter(|(shared, _)| shared.log_bytes() > shared_bytes_max)
+        {
+            while shared.log_bytes() > shared_bytes_max / 2
+                && shared.log.retained().next().is_some_and(|(index, _)| index <= shared.log.chosen())
+            {
+                shared.log.truncate_log(0);
+            }
+        }
+        let bytes_max = bytes_max.saturating_sub(self.shared_logs().map(Partition::log_bytes).sum());
         let log_bytes: usize = self.replicas.values().map(|replica| replica.partition.log_bytes()).sum();
         if log_bytes <= bytes_max {
             return;
@@ -299,7 +337,8 @@ impl Replay {
         }
         let continues_log = replica.partition.log.replay(update);
         replica.ends_at_gap = !continues_log;
-        if replica.ends_at_gap && !self.has_gaps {
+        // The WAL may begin with a checkpoint that is obsolete, and lack the base for the parts after it. `check_complete` tells.
+        if replica.ends_at_gap && !self.has_gaps && replica.partition.log.shared_log().is_none() {
             return Err(RestoreError::Inconsistent);
         }
         if is_deferred {
@@ -311,6 +350,71 @@ impl Replay {
             self.apply_deferred();
         }
         Ok(())
+    }
+
+    /// Replaces a shared log, unless the checkpoint only repeats it. Its retained entries then stay.
+    fn apply_shared_checkpoint(&mut self, id: PartitionId, snapshot: LogSnapshot, table: SharedTable) {
+        if self
+            .shared
+            .get(&id)
+            .is_none_or(|(shared, has_gap)| *has_gap || shared.log.chosen() != snapshot.index)
+        {
+            self.shared.insert(id, (Partition::shared(id, Replica::from_snapshot(snapshot), table), false));
+        }
+    }
+
+    /// Continues a shared log, and passes its decided parts to their partitions. A release is in the partition's own records.
+    fn apply_shared_update(
+        &mut self,
+        id: PartitionId,
+        update: LogUpdate<Command>,
+        times: Option<&RecordTimes>,
+    ) -> Result<(), RestoreError> {
+        let Some((shared, has_gap)) = self.shared.get_mut(&id).filter(|(_, has_gap)| !has_gap) else {
+            return Ok(());
+        };
+        if let Some(times) = times {
+            shared.note_written(&update, times.unix_ms);
+        }
+        *has_gap = !shared.log.replay(update);
+        if *has_gap && !self.has_gaps {
+            return Err(RestoreError::Inconsistent);
+        }
+        while let Some((index, entry)) = shared.log.next_decided() {
+            let written_ms = shared.take_written_time(index, &entry);
+            let EntryPayload::Shared(op) = &entry.command else { continue };
+            if shared.log.is_stale(&entry) || !shared.table.apply(op) {
+                continue;
+            }
+            for part in entry.parts() {
+                let Some(replica) =
+                    self.replicas.get_mut(&part.partition).filter(|replica| !replica.ends_at_gap)
+                else {
+                    continue;
+                };
+                replica.partition.decide_part(part, written_ms);
+                if !replica.is_damaged && is_plain_put(&part.entry) {
+                    self.deferred_bytes += size_of_val(&*part.entry) + part.entry.size_bytes();
+                } else {
+                    replica.apply_decided();
+                }
+            }
+        }
+        if self.deferred_bytes > DEFERRED_BYTES_MAX {
+            self.apply_deferred();
+        }
+        Ok(())
+    }
+
+    /// Checks at the end of the WAL that no replica has been left at a gap.
+    pub(crate) fn check_complete(&self) -> Result<(), RestoreError> {
+        let has_gap = self.replicas.values().any(|replica| replica.ends_at_gap);
+        if has_gap && !self.has_gaps { Err(RestoreError::Inconsistent) } else { Ok(()) }
+    }
+
+    /// The shared logs.
+    pub fn shared_logs(&self) -> impl Iterator<Item = &Partition> {
+        self.shared.values().map(|(shared, _)| shared)
     }
 
     /// Applies the deferred puts, which brings every replica up to the batches so far.
@@ -328,14 +432,23 @@ impl Replay {
     /// What the batches so far hold.
     pub fn summary(&mut self) -> ReplaySummary {
         self.apply_deferred();
-        let ids = |predicate: fn(&ReplayedReplica) -> bool| {
+        let is_truncated = |replica: &ReplayedReplica| {
+            let Partition { id, log, .. } = &replica.partition;
+            let lacks_parts = |shared: &PartitionId| {
+                self.shared.get(shared).is_none_or(|(shared, has_gap)| {
+                    *has_gap || shared.table.row(*id).index > log.chosen() + 1
+                })
+            };
+            replica.ends_at_gap || (self.has_gaps && log.shared_log().as_ref().is_some_and(lacks_parts))
+        };
+        let ids = |predicate: &dyn Fn(&ReplayedReplica) -> bool| {
             self.replicas.iter().filter(|(_, replica)| predicate(replica)).map(|(id, _)| *id).collect()
         };
         ReplaySummary {
             node: self.node.clone(),
             replicas: self.intact().count(),
-            damaged: ids(|replica| replica.is_damaged),
-            truncated: ids(|replica| replica.ends_at_gap),
+            damaged: ids(&|replica| replica.is_damaged),
+            truncated: ids(&is_truncated),
             keys: self.intact().map(|partition| partition.records.len()).sum(),
             bytes: self.intact().map(|partition| partition.records.bytes()).sum(),
             work_bytes: self.replicas.values().map(|replica| replica.work_bytes).sum(),
@@ -352,6 +465,7 @@ impl Replay {
     pub fn may_have_data(&self) -> bool {
         self.node.as_ref().and_then(|node| node.ring.as_ref()).is_some_and(|ring| ring.info.has_data)
             || self.deferred_bytes > 0
+            || self.shared_logs().any(Partition::may_have_data)
             || self.replicas.values().any(|replica| replica.is_damaged || replica.partition.may_have_data())
     }
 
@@ -373,13 +487,19 @@ impl Replay {
             .map(|(id, replica)| (*id, &replica.partition.log))
     }
 
-    /// For offline recovery: the batches of a new WAL with this state. The first has the node's own state, and each further one
+    /// For offline recovery: the batches of a new WAL with this state. The first has the node's own state and the shared logs, and each further one
     /// has a replica. There are none if the node's own state is missing.
     ///
     /// The node's peers accept that WAL even if they remember a later one, and the node no longer counts itself as removed.
     pub fn into_recovered(mut self) -> impl Iterator<Item = WriteBatch> {
         self.apply_deferred();
-        let node = self.node.map(|node| vec![WalRecord::Node(Box::new(recovered_node(node)))]);
+        let mut journal = Journal::default();
+        for (id, (mut shared, _)) in self.shared {
+            journal.write_shared_checkpoint(id, &mut shared.log, shared.table);
+        }
+        let node = self
+            .node
+            .map(|node| [vec![WalRecord::Node(Box::new(recovered_node(node)))], journal.records].concat());
         if node.is_none() {
             self.replicas.clear();
         }

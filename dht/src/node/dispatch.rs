@@ -39,7 +39,7 @@ use messages::previous_scans::Dialect;
 use messages::scan::{At, ScanPage};
 use messages::sweep::ScanReply;
 use ring::members::{GONE_AFTER, MemberEvent, MembersOutput};
-use ring::{NodeId, NodeRef};
+use ring::{NodeId, NodeRef, PartitionId};
 use store::history::Scope;
 use store::{CommandResult, EditResult};
 
@@ -56,7 +56,10 @@ impl DhtNode {
         let ctx = &mut self.ctx;
         // No valid peer names a partition that the ring does not have, or any partition to a node without a
         // ring.
-        if message.partition().is_some_and(|p| ctx.ring.is_none() || !ctx.partitions.contains(p)) {
+        let is_known = |p: PartitionId| {
+            ctx.partitions.contains(p) || (p.is_shared_log() && matches!(message, Message::Log { .. }))
+        };
+        if message.partition().is_some_and(|p| ctx.ring.is_none() || !is_known(p)) {
             return;
         }
         match message {
@@ -146,6 +149,9 @@ impl DhtNode {
                     self.finds.on_other_operation(ctx.now);
                     self.replicas.on_log(ctx, from, partition, message);
                 }
+            }
+            Message::SharedLog { options: _, log, body } => {
+                self.replicas.on_shared_log_message(ctx, from, log, *body)
             }
             // A leader checks that it still leads, as in Raft's ReadIndex. The count rises whenever this node promises a ballot
             // that supersedes one of that leader's, so an unchanged count shows that this node still follows it.
@@ -488,6 +494,7 @@ impl DhtNode {
                 }
             }
             // Its members or its leader have changed. The local replica may now be a *stray*, which the placement excludes.
+            PartitionNotice::Changed(log) if log.is_shared_log() => self.rebalancer.enqueue(ctx, log),
             PartitionNotice::Changed(partition) => {
                 self.rebalancer.enqueue(ctx, partition);
                 self.rebalancer.schedule_stray_check(ctx);
@@ -675,6 +682,7 @@ impl DhtNode {
         self.finds.maintain(ctx, &mut self.replicas);
         // Asks for snapshots of the replicas whose data was damaged on disk.
         self.replicas.request_repairs(ctx);
+        self.replicas.maintain_shared_logs(ctx, self.verifier.alarms.disputed());
         self.balance_and_report_load();
         self.ctx.refresh_placement();
         // A ring that has lost its replicas before it had any data is replaced by a new one.

@@ -45,6 +45,7 @@ impl DhtNode {
         assert!(me.id.is_durable(), "a node with a WAL has a durable id");
         let stored = take_node_record(&mut replay, me.id)?;
         check_may_run(&config, &stored, me)?;
+        replay.check_complete()?;
         let mut node = DhtNode::new(config, me, client_addr, seed, now);
         node.wal = WalWriter::new(stored.clone(), replay.last.batch, replay.retain_from);
         let stored_ring = node.restore_own_state(stored, replay.last.batch);
@@ -113,6 +114,11 @@ impl DhtNode {
         self.joining.become_member(ctx, is_founder);
         // For each partition that this node has left, the log index of its removal. It rejects snapshots from before that.
         self.replicas.restore_removals(ring.removed_at);
+        for (mut shared, _) in replay.shared.into_values() {
+            shared.resume_ttls(ctx);
+            let is_damaged = false;
+            self.replicas.restore(ctx, shared, is_damaged);
+        }
         for mut replica in replay.replicas.into_values() {
             // Replicas are compared to find corruption. One that was copied from another may share that one's damage, so the
             // record lists the *independent* ones, whose agreement counts as evidence.
@@ -286,6 +292,7 @@ fn resume_journal(replay: &mut Replay, is_member: bool) -> Journal {
     if is_member {
         // The replay collects decided writes to apply them in bulk, and this applies the last of them.
         replay.apply_deferred();
+        journal.bases = core::mem::take(&mut replay.bases);
         for (id, replica) in &replay.replicas {
             // The replica keeps needing the batches from which it was just replayed.
             journal.pin(*id, Some(replica.pin));

@@ -311,6 +311,7 @@ impl DhtNode {
             partitions: usize::try_from(ctx.partitions.count()).unwrap_or(usize::MAX),
             partitions_under_replicated: led().filter_map(|p| self.spare_members_if_short(p.id)).count(),
             partitions_led: led().count(),
+            partitions_joined: self.replicas.iter().filter(|p| p.log.shared_log().is_some()).count(),
             rounds: ctx.rounds,
             totals: ctx.totals,
             transactions: TxCounts {
@@ -325,6 +326,7 @@ impl DhtNode {
             log_entries: self
                 .replicas
                 .iter()
+                .chain(self.replicas.shared_logs())
                 .map(|p| usize::try_from(p.log.retained_entries()).unwrap_or(0))
                 .sum(),
             effects_waiting: ctx.effects.len(),
@@ -371,6 +373,12 @@ impl DhtNode {
         self.replicas.iter()
     }
 
+    /// The shared logs of this node.
+    #[cfg(feature = "test-hooks")]
+    pub fn shared_logs(&self) -> impl Iterator<Item = &Partition> + Clone {
+        self.replicas.shared_logs()
+    }
+
     /// A summary of this node's state, for debugging a failed simulator run.
     #[cfg(feature = "test-hooks")]
     pub fn describe(&self) -> String {
@@ -378,7 +386,7 @@ impl DhtNode {
         let ctx = &self.ctx;
         let mut out = format!("{} {:?} has data {}\n", ctx.me, ctx.phase, ctx.members.has_data());
         let _ = writeln!(out, "    {}", self.replicas.describe());
-        for p in self.replicas.iter().take(DESCRIBED_MAX) {
+        for p in self.replicas.shared_logs().chain(self.replicas.iter().take(DESCRIBED_MAX)) {
             let members: Vec<String> = p.log.members().nodes.iter().map(|n| n.addr.to_string()).collect();
             let leader = p.log.leader().map_or_else(|| "none".to_owned(), |l| l.addr.to_string());
             let (chosen, last, promised) = (p.log.chosen(), p.log.last(), p.log.promised());

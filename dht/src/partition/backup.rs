@@ -93,6 +93,11 @@ impl Partition {
         now < self.pending.holds.moves_wait_until
     }
 
+    /// Whether an entry could make a cut fail.
+    pub(crate) fn is_in_cut(&self, now: Time) -> bool {
+        self.pending.holds.is_active() || self.is_awaiting_cut(now)
+    }
+
     /// Starts a hold, which replaces that of any other round of the same backup.
     pub(crate) fn begin_hold(&mut self, id: PinId, until: Time) {
         let deadlines = &mut self.pending.holds.deadlines;

@@ -25,7 +25,7 @@ impl Partition {
     /// Whether every member can catch up from the log, and that takes fewer bytes than a snapshot.
     #[inline]
     pub(crate) fn is_log_cheaper(&self) -> bool {
-        self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes())
+        self.log.catch_up_bytes().is_some_and(|bytes| bytes <= self.records.bytes() + self.joined_bytes)
     }
 
     /// Drops the older half of this log if all logs of the node together, as counted in `node`, are too large. It runs after
@@ -34,7 +34,8 @@ impl Partition {
     pub(crate) fn limit_log(&mut self, config: &Config, node: &ReplicaUsage) {
         let is_cheaper = self.is_log_cheaper();
         // While the log is cheaper than a snapshot, its usual limit on the number of entries is lifted.
-        self.log.set_retains_all(is_cheaper);
+        // A shared log never has that limit, because a member that lacks one entry needs the snapshots of many partitions.
+        self.log.set_retains_all(is_cheaper || self.id.is_shared_log());
         // Surplus logs, which are no cheaper to send than a snapshot, have a limit of their own.
         let is_over = node.log_bytes > config.log_bytes_max
             || !is_cheaper && node.surplus_log_bytes > SURPLUS_LOG_BYTES_MAX;

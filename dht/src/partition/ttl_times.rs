@@ -11,12 +11,12 @@
 
 use super::Partition;
 use crate::context::Context;
-use crate::context::journal::ttl_event;
+use crate::context::journal::{concerns_ttls, ttl_event};
 use core::time::Duration;
 use messages::collections::Query;
 use messages::compat::Capability;
 use messages::message::PartitionOp;
-use paxos::{Ballot, Entry, Index, LogUpdate};
+use paxos::{Ballot, Entry, Index, LogUpdate, Part};
 use ring::Time;
 use std::collections::BTreeMap;
 use store::Command;
@@ -48,7 +48,7 @@ impl Partition {
     pub(crate) fn note_written(&mut self, update: &LogUpdate<Command>, unix_ms: u64) {
         let time_ms = i64::try_from(unix_ms).unwrap_or(i64::MAX);
         let entries = (update.after.saturating_add(1)..).zip(&update.entries);
-        for (index, (_, entry)) in entries.filter(|(_, (_, entry))| ttl_event(entry).is_some()) {
+        for (index, (_, entry)) in entries.filter(|(_, (_, entry))| concerns_ttls(entry)) {
             let known = self.ttl_times.written.entry(index).or_insert((entry.created_by, time_ms));
             if known.0 != entry.created_by {
                 *known = (entry.created_by, time_ms);
@@ -56,11 +56,19 @@ impl Partition {
         }
     }
 
-    /// Notes the time of an entry that was just applied. `now` is the running time, which a replay lacks.
+    /// Passes the time of a shared log's entry on to one of its parts.
+    #[cold]
+    pub(super) fn note_written_part(&mut self, part: &Part<Command>, time_ms: i64) {
+        if part.index == self.log.chosen() + 1 && concerns_ttls(&part.entry) {
+            self.ttl_times.written.insert(part.index, (part.entry.created_by, time_ms));
+            self.note_outage();
+        }
+    }
+
+    /// When the entry that is being applied was written, if it was read from the WAL and concerns TTLs.
     #[inline]
-    pub(super) fn note_ttl_event(&mut self, index: Index, entry: &Entry<Command>, now: Option<Time>) {
-        let Some(event) = ttl_event(entry) else { return };
-        let mut time_ms = now.map(event_time_ms);
+    pub(crate) fn take_written_time(&mut self, index: Index, entry: &Entry<Command>) -> Option<i64> {
+        let mut time_ms = None;
         while let Some(first) = self.ttl_times.written.first_entry()
             && *first.key() <= index
         {
@@ -69,7 +77,14 @@ impl Partition {
                 time_ms = Some(written_ms);
             }
         }
-        match time_ms {
+        time_ms
+    }
+
+    /// Notes the time of an entry that was just applied. `now` is the running time, which a replay lacks.
+    #[inline]
+    pub(super) fn note_ttl_event(&mut self, index: Index, entry: &Entry<Command>, now: Option<Time>) {
+        let Some(event) = ttl_event(entry) else { return };
+        match self.take_written_time(index, entry).or(now.map(event_time_ms)) {
             Some(time_ms) => self.records.note_ttl_event(event, index, time_ms),
             None => self.records.forget_ttl_starts(),
         }

@@ -115,7 +115,7 @@ fn without_reservation(mut op: PartitionOp) -> PartitionOp {
 impl Replicas {
     /// Bytes of the inputs that wait for a time slice, and of reservations.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.backlog.bytes() + self.usage.reservation_bytes
+        self.backlog.bytes() + self.handovers.large_bytes + self.usage.reservation_bytes
     }
 
     /// Handles an attempt from a gateway.
@@ -203,6 +203,11 @@ impl Replicas {
         // The record of the checked conditions has made a long transaction larger, and it may no longer fit into a message.
         if is_overloaded(ctx, replica, &op, cost) || (is_long && compares::is_too_large(ctx, &mut op)) {
             return reject_as_overload(ctx, caller);
+        }
+        if matches!(op, PartitionOp::Execute(..))
+            && Replicas::needs_own_log(ctx, replica, cost.size_bytes, cost.work_bytes)
+        {
+            return self.release_for(ctx, id, caller, op);
         }
         // An attempt that comes from the backlog has had its wait, so only a new one waits for a pause to end.
         if is_new && self.backlog.is_paused(&ctx.config, cost.work_bytes) {
@@ -330,7 +335,8 @@ impl Replicas {
         id: PartitionId,
         new: impl Iterator<Item = &'a Entry<Command>>,
     ) -> Option<usize> {
-        if self.backlog.is_idle() {
+        // A shared log has no heavy work, and must not wait for that of other partitions.
+        if self.backlog.is_idle() || id.is_shared_log() {
             return None;
         }
         let work_bytes = work_bytes_max(self.all.get(id)?, new);

@@ -32,8 +32,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// A long comparison is urgent once its age reaches the operation's deadline divided by this.
 const URGENT_DEADLINE_DIVISOR: u32 = 10;
-/// Work is light if this many inputs like it fit into a slice.
-const LIGHT_INPUTS_PER_SLICE: usize = 16;
 
 /// An input to one partition.
 #[derive(Debug)]
@@ -79,7 +77,7 @@ pub(super) struct Backlog {
 
 /// The index into `Backlog::slices`: 0 for light work, and 1 for heavy work.
 fn slice_of(config: &Config, work_bytes: usize) -> usize {
-    usize::from(work_bytes >= config.slice_work_bytes / LIGHT_INPUTS_PER_SLICE)
+    usize::from(config.is_heavy(work_bytes))
 }
 
 impl Backlog {

@@ -70,7 +70,12 @@ impl Replicas {
     /// Sets a partition's election timer. With `ElectionDelay::None`, the election starts at once. With `RandomUnlessFirst`, it
     /// does so only on the member that is best placed to lead. Otherwise it starts after a random delay.
     pub(super) fn schedule_election(&mut self, ctx: &mut Context, id: PartitionId, wait: ElectionDelay) {
-        let Some(replica) = self.all.get(id).filter(|replica| !replica.is_stopped) else {
+        // A joined member holds no elections.
+        let needs_timer = |replica: &&Partition| {
+            !replica.is_stopped
+                && (replica.log.shared_log().is_none() || !replica.log.is_member(&ctx.process))
+        };
+        let Some(replica) = self.all.get(id).filter(needs_timer) else {
             return self.end_election(id);
         };
         // A node that has just restarted may crash again, so it lets the others go first. A recovering replica does not, because
@@ -142,8 +147,12 @@ impl Replicas {
         } else {
             return false;
         }
+        for partition in self.partitions_of(id) {
+            if let Some(replica) = self.all.get_mut(partition) {
+                replica.note_outage();
+            }
+        }
         self.drive(ctx, id, |replica, ctx, out| {
-            replica.note_outage();
             replica.log.resign(out);
             request_catch_up(ctx, replica, out);
         });
@@ -173,7 +182,9 @@ impl Replicas {
 
     /// Triggers an election if the leader's replica of this partition has stopped.
     pub(crate) fn on_replica_stopped(&mut self, ctx: &mut Context, id: PartitionId, node: NodeId) {
-        if self.all.get(id).and_then(|replica| replica.log.leader()).is_some_and(|leader| leader.id == node) {
+        // The leader of a shared log releases such a partition instead.
+        let own_log = self.all.get(id).map(|replica| &replica.log).filter(|log| log.shared_log().is_none());
+        if own_log.and_then(|log| log.leader()).is_some_and(|leader| leader.id == node) {
             self.drive(ctx, id, |replica, _, out| replica.log.suspect_leader(out));
         }
     }
@@ -265,7 +276,7 @@ impl Replicas {
     /// lost their quorum with that node.
     pub(crate) fn on_node_lost(&mut self, ctx: &mut Context, node: NodeId) {
         let led_by_node: Vec<PartitionId> = self
-            .iter()
+            .logs()
             .filter(|replica| replica.log.leader().is_some_and(|leader| leader.id == node))
             .map(|replica| replica.id)
             .collect();
@@ -274,7 +285,7 @@ impl Replicas {
         }
         let is_cut_off =
             |replica: &&Partition| replica.log.is_leader() && !ctx.has_quorum(&replica.log, Vote::Possibly);
-        for id in self.iter().filter(is_cut_off).map(|replica| replica.id).collect::<Vec<_>>() {
+        for id in self.logs().filter(is_cut_off).map(|replica| replica.id).collect::<Vec<_>>() {
             ctx.totals.resignations += 1;
             self.drive(ctx, id, |replica, _, out| replica.log.resign(out));
         }
@@ -283,7 +294,7 @@ impl Replicas {
     /// Rechecks the partitions of a member that was proved dead, because fewer votes may now suffice.
     pub(crate) fn on_proved_dead(&mut self, ctx: &mut Context, node: NodeId) {
         let has_member = |replica: &&Partition| replica.log.members().contains(node);
-        let ids: Vec<PartitionId> = self.iter().filter(has_member).map(|replica| replica.id).collect();
+        let ids: Vec<PartitionId> = self.logs().filter(has_member).map(|replica| replica.id).collect();
         for id in ids {
             let Some(replica) = self.all.get_mut(id) else { continue };
             if replica.log.is_leader() {

@@ -37,6 +37,13 @@ impl Replicas {
     /// Logs the remaining times of a partition's TTLs before a planned end of this node's leadership, so that the next leader
     /// need not restart them in full. Returns whether the handover may go ahead. If not, the caller tries again later.
     pub(crate) fn checkpoint_for_handover(&mut self, ctx: &Context, id: PartitionId) -> bool {
+        if id.is_shared_log() {
+            let waiting = self
+                .partitions_of(id)
+                .into_iter()
+                .filter(|partition| !self.checkpoint_for_handover(ctx, *partition));
+            return waiting.count() == 0;
+        }
         let Some(replica) = self.all.get_mut(id) else { return true };
         let is_ready = replica.checkpoint_for_handover(ctx);
         self.usage.recount(replica);

@@ -113,6 +113,22 @@ impl Replicas {
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.replicate(&ctx.process, out));
         }
+        self.replicate_proposals(ctx);
+        while self.propose_drafts() || !self.flush_queue.proposed.is_empty() {
+            self.replicate_proposals(ctx);
+        }
+        if core::mem::take(&mut self.flush_queue.needs_check) {
+            self.send_leadership_check(ctx, CheckKind::First);
+            if !self.flush_queue.proposed.is_empty() {
+                // Where this node alone is a quorum, the reads were answered at once, and may have proposed entries (see
+                // `answer_reads`).
+                self.flush(ctx);
+            }
+        }
+    }
+
+    /// Sends the proposals of the queued logs. Those of a joined partition go into its shared log's draft instead.
+    fn replicate_proposals(&mut self, ctx: &mut Context) {
         // The partitions are popped in ascending order. Every member then visits its replicas in the order in which it has
         // allocated them, which is easier on its memory caches.
         self.flush_queue.proposed.sort_unstable_by(|a, b| b.cmp(a));
@@ -122,6 +138,10 @@ impl Replicas {
                 continue;
             }
             replica.has_unsent = false;
+            if replica.log.shared_log().is_some() {
+                self.draft_proposals(ctx, id);
+                continue;
+            }
             // The *tick* is the timer at which a leader looks for lagging members. It is already set if entries were sent
             // since the last one.
             let is_ticking = replica.sent_since_tick;
@@ -135,14 +155,6 @@ impl Replicas {
             ctx.trace = None;
             if !is_ticking {
                 self.schedule_tick(ctx, id);
-            }
-        }
-        if core::mem::take(&mut self.flush_queue.needs_check) {
-            self.send_leadership_check(ctx, CheckKind::First);
-            if !self.flush_queue.proposed.is_empty() {
-                // Where this node alone is a quorum, the reads were answered at once, and may have proposed entries (see
-                // `answer_reads`).
-                self.flush(ctx);
             }
         }
     }
@@ -201,7 +213,7 @@ impl Replicas {
         for peer in peers {
             ctx.send(peer, Message::LeadershipCheck { check_id });
         }
-        for id in outdated {
+        for id in self.deciding_logs(outdated) {
             self.drive(ctx, id, |replica, ctx, out| replica.log.send_empty_accepts(&ctx.process, out));
         }
         // Reads for which this node's own vote is a quorum can be answered now.

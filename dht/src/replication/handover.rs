@@ -16,15 +16,18 @@ use super::{PartitionNotice, Replicas};
 use crate::context::Context;
 use crate::context::timing::NEGLIGIBLE;
 use crate::partition::{AttemptCaller, Partition};
+use core::time::Duration;
 use messages::link::SMALL_BYTES_MAX;
-use messages::message::PartitionOp;
+use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::Ballot;
-use ring::{NodeRef, PartitionId, Time};
+use ring::{NodeId, NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
 /// A change is overdue after this many round trips to the farthest member.
 const ROUND_TRIPS_MAX: u32 = 4;
-/// The most attempts that one node holds. Only small writes are held, so this also bounds their memory.
+/// The same for a change between a partition's own log and a shared one, whose steps also wait for syncs.
+const LOG_CHANGE_ROUND_TRIPS_MAX: u32 = 12;
+/// The most attempts that one node holds. They are small, so this also bounds their memory.
 const HELD_MAX: usize = 256;
 
 /// One partition's planned change: the time at which it is overdue, and the attempts that wait for it.
@@ -32,6 +35,8 @@ const HELD_MAX: usize = 256;
 struct Handover {
     until: Time,
     held: Vec<(AttemptCaller, PartitionOp)>,
+    /// The size of the large writes among them.
+    large_bytes: usize,
 }
 
 /// The planned changes in which this node takes part.
@@ -40,6 +45,8 @@ pub(super) struct Handovers {
     all: BTreeMap<PartitionId, Handover>,
     /// The number of held attempts in all partitions.
     held_count: usize,
+    /// The size of the large writes that wait for a partition's own log.
+    pub(super) large_bytes: usize,
     pub(super) next_timeout: Option<Time>,
 }
 
@@ -48,22 +55,68 @@ fn is_between_leaders(ctx: &Context, replica: &Partition) -> bool {
     replica.log.is_member(&ctx.process) && (replica.log.leader().is_none() || replica.log.is_sealed())
 }
 
+/// Whether a member is near enough that writes can be held for a whole change between two logs.
+pub(super) fn allows_log_changes(ctx: &Context, member: NodeId) -> bool {
+    ctx.round_trip(member) * LOG_CHANGE_ROUND_TRIPS_MAX <= hold_max(ctx)
+}
+
+/// A third of an operation's deadline, which leaves the gateway time to try elsewhere.
+fn hold_max(ctx: &Context) -> Duration {
+    ctx.config.operation_deadline / 3
+}
+
 impl Replicas {
     /// Notes that this node has proposed a membership, or gives or takes the leadership.
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
-        let members = self.all.get(id).into_iter().flat_map(|replica| &replica.log.members().nodes);
-        let round_trip = members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default();
+        let round_trip = self.slowest_round_trip(ctx, id);
         // Between near nodes, with round trips below `NEGLIGIBLE` (10 ms), a gateway finds the next leader quickly by itself.
         // There, attempts are held only for a change of membership, which has sealed the log.
         if round_trip >= NEGLIGIBLE || self.all.get(id).is_some_and(|replica| replica.log.is_sealed()) {
-            // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try elsewhere.
-            let round_trip = round_trip.max(NEGLIGIBLE);
-            let until = ctx.now + (round_trip * ROUND_TRIPS_MAX).min(ctx.config.operation_deadline / 3);
-            // Attempts that are held already keep their deadline.
-            if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
-                self.handovers.all.insert(id, Handover { until, held: Vec::new() });
+            for partition in self.partitions_of(id) {
+                self.hold_for(ctx, partition, round_trip.max(NEGLIGIBLE) * ROUND_TRIPS_MAX);
             }
-            self.handovers.next_timeout = Some(self.handovers.next_timeout.map_or(until, |at| at.min(until)));
+        }
+    }
+
+    /// Notes that a partition is about to get its next leader from another log.
+    pub(super) fn begin_log_change(&mut self, ctx: &Context, id: PartitionId) {
+        let step = self.slowest_round_trip(ctx, id).max(NEGLIGIBLE) + ctx.sync_latency();
+        self.hold_for(ctx, id, step * LOG_CHANGE_ROUND_TRIPS_MAX);
+    }
+
+    fn slowest_round_trip(&self, ctx: &Context, id: PartitionId) -> Duration {
+        let members = self.all.get(id).into_iter().flat_map(|replica| &replica.log.members().nodes);
+        members.map(|n| ctx.round_trip(n.id)).max().unwrap_or_default()
+    }
+
+    fn hold_for(&mut self, ctx: &Context, id: PartitionId, wait: Duration) {
+        let until = ctx.now + wait.min(hold_max(ctx));
+        // Attempts that are held already keep their deadline.
+        if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
+            self.handovers.all.insert(id, Handover { until, held: Vec::new(), large_bytes: 0 });
+        }
+        self.handovers.next_timeout = Some(self.handovers.next_timeout.map_or(until, |at| at.min(until)));
+    }
+
+    /// Holds a write of any size while its partition is released, so that the gateway need not send it again.
+    pub(super) fn hold_large_write(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        caller: AttemptCaller,
+        op: PartitionOp,
+    ) {
+        let has_room = self.handovers.held_count < HELD_MAX
+            && self.handovers.large_bytes < ctx.config.undecided_bytes_max;
+        if has_room
+            && let Some(handover) = self.handovers.all.get_mut(&id)
+            && let PartitionOp::Execute(_, action) = &op
+        {
+            handover.large_bytes += action.size_bytes();
+            self.handovers.large_bytes += action.size_bytes();
+            self.hold_for_handover(id, caller, op);
+        } else {
+            caller.respond(ctx, AttemptResult::Rejected(Rejection::Overloaded));
         }
     }
 
@@ -83,7 +136,8 @@ impl Replicas {
                 && replica.log.leader().is_some_and(|leader| ctx.member(leader.id).is_live())
         };
         if ctx.round_trip(candidate.id) >= NEGLIGIBLE && self.all.get(id).is_some_and(will_depose_leader) {
-            self.notices.push(PartitionNotice::Successor(id, candidate));
+            let partitions = self.partitions_of(id).into_iter();
+            self.notices.extend(partitions.map(|partition| PartitionNotice::Successor(partition, candidate)));
         }
     }
 
@@ -131,7 +185,9 @@ impl Replicas {
     }
 
     fn end_handover(&mut self, ctx: &mut Context, id: PartitionId) {
-        for (caller, op) in self.handovers.all.remove(&id).into_iter().flat_map(|handover| handover.held) {
+        let Some(Handover { held, large_bytes, .. }) = self.handovers.all.remove(&id) else { return };
+        self.handovers.large_bytes -= large_bytes;
+        for (caller, op) in held {
             self.handovers.held_count -= 1;
             // The handover is removed by now, so the attempt is not held again.
             self.on_attempt(ctx, id, caller, op);

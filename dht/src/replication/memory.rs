@@ -339,6 +339,7 @@ impl Replicas {
         }
         let mut logs: Vec<(usize, PartitionId)> = self
             .iter()
+            .chain(self.shared_logs())
             .map(|replica| (replica.counted.log_bytes, replica.id))
             .filter(|(bytes, _)| *bytes > 0)
             .collect();
@@ -353,7 +354,9 @@ impl Replicas {
             replica.log.truncate_log(0);
             self.usage.recount(replica);
             dropped += entries - replica.log.retained_entries();
-            if dropped >= TRIMMED_ENTRIES_MAX {
+            // An entry of a shared log has many parts, so it takes several passes to drop few entries.
+            let has_more = id.is_shared_log() && (1..entries).contains(&replica.log.retained_entries());
+            if dropped >= TRIMMED_ENTRIES_MAX || has_more {
                 return false;
             }
         }

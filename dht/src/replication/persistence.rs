@@ -48,6 +48,15 @@ pub(super) fn track(journal: &mut Journal, replica: &mut Partition) {
     }
 }
 
+fn write_update(journal: &mut Journal, replica: &mut Partition) {
+    let Some((update, point)) = replica.log.take_update() else { return };
+    replica.written_in = journal.head.batch;
+    journal.write_times(&update, None);
+    journal.records.push(WalRecord::Log { partition: replica.id, update });
+    // The point marks how far this update goes, and returns to `handle_synced` when the batch is on disk.
+    journal.next.points.push((replica.id, point));
+}
+
 /// Writes a whole replica to the WAL, if this node is durable. A replica that a snapshot transfer installs is written elsewhere.
 pub(super) fn write_new_replica(ctx: &mut Context, replica: &mut Partition) {
     if ctx.journal.is_none() {
@@ -69,6 +78,9 @@ impl Replicas {
     /// Adds a replica that was read from the WAL, or has just been repaired.
     pub(crate) fn restore(&mut self, ctx: &mut Context, mut replica: Partition, is_damaged: bool) {
         let id = replica.id;
+        if id.is_shared_log() {
+            self.sharing.tend_at(ctx.now);
+        }
         if is_damaged {
             ctx.emit(messages::Event::ReplicaDamaged(id));
             self.damaged.insert(id, replica.log);
@@ -170,11 +182,13 @@ impl Replicas {
 
     /// The number of replicas that have not caught up with a leader since the restart.
     pub(crate) fn recovering_count(&self) -> usize {
-        self.recovering.len() + self.damaged.len()
+        self.recovering.iter().filter(|id| !id.is_shared_log()).count() + self.damaged.len()
     }
 
     /// Adds the log changes of the dirty replicas to the batch, and those of the lazy ones if the journal says that they are due.
     pub(crate) fn write_updates(&mut self, journal: &mut Journal) {
+        // A partition's update continues the parts that it has applied, which only these records hold.
+        self.write_shared_updates(journal);
         if core::mem::take(&mut journal.is_lazy_due) {
             for id in journal.lazy.drain(..) {
                 let Some(replica) = self.all.get_mut(id) else { continue };
@@ -187,13 +201,26 @@ impl Replicas {
         while let Some(partition) = journal.dirty.pop() {
             let Some(replica) = self.all.get_mut(partition) else { continue };
             replica.is_dirty = false;
-            if let Some((update, point)) = replica.log.take_update() {
-                replica.written_in = journal.head.batch;
-                journal.write_times(&update, None);
-                journal.records.push(WalRecord::Log { partition, update });
-                // The point marks how far this update goes, and returns to `handle_synced` when the batch is on disk.
-                journal.next.points.push((partition, point));
-            }
+            write_update(journal, replica);
+        }
+    }
+
+    /// Adds the changes of the shared logs to the batch, even if they could wait.
+    pub(super) fn write_shared_updates(&mut self, journal: &mut Journal) {
+        self.all.shared_values_mut().for_each(|shared| write_update(journal, shared));
+    }
+
+    /// Writes the whole state of all shared logs, after the entries that a replay has yet to pass on.
+    pub(crate) fn write_shared_logs(&mut self, journal: &mut Journal) {
+        self.write_shared_updates(journal);
+        self.write_shared_checkpoints(journal);
+    }
+
+    pub(super) fn write_shared_checkpoints(&mut self, journal: &mut Journal) {
+        journal.begin_shared_checkpoints();
+        for shared in self.all.shared_values_mut() {
+            journal.write_shared_checkpoint(shared.id, &mut shared.log, shared.table.clone());
+            shared.written_in = journal.head.batch;
         }
     }
 
@@ -207,6 +234,9 @@ impl Replicas {
         } else {
             // The sync decides nothing here, so there is no output to process.
             replica.log.on_synced(&ctx.process, point, &mut self.out);
+            if replica.log.shared_log().is_some() {
+                self.on_log_changed(ctx, id);
+            }
         }
     }
 
@@ -214,7 +244,7 @@ impl Replicas {
     pub(crate) fn on_member_restarted(&mut self, ctx: &mut Context, node: NodeId) {
         let is_shared =
             |replica: &&Partition| replica.log.is_leader() && replica.log.members().contains(node);
-        for id in self.iter().filter(is_shared).map(|replica| replica.id).collect::<Vec<_>>() {
+        for id in self.logs().filter(is_shared).map(|replica| replica.id).collect::<Vec<_>>() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.on_member_restarted(&ctx.process, node, out));
             self.schedule_tick(ctx, id);
         }

@@ -11,12 +11,13 @@ use crate::config::PREFETCHED_MESSAGES_MAX;
 use crate::partition::Partition;
 use core::hint::black_box;
 use messages::message::{Message, PartitionOp};
-use paxos::{Entry, EntryPayload, PaxosBody};
+use paxos::{Entry, EntryPayload, Part, PaxosBody};
 use smallvec::SmallVec;
 use store::{Action, Change, Command, SessionSeq};
 
 /// For fewer messages, the passes cost more than they save.
 const MESSAGES_MIN: usize = 24;
+const PARTS_MIN: usize = 8;
 
 /// The client's write in a log entry, if it has one, with its number in the client's session.
 fn client_write(entry: Option<&Entry<Command>>) -> Option<(&SessionSeq, &Action)> {
@@ -28,6 +29,23 @@ fn client_write(entry: Option<&Entry<Command>>) -> Option<(&SessionSeq, &Action)
 }
 
 impl Replicas {
+    /// Reads the memory that applying these parts of a shared log's entry is likely to touch.
+    pub(super) fn prefetch_parts(&self, parts: &[Part<Command>]) {
+        if parts.len() < PARTS_MIN {
+            return;
+        }
+        let targets = parts.iter().filter_map(|part| Some((self.get(part.partition)?, part)));
+        for (replica, _) in targets.clone() {
+            black_box((replica.log.last(), replica.waiting(), replica.counted.bytes, replica.records.len()));
+        }
+        for (replica, part) in targets {
+            replica.records.prefetch_for_write();
+            if let Some((seq, _)) = client_write(Some(&part.entry)) {
+                replica.records.sessions().prefetch(seq.session);
+            }
+        }
+    }
+
     /// Reads the memory that handling `messages` is likely to touch. A wrong guess only costs time.
     pub(crate) fn prefetch(&self, messages: &[Message]) {
         if messages.len() < MESSAGES_MIN {

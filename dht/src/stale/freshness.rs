@@ -108,14 +108,15 @@ impl FreshnessChecks {
     fn begin_check(&mut self, ctx: &mut Context, replicas: &mut Replicas) {
         (self.last, self.check_id) = (ctx.now, ctx.next_id());
         self.peers.clear();
+        let votes_end = replicas.votes_ends();
         for id in ctx.partitions.all() {
             let Some(p) = replicas.get_mut(id).filter(|p| p.log.is_member(&ctx.process)) else { continue };
             p.conclude_check(ctx);
             p.freshness.begin_check(self.check_id, ctx.now);
-            p.freshness.record(self.check_id, ctx.me.id, p.log.votes_end());
+            p.freshness.record(self.check_id, ctx.me.id, votes_end(p));
             for node in p.log.members().nodes.iter().filter(|n| n.id != ctx.me.id) {
                 let new = || PeerCheck { node: *node, votes_ends: Vec::new(), is_asked: false };
-                self.peers.entry(node.id).or_insert_with(new).votes_ends.push((id, p.log.votes_end()));
+                self.peers.entry(node.id).or_insert_with(new).votes_ends.push((id, votes_end(p)));
             }
         }
         self.peers.retain(|id, _| super::can_ask(ctx, *id));
@@ -182,7 +183,8 @@ pub(crate) fn on_check(
     expected: Option<VotesDigest>,
 ) {
     let shared = replicas.iter().filter(|p| p.log.members().contains(from.id));
-    let votes_ends: Vec<_> = shared.map(|p| (p.id, p.log.votes_end())).collect();
+    let votes_end = replicas.votes_ends();
+    let votes_ends: Vec<_> = shared.map(|p| (p.id, votes_end(p))).collect();
     if expected.is_some_and(|digest| digest == VotesDigest::of(&votes_ends)) {
         ctx.send(from, Message::FreshnessMatch { check_id });
     } else {

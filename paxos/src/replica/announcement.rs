@@ -21,6 +21,12 @@ impl<C: Payload> Replica<C> {
     /// Asks the leader to announce its sync of the entry at `index` to member `id`, which waits for that entry and
     /// understands [`PaxosBody::Synced`]. It has no effect unless both are durable and form a quorum.
     pub fn announce_to(&mut self, id: NodeId, index: Index) {
+        if let Some(mirror) = &mut self.mirror
+            && !mirror.awaited_by.contains(&id)
+            && self.members.contains(id)
+        {
+            mirror.awaited_by.push(id);
+        }
         let Role::Leader(l) = &mut self.role else { return };
         if self.members.quorum() <= 2
             && l.me.id.is_durable()

@@ -29,7 +29,7 @@ impl<C: Payload> Replica<C> {
     /// Starts an election with a new ballot, unless this replica is the leader or not a member. The leader of the
     /// previous membership resumes at once instead, if it still has the promises that it needs.
     pub fn campaign(&mut self, process: &mut ProcessState, out: &mut Outbox<C>) {
-        if !self.is_member(process) || self.is_leader() {
+        if !self.is_member(process) || self.is_leader() || self.mirror.is_some() {
             return;
         }
         if matches!(self.role, Role::Incumbent) && self.log.last() == self.members.index {
@@ -81,7 +81,7 @@ impl<C: Payload> Replica<C> {
 
     /// Gives up leading or campaigning, because no quorum is in reach.
     pub fn resign(&mut self, out: &mut Outbox<C>) {
-        if !matches!(self.role, Role::Follower { .. }) {
+        if self.is_leader() || !matches!(self.role, Role::Follower { .. }) {
             self.step_down(ElectionDelay::Random, out);
         }
     }

@@ -75,6 +75,11 @@ impl<C: Payload> Replica<C> {
         self.members.quorum() <= 2 && !leader.is_durable() && !follower.is_durable()
     }
 
+    /// Whether the present members have decided an entry. A `Join` changes no member, and follows such an entry.
+    pub fn is_established(&self) -> bool {
+        self.chosen > self.members.index || self.mirror.is_some()
+    }
+
     /// Handles a catch-up request from a replica that lags or is not a member.
     pub(super) fn on_catch_up_request(
         &mut self,
@@ -89,7 +94,7 @@ impl<C: Payload> Replica<C> {
         // A node in an undecided reconfiguration may become a member, no matter who sent its snapshot.
         let is_proposed = self.is_proposed_member(from.id);
         let is_out = !self.members.contains(from.id) && !is_learner && !is_proposed && is_known_out;
-        if is_out && self.chosen > self.members.index {
+        if is_out && self.is_established() {
             return self.send(from, PaxosBody::Removed { members: self.members.clone() }, out);
         }
         if chosen > self.chosen {
@@ -150,8 +155,9 @@ impl<C: Payload> Replica<C> {
             }
             // A ballot creates at most one entry per index. If the decided entry differs from this
             // leader's, another leader has superseded it.
-            if self.is_leader() && self.log.get(index).is_none_or(|a| a.entry.created_by != entry.created_by)
-            {
+            // The entries of a joined log all have the same creator, so its leader cannot tell.
+            let is_other = self.log.get(index).is_none_or(|a| a.entry.created_by != entry.created_by);
+            if self.is_leader() && (is_other || self.mirror.is_some()) {
                 self.step_down(ElectionDelay::Random, out);
             }
             let ballot = self.promised;
@@ -200,6 +206,7 @@ impl<C: Payload> Replica<C> {
 
     /// Becomes a follower without a leader.
     pub(super) fn step_down(&mut self, wait: ElectionDelay, out: &mut Outbox<C>) {
+        self.reset_mirror();
         self.role = Role::Follower { leader: None };
         out.events.push(ReplicaEvent::Leaderless(wait));
     }

@@ -4,7 +4,7 @@ use super::{Outbox, Replica, Role};
 use crate::entries::Entries;
 use crate::entry::{Ballot, Entry, EntryPayload, Index, Payload};
 use crate::message::{PaxosBody, PaxosMessage};
-use crate::process::ProcessState;
+use crate::process::{ProcessState, Support};
 use ring::{NodeId, NodeRef};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -122,12 +122,6 @@ impl FollowerProgress {
         self.gap_reports = (up_to, times);
         times.is_power_of_two()
     }
-
-    /// Whether the follower still followed this leader after leadership check `check_id` started.
-    fn confirms(&self, process: &ProcessState, check_id: u64) -> bool {
-        self.promise_count
-            .is_some_and(|n| self.check_id >= check_id || process.still_follows(self.node.id, n, check_id))
-    }
 }
 
 /// Every read scans the followers, so two are stored inline.
@@ -197,7 +191,11 @@ impl<C: Payload> Replica<C> {
     /// Appends a command, which [`Replica::replicate`] then sends. Returns `None`, and has no effect, if
     /// this replica is not the leader or has already proposed a reconfiguration.
     pub fn propose(&mut self, command: C) -> Option<Index> {
-        self.append(EntryPayload::Apply(command))
+        if self.mirror.is_some() {
+            self.propose_part(command)
+        } else {
+            self.append(EntryPayload::Apply(command))
+        }
     }
 
     pub(super) fn append(&mut self, command: EntryPayload<C>) -> Option<Index> {
@@ -214,11 +212,13 @@ impl<C: Payload> Replica<C> {
     /// Whether this replica is the leader and its `NewLeader` entry is decided.
     pub fn is_serving(&self) -> bool {
         matches!(&self.role, Role::Leader(l) if l.first_index <= self.chosen)
+            || self.leading_mirror().is_some()
     }
 
     /// Whether this replica is the leader, and proposes nothing more because its last entry ends the membership.
     pub fn is_sealed(&self) -> bool {
         matches!(&self.role, Role::Leader(l) if l.is_sealed)
+            || self.leading_mirror().is_some_and(|mirror| mirror.is_sealed)
     }
 
     /// Sends each follower the entries proposed since the last call. Decides them if no other vote is needed.
@@ -418,7 +418,7 @@ impl<C: Payload> Replica<C> {
     }
 
     /// The highest index that this replica would still know to be decided after a restart.
-    fn synced_chosen(&self) -> Index {
+    pub(super) fn synced_chosen(&self) -> Index {
         self.written.as_ref().map_or(self.chosen, |w| w.synced_chosen.min(self.chosen))
     }
 
@@ -465,24 +465,41 @@ impl<C: Payload> Replica<C> {
         }
     }
 
+    pub(super) fn support_of(&self, f: &FollowerProgress) -> Support {
+        let learns_chosen = self.learns(f, self.chosen);
+        Support { promise_count: f.promise_count, check_id: f.check_id, learns_chosen }
+    }
+
+    /// The votes of follower `id` in the log that decides this one's entries, if this replica leads.
+    #[inline]
+    fn support(&self, process: &ProcessState, id: NodeId) -> Option<Support> {
+        if let Some(mirror) = self.leading_mirror() {
+            return process.shared_support(mirror.log, id);
+        }
+        let Role::Leader(l) = &self.role else { return None };
+        l.followers.iter().find(|f| f.node.id == id).map(|f| self.support_of(f))
+    }
+
     /// Whether a quorum has confirmed this leader since leadership check `check_id` started. If so, the
     /// state machine is at least as recent as that check.
     pub fn is_confirmed(&self, process: &ProcessState, check_id: u64) -> bool {
-        let Role::Leader(l) = &self.role else { return false };
-        let confirms = |id| l.followers.iter().any(|f| f.node.id == id && f.confirms(process, check_id));
-        l.first_index <= self.chosen && self.has_quorum(process, |id| id == process.me.id || confirms(id))
+        let confirms = |id| {
+            let Some(support) = self.support(process, id) else { return false };
+            support
+                .promise_count
+                .is_some_and(|n| support.check_id >= check_id || process.still_follows(id, n, check_id))
+        };
+        self.is_serving() && self.has_quorum(process, |id| id == process.me.id || confirms(id))
     }
 
     /// Whether a read request from the member `reader` confirms this leader by itself. Its `promise_count`
     /// shows whether it followed any other node when it sent the request.
     pub fn is_confirmed_by(&self, process: &ProcessState, reader: NodeId, promise_count: u64) -> bool {
-        let Role::Leader(l) = &self.role else { return false };
         let follows = |id| {
-            id == reader
-                && l.followers.iter().any(|f| f.node.id == id && f.promise_count == Some(promise_count))
+            id == reader && self.support(process, id).is_some_and(|s| s.promise_count == Some(promise_count))
         };
         let are_two_enough = self.members.quorum() <= 2 && follows(reader);
-        l.first_index <= self.chosen
+        self.is_serving()
             && (are_two_enough || self.has_quorum(process, |id| id == process.me.id || follows(id)))
     }
 
@@ -490,6 +507,9 @@ impl<C: Payload> Replica<C> {
     /// before the leader does. A read that starts now must wait for it. A memory-only leader votes with each
     /// `Accept`, and a durable one only with an announcement.
     pub fn highest_sent(&self) -> Index {
+        if let Some(mirror) = self.leading_mirror() {
+            return self.chosen.max(mirror.highest_sent);
+        }
         let Role::Leader(l) = &self.role else { return self.chosen };
         if l.me.id.is_durable() {
             return self.chosen.max(l.announced);
@@ -499,10 +519,16 @@ impl<C: Payload> Replica<C> {
 
     /// Whether member `id` will learn by itself that `index` is decided: the entry was sent to it, and its
     /// vote and the leader's form a quorum. A durable member must have voted already, because its disk may be slow.
-    pub fn is_learnt_by(&self, id: NodeId, index: Index) -> bool {
-        let Role::Leader(l) = &self.role else { return false };
-        let Some(f) = l.followers.iter().find(|f| f.node.id == id && f.was_sent(index)) else { return false };
-        self.decides_on_arrival(l.me.id, id) || f.announced.min(f.up_to) >= index
+    pub fn is_learnt_by(&self, process: &ProcessState, id: NodeId, index: Index) -> bool {
+        let Role::Leader(l) = &self.role else {
+            return index <= self.chosen && self.support(process, id).is_some_and(|s| s.learns_chosen);
+        };
+        l.followers.iter().any(|f| f.node.id == id && self.learns(f, index))
+    }
+
+    fn learns(&self, f: &FollowerProgress, index: Index) -> bool {
+        f.was_sent(index)
+            && (self.decides_on_arrival(self.promised.node, f.node.id) || f.announced.min(f.up_to) >= index)
     }
 
     /// Whether a leadership check would fail even if every peer replied, because the promise counts in the
@@ -514,9 +540,8 @@ impl<C: Payload> Replica<C> {
 
     /// Whether the reply of follower `id` to a leadership check is expected to confirm this leader.
     pub fn can_confirm(&self, process: &ProcessState, id: NodeId) -> bool {
-        let Role::Leader(l) = &self.role else { return false };
-        let is_current = |n| process.is_promise_count_current(id, n);
-        l.followers.iter().any(|f| f.node.id == id && f.promise_count.is_some_and(is_current))
+        let promise_count = self.support(process, id).and_then(|support| support.promise_count);
+        promise_count.is_some_and(|n| process.is_promise_count_current(id, n))
     }
 
     /// Whether member `id` has all decided entries, or they would travel ahead of a request to take over.

@@ -96,7 +96,11 @@ impl<C: Payload> Replica<C> {
 
     fn take_after(&mut self, after: Index) -> (LogUpdate<C>, SyncPoint) {
         let (promised, chosen) = (self.promised, self.chosen);
-        let entries = self.log.iter_from(after + 1).map(|a| (a.ballot, Arc::clone(&a.entry))).collect();
+        // The proposals in a joined log are no votes.
+        let last = if self.mirror.is_some() { chosen } else { self.log.last() };
+        let after = after.min(last);
+        let entries = (after..last).zip(self.log.iter_from(after + 1));
+        let entries = entries.map(|(_, a)| (a.ballot, Arc::clone(&a.entry))).collect();
         self.mark_written();
         let (chosen_by_all, accepted_up_to) = (self.chosen_by_all, self.accepted_up_to);
         let vote = Vote { membership: self.members.index, ballot: promised, up_to: accepted_up_to };
@@ -106,7 +110,7 @@ impl<C: Payload> Replica<C> {
         )
     }
 
-    fn mark_written(&mut self) -> &mut Written {
+    pub(super) fn mark_written(&mut self) -> &mut Written {
         self.log.mark_written();
         let written = self.written.get_or_insert_default();
         (written.promised, written.chosen, written.is_chosen_lazy) = (self.promised, self.chosen, false);
@@ -154,7 +158,16 @@ impl<C: Payload> Replica<C> {
     /// Applies an update that was read from disk, to a replica made by [`Replica::from_snapshot`]. The caller
     /// then drains [`Replica::next_decided`]. Returns false, and leaves the replica unusable, if the update does
     /// not continue this log.
-    pub fn replay(&mut self, update: LogUpdate<C>) -> bool {
+    pub fn replay(&mut self, mut update: LogUpdate<C>) -> bool {
+        if self.mirror.is_some() && update.after < self.chosen {
+            // The shared log has supplied entries that the running replica got from another member.
+            if update.chosen <= self.chosen {
+                return true;
+            }
+            let known = usize::try_from(self.chosen - update.after).unwrap_or(usize::MAX);
+            update.entries.drain(..known.min(update.entries.len()));
+            update.after = self.chosen;
+        }
         if update.after < self.chosen || update.after > self.log.last() {
             return false;
         }

@@ -10,6 +10,7 @@
 //!    one. Promises outlast a membership, and those voters had accepted nothing in the next, so each such vote is an empty
 //!    promise. That state is not stored, so a ballot is never used again after a restart.
 
+use super::mirror::Mirror;
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
 use crate::entries::Entries;
 use crate::entry::{EntryPayload, Index, Membership, Payload};
@@ -203,11 +204,15 @@ impl<C: Payload> Replica<C> {
             Some(leader) if self.members.contains(leader.id) => ElectionDelay::Random,
             Some(_) | None => ElectionDelay::RandomUnlessFirst,
         };
+        if self.leading_mirror().is_some() {
+            wait = ElectionDelay::None;
+        }
+        self.mirror = Mirror::of(self.led_by, &self.members);
         if let Role::Leader(l) = std::mem::replace(&mut self.role, Role::Follower { leader: None }) {
             if self.members.contains(l.me.id) {
                 wait = ElectionDelay::None;
                 let voters = l.followers.iter().filter(|f| f.up_to > 0 && self.members.contains(f.node.id));
-                if l.is_sealed && 1 + voters.count() >= self.members.quorum() {
+                if l.is_sealed && self.mirror.is_none() && 1 + voters.count() >= self.members.quorum() {
                     self.role = Role::Incumbent;
                 }
             }

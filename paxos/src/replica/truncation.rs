@@ -9,8 +9,8 @@ use crate::entry::{Index, Payload};
 
 /// The most decided entries that are retained, unless the caller has lifted this limit.
 const RETAINED_ENTRIES_MAX: u64 = 8192;
-/// The most entries that one call drops.
-const DROPPED_ENTRIES_MAX: u64 = 8192;
+/// The most entries, or parts of entries, that one call drops.
+const DROPPED_ENTRIES_MAX: usize = 8192;
 
 impl<C: Payload> Replica<C> {
     /// The memory of the retained entries.
@@ -63,6 +63,6 @@ impl<C: Payload> Replica<C> {
     }
 
     fn truncate_towards(&mut self, index: Index) {
-        self.log.truncate_prefix(index.min(self.log.truncated().saturating_add(DROPPED_ENTRIES_MAX)));
+        self.log.truncate_prefix(index, DROPPED_ENTRIES_MAX);
     }
 }

@@ -324,9 +324,9 @@ fn a_follower_decides_at_its_own_sync_and_writes_that_only_when_it_votes_again()
     s.take(Step::Sync(B));
     assert!(s.hosts[B].replica.chosen() == index && s.hosts[B].in_flight.is_none());
 
-    assert!(!s.hosts[A].replica.is_learnt_by(node(B).id, index), "its disk may be slow");
+    assert!(!s.hosts[A].replica.is_learnt_by(&s.hosts[A].process, node(B).id, index), "its disk may be slow");
     deliver(&mut s, B, A);
-    assert!(s.hosts[A].replica.is_learnt_by(node(B).id, index));
+    assert!(s.hosts[A].replica.is_learnt_by(&s.hosts[A].process, node(B).id, index));
     s.call(A, |r, p, out| r.send_empty_accepts(p, out));
     s.settle();
     assert_eq!(s.hosts[B].disk.chosen(), index);

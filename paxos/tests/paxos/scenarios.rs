@@ -124,7 +124,7 @@ fn a_follower_read_confirms_the_leader_and_waits_for_sent_entries() {
         s.replicas[A].chosen() < index && s.replicas[A].highest_sent() == index,
         "a read has to wait for y"
     );
-    assert!(s.replicas[A].is_learnt_by(node(B).id, index));
+    assert!(s.replicas[A].is_learnt_by(&s.processes[A], node(B).id, index));
 
     // A is isolated and C is elected. B and C no longer confirm A.
     s.isolated = vec![A];

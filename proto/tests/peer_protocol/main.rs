@@ -17,6 +17,7 @@ mod log;
 mod patch;
 mod released;
 mod samples;
+mod shared_logs;
 mod stale;
 mod standby;
 mod sweep;
@@ -135,6 +136,13 @@ fn scans_keep_their_bytes_and_are_not_sent_to_the_previous_release() {
         assert!(!Protocol::V9.carries(message), "{label}");
     }
     assert_frames("scans", &samples);
+}
+
+#[test]
+fn the_messages_of_shared_logs_keep_their_bytes_and_are_not_sent_to_the_previous_release() {
+    let samples = shared_logs::all();
+    assert!(samples.iter().all(|(_, message)| !Protocol::V9.carries(message)));
+    assert_frames("shared-log", &samples);
 }
 
 #[test]

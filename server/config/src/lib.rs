@@ -455,6 +455,17 @@ pub const SETTINGS: &[Setting] = &[
         "",
         "The zone whose nodes lead while they are fit to, such as that of the clients; give every node the same value",
     ),
+    Setting {
+        value_name: None,
+        ..setting(
+            "shared-logs",
+            &["KVNODE_SHARED_LOGS"],
+            "",
+            "false",
+            "Let partitions with the same replicas share one log, which makes small writes and transactions cheaper; \
+             --shared-logs=false on any replica returns them to their own logs",
+        )
+    },
     setting(
         "history-retention",
         &["KVNODE_HISTORY_RETENTION"],

@@ -294,6 +294,7 @@ fn core_config(layers: &Layers, max_memory_bytes: u64) -> Result<dht::Config, Di
         machine_zone: platform::boot_id().and_then(|id| ring::Zone::of_machine(&id)),
         is_machine_hidden: platform::is_boot_id_masked(),
         leader_zone: checked(layers, "leader-zone", parse::zone)?,
+        shares_logs: checked(layers, "shared-logs", parse::boolean)?,
         key_bytes_max: checked(layers, "key-bytes-max", bytes)?,
         value_bytes_max: checked(layers, "value-bytes-max", bytes)?,
         memory_bytes_max,
@@ -421,6 +422,12 @@ mod tests {
         assert_eq!(warnings_of("1MiB"), Vec::<String>::new());
         let odd = warnings_of("1000TiB");
         assert!(odd.len() == 1 && odd[0].contains("1000TiB (from flag)"), "{odd:?}");
+    }
+
+    #[test]
+    fn logs_are_shared_unless_that_is_switched_off() {
+        assert!(Settings::from_flags(&[("shared-logs", "true")]).expect("valid").core.shares_logs);
+        assert!(!Settings::from_flags(&[("shared-logs", "false")]).expect("valid").core.shares_logs);
     }
 
     #[test]

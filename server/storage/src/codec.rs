@@ -12,6 +12,7 @@ use crate::to_usize;
 use bytes::Bytes;
 use messages::bounded::{DecodeBudget, PostcardError, cause_of};
 use messages::storage::{RecordTimes, WalRecord};
+use paxos::shared::TableRow;
 use paxos::{Ballot, Entry, LogSnapshot, LogUpdate, Membership};
 use prost::encoding::{WireType, encode_key, encode_varint};
 use prost::{Message, length_delimiter_len};
@@ -73,7 +74,12 @@ pub fn held_bytes(records: &[WalRecord]) -> usize {
 
 fn size_estimate(records: &[WalRecord], entry_bytes_max: usize) -> usize {
     let entries_bytes = |record: &WalRecord| {
-        let (WalRecord::Log { update, .. } | WalRecord::Checkpoint { update, .. }) = record else { return 0 };
+        let (WalRecord::Log { update, .. }
+        | WalRecord::Checkpoint { update, .. }
+        | WalRecord::SharedCheckpoint { update, .. }) = record
+        else {
+            return 0;
+        };
         update.entries.iter().map(|(_, e)| e.size_bytes().min(entry_bytes_max) + ENTRY_OVERHEAD_BYTES).sum()
     };
     records.iter().map(|record| entries_bytes(record) + ENTRY_OVERHEAD_BYTES).sum()
@@ -95,39 +101,56 @@ pub(crate) fn encode_sections(records: &[WalRecord]) -> (Section<'_>, Vec<Sectio
     // They are stored as a field of the record that they precede.
     let mut times = None;
     for record in records {
-        let (partition, kind) = match record {
-            WalRecord::Times(next) => {
-                times = Some(encode_times(next));
-                continue;
-            }
-            WalRecord::Node(node) => (0, Kind::Node(Box::new(node::encode(node)))),
-            WalRecord::Log { partition, update } => {
-                encode_update(&mut out, *partition, times.take(), None, update);
-                continue;
-            }
-            WalRecord::Chunk { partition, stream, chunk } => {
-                let mut data = Section::default();
-                data.put(chunk, to_usize(chunks_bytes) + chunk.size_bytes() <= BUFFERED_CHUNK_BYTES_MAX);
-                let (bytes, checksum) = data.measure();
-                chunks_bytes += bytes;
-                chunks.push(data);
-                (partition.0, Kind::Chunk(schema::Chunk { stream: *stream, bytes, checksum }))
-            }
-            WalRecord::Checkpoint { partition, stream, snapshot, update } => {
-                let checkpoint = schema::Checkpoint {
-                    stream: *stream,
-                    index: snapshot.index,
-                    membership_index: snapshot.members.index,
-                    members: snapshot.members.nodes.iter().map(node::encode_ref).collect(),
-                    led_by: encode_ballot(snapshot.led_by),
-                    update: None,
-                };
-                encode_update(&mut out, *partition, times.take(), Some(checkpoint), update);
-                continue;
-            }
-            WalRecord::Remove { partition } => (partition.0, Kind::Remove(())),
-            WalRecord::Clear => (0, Kind::Clear(())),
-        };
+        let (partition, kind) =
+            match record {
+                WalRecord::Times(next) => {
+                    times = Some(encode_times(next));
+                    continue;
+                }
+                WalRecord::Node(node) => (0, Kind::Node(Box::new(node::encode(node)))),
+                WalRecord::Log { partition, update } => {
+                    encode_update(&mut out, *partition, times.take(), None, update);
+                    continue;
+                }
+                WalRecord::Chunk { partition, stream, chunk } => {
+                    let mut data = Section::default();
+                    data.put(chunk, to_usize(chunks_bytes) + chunk.size_bytes() <= BUFFERED_CHUNK_BYTES_MAX);
+                    let (bytes, checksum) = data.measure();
+                    chunks_bytes += bytes;
+                    chunks.push(data);
+                    (partition.0, Kind::Chunk(schema::Chunk { stream: *stream, bytes, checksum }))
+                }
+                WalRecord::Checkpoint { partition, stream, snapshot, update } => {
+                    let checkpoint = schema::Checkpoint { stream: *stream, ..encode_snapshot(snapshot) };
+                    encode_update(
+                        &mut out,
+                        *partition,
+                        times.take(),
+                        Some((schema::CHECKPOINT_TAG, checkpoint)),
+                        update,
+                    );
+                    continue;
+                }
+                WalRecord::SharedCheckpoint { log, snapshot, table, update } => {
+                    let row = |(id, TableRow { index, is_joined }): (PartitionId, TableRow)| {
+                        schema::TableRow { partition: id.0, index, is_joined }
+                    };
+                    let checkpoint = schema::Checkpoint {
+                        table: table.rows().map(row).collect(),
+                        ..encode_snapshot(snapshot)
+                    };
+                    encode_update(
+                        &mut out,
+                        *log,
+                        times.take(),
+                        Some((schema::SHARED_CHECKPOINT_TAG, checkpoint)),
+                        update,
+                    );
+                    continue;
+                }
+                WalRecord::Remove { partition } => (partition.0, Kind::Remove(())),
+                WalRecord::Clear => (0, Kind::Clear(())),
+            };
         let record = schema::Record { partition, kind: Some(kind), times: times.take() };
         record.encode_length_delimited(&mut out.buffer).expect("a vector grows as needed");
     }
@@ -154,14 +177,18 @@ pub fn decode(mut records: Bytes, mut chunks: &[u8]) -> Result<DecodedBatch, Dec
                 WalRecord::Chunk { partition, stream: chunk.stream, chunk: decode_payload(data)? }
             }
             Kind::Checkpoint(checkpoint) => {
-                let nodes = checkpoint.members.iter().map(node::decode_ref).collect::<Result<_, _>>()?;
-                let snapshot = LogSnapshot {
-                    index: checkpoint.index,
-                    members: Membership { index: checkpoint.membership_index, nodes },
-                    led_by: decode_ballot(checkpoint.led_by),
-                };
+                let snapshot = decode_snapshot(&checkpoint)?;
                 let update = decode_update(checkpoint.update.unwrap_or_default())?;
                 WalRecord::Checkpoint { partition, stream: checkpoint.stream, snapshot, update }
+            }
+            Kind::SharedCheckpoint(checkpoint) => {
+                let row = |row: &schema::TableRow| {
+                    (PartitionId(row.partition), TableRow { index: row.index, is_joined: row.is_joined })
+                };
+                let (snapshot, table) =
+                    (decode_snapshot(&checkpoint)?, checkpoint.table.iter().map(row).collect());
+                let update = decode_update(checkpoint.update.unwrap_or_default())?;
+                WalRecord::SharedCheckpoint { log: partition, snapshot, table, update }
             }
             Kind::Remove(()) => WalRecord::Remove { partition },
             Kind::Clear(()) => WalRecord::Clear,
@@ -196,6 +223,22 @@ fn decode_payload<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, DecodeErro
     // Only the nesting is limited: whatever the node has stored must be read again.
     let value = DecodeBudget::new(usize::MAX).decode(&mut bytes).map_err(DecodeError::Payload)?;
     if bytes.is_empty() { Ok(value) } else { Err(DecodeError::Field("payload size")) }
+}
+
+fn encode_snapshot(snapshot: &LogSnapshot) -> schema::Checkpoint {
+    schema::Checkpoint {
+        index: snapshot.index,
+        membership_index: snapshot.members.index,
+        members: snapshot.members.nodes.iter().map(node::encode_ref).collect(),
+        led_by: encode_ballot(snapshot.led_by),
+        ..schema::Checkpoint::default()
+    }
+}
+
+fn decode_snapshot(checkpoint: &schema::Checkpoint) -> Result<LogSnapshot, DecodeError> {
+    let nodes = checkpoint.members.iter().map(node::decode_ref).collect::<Result<_, _>>()?;
+    let members = Membership { index: checkpoint.membership_index, nodes };
+    Ok(LogSnapshot { index: checkpoint.index, members, led_by: decode_ballot(checkpoint.led_by) })
 }
 
 fn encode_ballot(ballot: Ballot) -> schema::Ballot {
@@ -242,7 +285,7 @@ fn encode_update<'a>(
     out: &mut Section<'a>,
     partition: PartitionId,
     times: Option<schema::Times>,
-    checkpoint: Option<schema::Checkpoint>,
+    checkpoint: Option<(u32, schema::Checkpoint)>,
     update: &'a LogUpdate<Command>,
 ) {
     let entries = Vec::from_iter(update.entries.iter().map(|(accepted_by, entry)| {
@@ -265,13 +308,13 @@ fn encode_update<'a>(
     };
     let update_bytes = head.encoded_len() + entries.iter().map(|entry| field_bytes(entry.0)).sum::<usize>();
     let (tag, kind_bytes) = match &checkpoint {
-        Some(checkpoint) => (schema::CHECKPOINT_TAG, checkpoint.encoded_len() + field_bytes(update_bytes)),
+        Some((tag, checkpoint)) => (*tag, checkpoint.encoded_len() + field_bytes(update_bytes)),
         None => (schema::LOG_TAG, update_bytes),
     };
     let record = schema::Record { partition: partition.0, kind: None, times };
     encode_varint(to_u64(record.encoded_len() + field_bytes(kind_bytes)), &mut out.buffer);
     open_field(out, &record, tag, kind_bytes);
-    checkpoint.inspect(|checkpoint| open_field(out, checkpoint, schema::UPDATE_TAG, update_bytes));
+    checkpoint.inspect(|(_, checkpoint)| open_field(out, checkpoint, schema::UPDATE_TAG, update_bytes));
     head.encode_raw(&mut out.buffer);
     for (entry_bytes, fields, payload_bytes, payload) in entries {
         open_field(out, &(), schema::ENTRY_TAG, entry_bytes);

@@ -21,7 +21,11 @@ impl NeededStreams {
             WalRecord::Checkpoint { partition, stream, .. } => _ = self.0.insert(*partition, *stream),
             WalRecord::Remove { partition } => _ = self.0.remove(partition),
             WalRecord::Clear => self.0.clear(),
-            WalRecord::Node(_) | WalRecord::Log { .. } | WalRecord::Chunk { .. } | WalRecord::Times(_) => {}
+            WalRecord::Node(_)
+            | WalRecord::SharedCheckpoint { .. }
+            | WalRecord::Log { .. }
+            | WalRecord::Chunk { .. }
+            | WalRecord::Times(_) => {}
         }
     }
 

@@ -35,6 +35,7 @@ use crate::release::Release;
 use crate::resources::ResourceChecker;
 use crate::rng::{RngStream, SimRng};
 use crate::settings::Settings;
+use crate::shared_logs::SharedLogChecker;
 use crate::stale::StaleChecker;
 use crate::sync_rules::SyncChecker;
 use crate::topology::Topology;
@@ -95,6 +96,8 @@ enum Queued {
     },
     /// A slow process handles its next queued input.
     SlowInput(NodeId),
+    /// A process ends the iteration of its loop.
+    Flush(NodeRef),
     /// A busy process has done its work.
     Idle {
         node: NodeId,
@@ -138,6 +141,7 @@ pub struct Cluster<M> {
     holds: LinkHolds,
     invariants: InvariantChecker,
     levels: LevelChecker,
+    shared_logs: SharedLogChecker,
     applied_states: AppliedStates,
     coverage: Coverage,
     transcript: Transcript,
@@ -200,6 +204,7 @@ impl<M: Machine> Cluster<M> {
             holds: LinkHolds::default(),
             invariants: InvariantChecker::default(),
             levels: LevelChecker::default(),
+            shared_logs: SharedLogChecker::default(),
             applied_states: AppliedStates::default(),
             coverage: Coverage::default(),
             transcript: Transcript::new(is_printed),
@@ -401,6 +406,18 @@ impl<M: Machine> Cluster<M> {
         Ok(id)
     }
 
+    /// Submits requests that the node handles in one iteration of its loop.
+    pub fn request_together(
+        &mut self,
+        node: NodeId,
+        requests: impl Iterator<Item = Request>,
+    ) -> Result<Vec<RequestId>, Violation> {
+        let window = self.settings.batch_window.replace(Duration::ZERO);
+        let ids = requests.map(|request| self.request(node, request)).collect();
+        self.settings.batch_window = window;
+        ids
+    }
+
     /// Schedules a timer for the driver.
     pub fn schedule(&mut self, after: Duration, note: SimTimer) {
         self.queue_at(self.now + after, Queued::Note(note));
@@ -413,6 +430,7 @@ impl<M: Machine> Cluster<M> {
         self.order += 1;
         match queued {
             Queued::Note(note) => Ok(Some(note)),
+            Queued::Flush(node) => self.deliver(node, Input::Timeout).map(|()| None),
             Queued::SlowInput(node) => {
                 self.handle_slow_input(node)?;
                 Ok(None)
@@ -514,7 +532,22 @@ impl<M: Machine> Cluster<M> {
             backlog.extend((!matches!(input, Input::Timeout)).then_some(input));
             return Ok(());
         }
+        let is_operation = match &input {
+            Input::Request { request, .. } => {
+                matches!(request, Request::Change { .. } | Request::Get { .. } | Request::Transact(_))
+            }
+            Input::Message { message, .. } => matches!(**message, Message::Attempt { .. }),
+            Input::Timeout
+            | Input::Connected { .. }
+            | Input::Synced { .. }
+            | Input::Lost { .. }
+            | Input::Link { .. } => false,
+        };
         self.feed(to, input);
+        if is_operation && let Some(window) = self.settings.batch_window {
+            self.queue_at(self.now + window, Queued::Flush(to));
+            return Ok(());
+        }
         self.drain_effects(to.id)
     }
 
@@ -572,7 +605,16 @@ impl<M: Machine> Cluster<M> {
             }
             match effect {
                 None => break,
-                Some(Effect::Send { to, message, .. }) => self.send(me, to, message)?,
+                Some(Effect::Send { to, message, .. }) => {
+                    let partitions = self.settings.config.partitions;
+                    let request = self.settings.release_interval.and_then(|interval| {
+                        self.shared_logs.release_request(&message, interval, partitions)
+                    });
+                    [message]
+                        .into_iter()
+                        .chain(request)
+                        .try_for_each(|message| self.send(me, to, message))?;
+                }
                 Some(Effect::Reply { id, reply }) => reaction = reaction.or(self.reply(node, id, reply)?),
                 Some(Effect::Emit(Event::InvariantViolated(partition, what))) => {
                     return violated("core invariant", format!("{partition} at {me}: {what}"));
@@ -588,12 +630,14 @@ impl<M: Machine> Cluster<M> {
         self.invariants.check_node(node, ring, p.machine.partitions())?;
         if let Some((ring, core)) = ring.zip(p.machine.core()) {
             self.levels.check(ring, core.feature_level(), core.partitions())?;
+            self.shared_logs.check(node, ring, core, &mut self.coverage)?;
             if self.settings.has_consumers() {
                 self.applied_states.observe(ring, core.partitions());
             }
         }
         if !self.volumes.is_empty() {
-            p.machine.partitions().try_for_each(|p| self.sync_rules.check_decided(node, p))?;
+            let shared = p.machine.core().into_iter().flat_map(dht::DhtNode::shared_logs);
+            p.machine.partitions().chain(shared).try_for_each(|p| self.sync_rules.check_decided(node, p))?;
         }
         p.handled += u64::from(ring.is_some() || !node.is_durable());
         if self.settings.scenario.uses_transactions() && p.handled.is_multiple_of(LOCKS_SAMPLE_INTERVAL) {
@@ -759,6 +803,7 @@ impl<M: Machine> Cluster<M> {
         }
         self.at_address.remove(&p.me.addr);
         self.invariants.forget(node);
+        self.shared_logs.forget(node);
         self.resources.iter_mut().for_each(|r| r.forget(node));
         self.uptime += p.age(self.now);
         let open: Vec<RequestId> = self.requests.iter().filter(|r| r.1.0 == node).map(|r| *r.0).collect();

@@ -90,6 +90,8 @@ impl ReplicationHealth {
 fn proposed(p: &Partition) -> impl Iterator<Item = Membership> + '_ {
     p.log.undecided().filter_map(|(index, entry)| match &entry.command {
         EntryPayload::Reconfigure(nodes) => Some(Membership { index, nodes: nodes.clone() }),
-        EntryPayload::NewLeader | EntryPayload::Apply(_) => None,
+        EntryPayload::NewLeader | EntryPayload::Apply(_) | EntryPayload::Join | EntryPayload::Shared(_) => {
+            None
+        }
     })
 }

@@ -21,6 +21,7 @@ use crate::settings::Settings;
 use crate::topology::Topology;
 use crate::volume::DiskSettings;
 use core::time::Duration;
+use dht::partition::Partition;
 use dht::{Config, DhtNode};
 use messages::{Failure, Reply, Request, RequestId};
 use ring::{NodeId, RingId};
@@ -29,6 +30,8 @@ use store::{Change, Condition, Key, Value};
 
 /// The timeout of every wait in a script.
 const LIMIT: Duration = Duration::from_secs(60);
+/// The time in which the partitions of a stable ring join their shared logs.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(4);
 /// Fewer partitions than in production, because each is checked after every event.
 pub const PARTITIONS: u32 = 16;
 
@@ -78,7 +81,16 @@ impl Hosts<MutantNode> {
 impl<M: Machine> Hosts<M> {
     fn of(seed: u64, config: Config, disk: DiskSettings, broken: Option<&'static Mutation>) -> Hosts<M> {
         let drawn = Settings::draw(seed, Profile::Steady, Scenario::Load, 5, 0);
-        let settings = Settings { config, topology: Topology::default(), disk, mutation: broken, ..drawn };
+        let settings = Settings {
+            config,
+            topology: Topology::default(),
+            disk,
+            mutation: broken,
+            release_interval: None,
+            toggles_sharing: false,
+            batch_window: None,
+            ..drawn
+        };
         let mut cluster = Cluster::new(&settings, std::env::var_os("TRACE").is_some());
         cluster.record_events();
         Hosts { cluster, done: BTreeMap::new() }
@@ -91,7 +103,24 @@ impl<M: Machine> Hosts<M> {
             self.start(host, &[1], false);
         }
         self.until("the ring formed", |h| h.is_fully_replicated(usize::from(count)));
+        self.settle_logs();
         self
+    }
+
+    /// Waits until all partitions have joined their shared logs, so that no join disturbs a script. Some rings never share
+    /// logs, so the wait is limited.
+    pub fn settle_logs(&mut self) {
+        let config = self.cluster.config_mut();
+        if !config.shares_logs {
+            return;
+        }
+        let end = config.sharing_delay + JOIN_TIME_MAX;
+        let end = self.cluster.now() + end;
+        let is_joined = |p: &Partition| p.log.shared_log().is_some() && p.log.is_current();
+        let is_settled = |h: &Hosts<M>| h.cluster.processes().all(|p| p.machine.partitions().all(is_joined));
+        self.until("the partitions have joined", |h| is_settled(h) || h.cluster.now() >= end);
+        // The leadership of a new shared log may still move.
+        self.advance_ms(500);
     }
 
     /// Starts a process, replacing any that runs on the host.

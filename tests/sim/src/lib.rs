@@ -42,6 +42,7 @@ pub mod rng;
 pub mod run;
 pub mod run_kind;
 pub mod settings;
+pub mod shared_logs;
 pub mod size;
 pub mod stale;
 pub mod sync_rules;

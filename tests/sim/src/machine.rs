@@ -46,7 +46,7 @@ impl Machine for DhtNode {
     const IS_REPLICATED: bool = true;
 
     fn new(settings: &Settings, me: NodeRef, seed: u64, now: Time) -> DhtNode {
-        DhtNode::new(settings.config.clone(), me, None, seed, now)
+        DhtNode::new(settings.config_of(seed), me, None, seed, now)
     }
     fn restore(
         settings: &Settings,
@@ -55,7 +55,7 @@ impl Machine for DhtNode {
         now: Time,
         replay: Replay,
     ) -> Result<DhtNode, RestoreError> {
-        DhtNode::durable(settings.config.clone(), me, None, seed, now, replay)
+        DhtNode::durable(settings.config_of(seed), me, None, seed, now, replay)
     }
     fn core(&self) -> Option<&DhtNode> {
         Some(self)

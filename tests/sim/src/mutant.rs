@@ -15,6 +15,7 @@ mod collections;
 mod cuts;
 mod deltas;
 mod durable;
+mod shared_logs;
 mod transactions;
 
 pub(crate) use durable::{delete_segments_early, stored_batch};
@@ -124,7 +125,7 @@ impl MutantNode {
     }
 
     fn partition(&self, id: PartitionId) -> Option<&Partition> {
-        self.node.partitions().find(|p| p.id == id)
+        self.node.partitions().chain(self.node.shared_logs()).find(|p| p.id == id)
     }
 
     /// Mutates a message for this node, or those that a relay brings it.
@@ -168,6 +169,7 @@ impl MutantNode {
         self.mutate_once_ticket(&mut message);
         self.mutate_delta_request(&mut message);
         self.mutate_history_poll(&mut message);
+        self.mutate_for_shared_logs(from, &mut message);
         match &mut message {
             Message::Log { partition, message } => self.mutate_inbound_paxos(from, *partition, message),
             Message::LeadershipCheckReply { check_id, promise_count } => {
@@ -463,6 +465,7 @@ impl Core for MutantNode {
         self.now = now;
         self.node.handle_timeout(now);
         self.prepare_before_sync();
+        self.reopen_leaderless();
         while let Some((_, from, message)) = self.replays.pop_front_if(|a| a.0 <= now) {
             self.node.handle_message(now, from, message);
         }

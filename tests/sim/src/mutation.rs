@@ -115,6 +115,13 @@ pub enum Rule {
     ListingContinued,
     RelistedSkipped,
     ChangesNamed,
+    JoinsReported,
+    ReleaseLogged,
+    ReleasesRemembered,
+    SkipAwaitsData,
+    PartsWhole,
+    PartsStored,
+    BasesKept,
 }
 
 /// The checks that a run needs in order to detect a mutation.
@@ -222,7 +229,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 109] = [
+pub const RULES: [Mutation; 116] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -701,6 +708,48 @@ pub const RULES: [Mutation; 109] = [
             Profile::Steady,
         )
     },
+    sync_mutation(
+        Rule::JoinsReported,
+        "joins-reported",
+        "one member's report has a partition adopted",
+        Profile::Messages,
+    ),
+    sync_mutation(
+        Rule::ReleaseLogged,
+        "release-logged",
+        "a joined partition without a leader resumes its own log",
+        Profile::Messages,
+    ),
+    sync_mutation(
+        Rule::ReleasesRemembered,
+        "releases-remembered",
+        "a shared log's snapshot omits the released partitions",
+        Profile::Crash,
+    ),
+    sync_mutation(
+        Rule::SkipAwaitsData,
+        "skip-awaits-data",
+        "a member skips entries of a shared log without having their effects",
+        Profile::Crash,
+    ),
+    sync_mutation(
+        Rule::PartsWhole,
+        "parts-whole",
+        "a follower drops the last part of an entry",
+        Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::PartsStored,
+        "parts-stored",
+        "the WAL omits the parts of a shared log's entries",
+        Profile::Steady,
+    ),
+    sync_mutation(
+        Rule::BasesKept,
+        "bases-kept",
+        "a shared log is written in full only when it is created",
+        Profile::Crash,
+    ),
 ];
 
 /// Finds a mutation by its command-line name.

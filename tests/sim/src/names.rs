@@ -61,6 +61,7 @@ pub const MESSAGES: &[&str] = &[
     "message SweepReply",
     "message Cut",
     "message Verify",
+    "message SharedLog",
 ];
 
 /// Returns a message's index in [`MESSAGES`] and its name.
@@ -109,6 +110,7 @@ pub fn message(message: &Message) -> (usize, &'static str) {
         Message::ScanReply(..) | Message::SweepReply(_) => 50,
         Message::Cut(_) => 51,
         Message::Verify(_) => 52,
+        Message::SharedLog { .. } => 53,
         Message::Log { message, .. } => match message.body {
             PaxosBody::Prepare { .. } => 25,
             PaxosBody::Promise { .. } => 26,
@@ -141,6 +143,6 @@ mod tests {
         };
         assert_eq!(message(&log(PaxosBody::TransferLeadership)).1, "TransferLeadership");
         assert_eq!(message(&log(PaxosBody::CatchUpRequest { chosen: 1 })).1, "CatchUpRequest");
-        assert_eq!(MESSAGES.len(), 53);
+        assert_eq!(MESSAGES.len(), 54);
     }
 }

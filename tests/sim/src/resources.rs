@@ -171,7 +171,9 @@ impl ResourceChecker {
         for record in &batch.records {
             match record {
                 WalRecord::Log { update, .. } => log_bytes += encoded_bytes(&update.entries),
-                WalRecord::Checkpoint { update, .. } => checkpoint_bytes += encoded_bytes(&update.entries),
+                WalRecord::Checkpoint { update, .. } | WalRecord::SharedCheckpoint { update, .. } => {
+                    checkpoint_bytes += encoded_bytes(&update.entries)
+                }
                 WalRecord::Chunk { chunk, .. } => checkpoint_bytes += encoded_bytes(chunk),
                 WalRecord::Node(_) | WalRecord::Remove { .. } | WalRecord::Clear | WalRecord::Times(_) => {}
             }

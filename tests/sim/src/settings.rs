@@ -90,6 +90,12 @@ pub struct Settings {
     pub adds_consumers: bool,
     /// Whether the nodes are full at times, or a collection is at its quota.
     pub reaches_limits: bool,
+    /// After how many votes in shared logs one of their partitions is released, if that is not left to the nodes.
+    pub release_interval: Option<u64>,
+    /// Whether some processes refuse shared logs, so that restarts and replacements switch them off and on.
+    pub toggles_sharing: bool,
+    /// How long a node waits for further inputs after an operation, so that several are handled in one iteration of its loop.
+    pub batch_window: Option<Duration>,
     /// The mutation that all nodes run with, if any.
     pub mutation: Option<&'static mutation::Mutation>,
 }
@@ -145,6 +151,9 @@ impl Settings {
             has_watchers: false,
             adds_consumers: false,
             reaches_limits: false,
+            release_interval: None,
+            toggles_sharing: false,
+            batch_window: None,
             mutation: None,
         };
         if profile == Profile::Swarm {
@@ -179,7 +188,28 @@ impl Settings {
         if scenario == Scenario::Autoscaler {
             autoscaler::apply(&mut s);
         }
+        s.draw_sharing();
         s
+    }
+
+    /// Most runs share logs, and in many of those the partitions keep joining and leaving them.
+    fn draw_sharing(&mut self) {
+        let mut d = SimRng::new(self.seed ^ 0x73_6861_7265, RngStream::Settings);
+        self.config.shares_logs = d.chance(800);
+        self.config.sharing_delay = Duration::from_millis(d.pick(&[20, 100, 300, 1000]).unwrap_or(1000));
+        self.release_interval = d.pick(&[None, None, Some(30), Some(200)]).flatten();
+        self.toggles_sharing = d.chance(150);
+        self.batch_window = d.chance(400).then(|| d.millis(1, 8));
+        if d.chance(300) {
+            // A member that lags then has to skip entries.
+            self.config.log_bytes_max = d.index(16_000) + 2000;
+        }
+    }
+
+    /// The settings of the core in a process with this seed.
+    pub fn config_of(&self, seed: u64) -> Config {
+        let is_unwilling = self.toggles_sharing && seed.is_multiple_of(4);
+        Config { shares_logs: self.config.shares_logs && !is_unwilling, ..self.config.clone() }
     }
 
     /// The settings of the process at an address.

@@ -4,7 +4,8 @@
 //! first. These checks fail at the step that breaks the rule.
 //!
 //! Checks:
-//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted`, `Synced` or final `SnapshotAck` reports only synced state.
+//! 1. "synced votes": a `Prepare`, `Promise`, `Accepted`, `Synced`, final `SnapshotAck` or report of a `Join` has only
+//!    synced state.
 //! 2. "synced quorum": a replica decides an entry only when a quorum of the members has synced it.
 //! 3. "restart": a restarted node has every promise, entry and node fact that it had synced, or had restored
 //!    at its previous start. Volumes that were tampered with are exempt.
@@ -19,8 +20,10 @@ use crate::invariants::{Violation, violated};
 use dht::partition::Partition;
 use messages::Message;
 use messages::compat::Level;
+use messages::shared_log::SharedLogMessage;
 use messages::storage::{NodeRecord, WalRecord, WriteBatch};
-use paxos::{Index, PaxosBody, Replica};
+use paxos::shared::SharedTable;
+use paxos::{EntryPayload, Index, PaxosBody, Replica};
 use ring::{NodeId, PartitionId};
 use std::collections::{BTreeMap, BTreeSet};
 use store::Command;
@@ -31,6 +34,7 @@ struct Synced {
     logs: BTreeMap<PartitionId, Replica<Command>>,
     /// The highest index that it ever synced in each partition.
     last_max: BTreeMap<PartitionId, Index>,
+    tables: BTreeMap<PartitionId, SharedTable>,
     record: Option<NodeRecord>,
     /// Whether the last batch dropped all replicas. Messages that waited for it belong to an abandoned ring.
     was_cleared: bool,
@@ -116,17 +120,26 @@ impl SyncChecker {
                     synced.logs.insert(partition, Replica::from_snapshot(snapshot));
                     (partition, update)
                 }
+                WalRecord::SharedCheckpoint { log, snapshot, table, update } => {
+                    synced.logs.insert(log, Replica::from_snapshot(snapshot));
+                    synced.tables.insert(log, table);
+                    (log, update)
+                }
                 WalRecord::Log { partition, update } => (partition, update),
             };
             let Some(log) = synced.logs.get_mut(&partition) else { continue };
             let last_max = synced.last_max.entry(partition).or_default();
             *last_max = (*last_max).max(update.after + u64::try_from(update.entries.len()).unwrap_or(0));
+            for part in update.entries.iter().flat_map(|(_, entry)| entry.parts()) {
+                let last_max = synced.last_max.entry(part.partition).or_default();
+                *last_max = (*last_max).max(part.index);
+            }
             if !log.replay(update) {
                 let text =
                     format!("batch {} of {node} does not continue the log of {partition}", batch.number);
                 return violated("restart", text);
             }
-            while log.next_decided().is_some() {}
+            synced.deliver(partition);
         }
         Ok(())
     }
@@ -163,6 +176,18 @@ impl SyncChecker {
             }
         }
         Ok(())
+    }
+
+    /// Completes [`SyncChecker::on_restored`] with the shared logs' tables, and the parts for which those have voted.
+    pub fn on_tables_restored<'a>(&mut self, node: NodeId, shared_logs: impl Iterator<Item = &'a Partition>) {
+        let synced = self.nodes.entry(node).or_default();
+        for shared in shared_logs {
+            synced.tables.insert(shared.id, shared.table.clone());
+            for part in shared.log.undecided().flat_map(|(_, entry)| entry.parts()) {
+                let last_max = synced.last_max.entry(part.partition).or_default();
+                *last_max = (*last_max).max(part.index);
+            }
+        }
     }
 
     /// Notes a batch that the disk may hold although it was never synced, because its process has died.
@@ -228,6 +253,24 @@ impl SyncChecker {
 }
 
 impl Synced {
+    /// Drains a log's decided entries, and passes on the parts among them.
+    fn deliver(&mut self, id: PartitionId) {
+        while let Some(log) = self.logs.get_mut(&id)
+            && let Some((_, entry)) = log.next_decided()
+        {
+            let EntryPayload::Shared(op) = &entry.command else { continue };
+            if log.is_stale(&entry) || !self.tables.entry(id).or_default().apply(op) {
+                continue;
+            }
+            for part in entry.parts() {
+                if let Some(log) = self.logs.get_mut(&part.partition) {
+                    log.decide_part(part);
+                    self.deliver(part.partition);
+                }
+            }
+        }
+    }
+
     /// The index of a synced tombstone.
     fn removed_at(&self, partition: PartitionId) -> Option<Index> {
         let tombstones = &self.record.as_ref()?.ring.as_ref()?.removed_at;
@@ -254,6 +297,12 @@ impl Synced {
                         && log.promised() >= ballot
                         && log.last() >= last
                         && log.chosen() >= chosen
+            }
+            Message::SharedLog { body, .. } => {
+                let SharedLogMessage::Report(report) = &**body else { return true };
+                report.joins.iter().all(|(id, join)| {
+                    self.logs.get(id).map(Replica::chosen).max(self.removed_at(*id)) >= Some(*join)
+                })
             }
             Message::SnapshotAck { partition, installed_at: Some(index), .. } => {
                 let log = self.logs.get(partition).map(Replica::chosen);

@@ -227,6 +227,8 @@ pub struct NodeStats {
     pub partitions_under_replicated: usize,
     /// Partitions that this node leads.
     pub partitions_led: usize,
+    /// Local replicas whose entries a shared log decides.
+    pub partitions_joined: usize,
     /// Consensus rounds started by this node.
     pub rounds: Rounds,
     /// Other counters.

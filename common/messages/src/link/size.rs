@@ -24,6 +24,7 @@ pub fn size_estimate(message: &Message) -> usize {
     SMALL
         + match message {
             Message::Log { message, .. } => entries_bytes(&message.body),
+            Message::SharedLog { body, .. } => body.size_bytes(),
             Message::EndTurn { partitions, .. } => 3 * partitions.len(),
             Message::Attempt { op: work, .. } => match work {
                 PartitionOp::Execute(_, action) => action.size_bytes(),
@@ -185,6 +186,7 @@ fn entry(entry: &Entry<store::Command>) -> usize {
     match &entry.command {
         EntryPayload::Apply(c) => 16 + c.size_bytes(),
         EntryPayload::Reconfigure(nodes) => 32 * nodes.len(),
-        EntryPayload::NewLeader => 16,
+        EntryPayload::NewLeader | EntryPayload::Join => 16,
+        EntryPayload::Shared(_) => entry.size_bytes(),
     }
 }

@@ -53,6 +53,8 @@ fn all<'a, T: Wire + 'a>(parts: impl IntoIterator<Item = &'a T>) -> Protocol {
 impl Wire for Message {
     fn needs(&self) -> Protocol {
         match self {
+            Self::SharedLog { .. } => Capability::SharedLogs.protocol(),
+            Self::Log { partition, .. } if partition.is_shared_log() => Capability::SharedLogs.protocol(),
             Self::Log { message, .. } => message.body.needs(),
             Self::Attempt { op, .. } => op.needs(),
             Self::AttemptReply { result: AttemptResult::Checksum(_), .. } => {
@@ -92,6 +94,7 @@ impl Wire for Entry<Command> {
     fn needs(&self) -> Protocol {
         match &self.command {
             EntryPayload::Apply(command) => command.level_min().protocol_min(),
+            EntryPayload::Join | EntryPayload::Shared(_) => Capability::SharedLogs.protocol(),
             _ => Protocol::OLDEST,
         }
     }

@@ -14,7 +14,7 @@
 
 use crate::context::Context;
 use messages::storage::WalSpace;
-use paxos::{Entry, EntryPayload, Index, PaxosBody, Replica};
+use paxos::{Entry, Index, PaxosBody, Replica};
 use ring::PartitionId;
 use std::collections::BTreeMap;
 use store::{Command, SnapshotChunk};
@@ -103,8 +103,8 @@ pub(crate) fn admit_chunk(
 
 /// The size of an entry that adds data, and 0 for any other (invariant 1).
 fn added_bytes(entry: &Entry<Command>) -> usize {
-    let EntryPayload::Apply(Command::Execute { action, .. }) = &entry.command else { return 0 };
-    if action.is_allowed_when_full() { 0 } else { entry.size_bytes() }
+    let adds_data = |command: &Command| matches!(command, Command::Execute { action, .. } if !action.is_allowed_when_full());
+    if entry.commands().any(adds_data) { entry.size_bytes() } else { 0 }
 }
 
 /// The bytes in a message that this node may turn away without blocking the partition: entries that were decided without it,

@@ -294,11 +294,13 @@ fn has_majority_among(p: &Partition, counts: impl Fn(NodeId) -> bool) -> bool {
 pub(super) fn proposed_members(p: &Partition) -> Option<&[NodeRef]> {
     p.log.undecided().find_map(|(_, entry)| match &entry.command {
         EntryPayload::Reconfigure(nodes) => Some(&nodes[..]),
-        EntryPayload::NewLeader | EntryPayload::Apply(_) => None,
+        EntryPayload::NewLeader | EntryPayload::Apply(_) | EntryPayload::Join | EntryPayload::Shared(_) => {
+            None
+        }
     })
 }
 
 /// Whether the present members have decided an entry. Until then, only stopping nodes may know who the members are.
 pub(super) fn is_established(p: &Partition) -> bool {
-    p.log.chosen() > p.log.members().index
+    p.log.is_established()
 }

@@ -9,6 +9,7 @@ use prost::{Message, Oneof};
 /// The tags of the fields that lead from a record to an entry's payload. Each is the last of its message.
 pub(super) const LOG_TAG: u32 = 3;
 pub(super) const CHECKPOINT_TAG: u32 = 5;
+pub(super) const SHARED_CHECKPOINT_TAG: u32 = 9;
 pub(super) const UPDATE_TAG: u32 = 6;
 pub(super) const ENTRY_TAG: u32 = 6;
 pub(super) const PAYLOAD_TAG: u32 = 3;
@@ -17,7 +18,7 @@ pub(super) const PAYLOAD_TAG: u32 = 3;
 pub(super) struct Record {
     #[prost(uint32, tag = "1")]
     pub partition: u32,
-    #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "Kind", tags = "2, 3, 4, 5, 6, 7, 9")]
     pub kind: Option<Kind>,
     /// A field instead of a kind, so that release 0.9 skips it.
     #[prost(message, optional, tag = "8")]
@@ -64,6 +65,8 @@ pub(super) enum Kind {
     Remove(()),
     #[prost(message, tag = "7")]
     Clear(()),
+    #[prost(message, tag = "9")]
+    SharedCheckpoint(Box<Checkpoint>),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -128,6 +131,19 @@ pub(super) struct Checkpoint {
     pub led_by: Ballot,
     #[prost(message, optional, tag = "6")]
     pub update: Option<LogUpdate>,
+    /// Only a shared log has a table, and it has no stream.
+    #[prost(message, repeated, tag = "7")]
+    pub table: Vec<TableRow>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct TableRow {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    #[prost(bool, tag = "3")]
+    pub is_joined: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

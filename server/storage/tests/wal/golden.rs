@@ -4,7 +4,8 @@
 use crate::samples::{NODE, ballot, every_record, node_record, node_ref, put};
 use crate::support::{disk_with, image, replay};
 use messages::storage::{RecordTimes, WalRecord, WriteBatch};
-use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Membership};
+use paxos::shared::{TableRow, log_id};
+use paxos::{Entry, EntryPayload, LogSnapshot, LogUpdate, Membership, Part, Replica, SharedOp};
 use ring::PartitionId;
 use ring::layout::{Layout, PlacementRule};
 use std::path::Path;
@@ -124,5 +125,43 @@ fn the_times_of_a_record_keep_their_bytes() {
     assert_records(
         &[times, WalRecord::Log { partition: PartitionId(9), update }],
         include_str!("../times.txt"),
+    );
+}
+
+/// Release 0.10 adds these records and entries to format 1, from feature level 8 on. The log's id and first index are a hash of
+/// its members, which must not change either.
+#[test]
+fn the_records_of_a_shared_log_keep_their_bytes() {
+    let nodes = vec![node_ref(NODE.0, "192.0.2.4:14195"), node_ref(7, "192.0.2.5:14195")];
+    let (log, snapshot) = (log_id(&nodes), Replica::<Command>::shared_by(nodes).snapshot());
+    let (one, other) = (PartitionId(9), PartitionId(700));
+    let update = |after, payloads: Vec<EntryPayload<Command>>| {
+        let entry = |command| (ballot(1), Arc::new(Entry { created_by: ballot(1), command }));
+        let entries: Vec<_> = payloads.into_iter().map(entry).collect();
+        let accepted_up_to = after + ring::to_u64(entries.len());
+        LogUpdate { promised: ballot(1), chosen: after, chosen_by_all: 0, accepted_up_to, after, entries }
+    };
+    let ops = [
+        SharedOp::Adopt(vec![(one, 5)]),
+        SharedOp::Parts(vec![Part::new(one, 6, Command::KeepFirstRevision)]),
+        SharedOp::Release(vec![one]),
+        SharedOp::Cancel(vec![(other, 41)]),
+    ];
+    let rows = [
+        (PartitionId(1), TableRow { index: 8, is_joined: true }),
+        (other, TableRow { index: 30, is_joined: false }),
+    ];
+    let update_of_log = update(snapshot.index, ops.map(EntryPayload::Shared).into());
+    assert_records(
+        &[
+            WalRecord::Log { partition: one, update: update(4, vec![EntryPayload::Join]) },
+            WalRecord::SharedCheckpoint {
+                log,
+                snapshot,
+                table: rows.into_iter().collect(),
+                update: update_of_log,
+            },
+        ],
+        include_str!("../shared-log.txt"),
     );
 }

@@ -135,6 +135,7 @@ pub const METRICS: &[Metric] = &[
         &["state"],
         "Replicas on this node: active, incomplete (awaiting a snapshot) or stopped (no longer a member)",
     ),
+    gauge("kvnode_partitions_joined", "Replicas on this node whose partitions use a shared log"),
     gauge("kvnode_partitions_led", "Partitions that this node leads"),
     gauge("kvnode_keys", "Keys on this node, in all its replicas and collections"),
     gauge("kvnode_leases", "Leases on this node, in all its replicas"),

@@ -214,6 +214,7 @@ fn node_stats(e: &mut Exposition, i: &NodeStats) {
     e.count("kvnode_replicas", &["active"], to_u64(i.replicas.members));
     e.count("kvnode_replicas", &["incomplete"], to_u64(i.replicas.receiving_snapshot));
     e.count("kvnode_replicas", &["stopped"], to_u64(i.replicas.former));
+    e.count("kvnode_partitions_joined", &[], to_u64(i.partitions_joined));
     e.count("kvnode_partitions_led", &[], to_u64(i.partitions_led));
     e.count("kvnode_operations_in_flight", &[], to_u64(i.operations_open));
     e.count("kvnode_operations_waiting", &[], to_u64(i.operations_waiting));

@@ -87,7 +87,10 @@ impl<M: Machine> Cluster<M> {
         // A replica that has dropped its records to make room for a snapshot must still have its log.
         let damaged = damaged.take().into_iter().filter(|_| !volume.is_tampered());
         let logs = machine.partitions().map(|p| (p.id, p.log.clone())).chain(damaged);
+        let shared = machine.core().into_iter().flat_map(dht::DhtNode::shared_logs);
+        let logs = logs.chain(shared.clone().map(|shared| (shared.id, shared.log.clone())));
         self.sync_rules.on_restored(node, logs, volume.is_tampered())?;
+        self.sync_rules.on_tables_restored(node, shared);
         if self.resources.is_some() {
             work.check(node, machine.partitions())?;
         }
@@ -304,6 +307,7 @@ impl<M: Machine> Cluster<M> {
                 WalRecord::Chunk { .. } => "checkpoint in several chunks",
                 WalRecord::Checkpoint { update, .. } if update.entries.is_empty() => "checkpoint",
                 WalRecord::Checkpoint { .. } => "checkpoint with undecided entries",
+                WalRecord::SharedCheckpoint { .. } => "checkpoint of a shared log",
                 WalRecord::Remove { .. } => "stored replica removed",
                 WalRecord::Clear => "stored ring abandoned",
             };

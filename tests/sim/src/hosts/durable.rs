@@ -53,7 +53,9 @@ impl<M: Machine> Hosts<M> {
         for host in &all {
             self.start_durable(*host, &all);
         }
-        self.until("the ring formed", |h| h.is_fully_replicated(usize::from(count)) && h.are_disks_idle());
+        self.until("the ring formed", |h| h.is_fully_replicated(usize::from(count)));
+        self.settle_logs();
+        self.until("the disks are idle", |h| h.is_fully_replicated(usize::from(count)) && h.are_disks_idle());
         self
     }
 

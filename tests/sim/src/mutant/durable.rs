@@ -34,9 +34,19 @@ pub(crate) fn stored_batch(rule: Rule, batch: &WriteBatch) -> Option<WriteBatch>
             (Rule::TombstonesStored, WalRecord::Node(node)) => {
                 node.ring.iter_mut().for_each(|ring| ring.removed_at.clear());
             }
+            (Rule::PartsStored, WalRecord::Log { partition, update }) if partition.is_shared_log() => {
+                for (_, entry) in update.entries.iter_mut().filter(|(_, entry)| !entry.parts().is_empty()) {
+                    Arc::make_mut(entry).command =
+                        paxos::EntryPayload::Shared(paxos::SharedOp::Parts(Vec::new()));
+                }
+            }
             (Rule::BootStored, WalRecord::Node(node)) => node.boots.truncate(1),
             _ => {}
         }
+    }
+    if rule == Rule::BasesKept {
+        let is_repeated = |record: &WalRecord| matches!(record, WalRecord::SharedCheckpoint { table, .. } if table.rows().len() > 0);
+        stored.records.retain(|record| !is_repeated(record));
     }
     (stored != *batch).then_some(stored)
 }

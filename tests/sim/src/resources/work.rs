@@ -67,6 +67,9 @@ impl LoggedWork {
     }
 
     fn add(&mut self, partition: PartitionId, index: Index, entry: &Entry<Command>) {
+        if partition.is_shared_log() {
+            return entry.parts().iter().for_each(|part| self.add(part.partition, part.index, &part.entry));
+        }
         self.entries.remove(&(partition, index));
         let EntryPayload::Apply(Command::Execute { seq, action: Action::Change { key, change, .. } }) =
             &entry.command

@@ -29,6 +29,7 @@ mod restarts;
 mod restores;
 mod returning;
 mod rot;
+mod shared_logs;
 mod sick_nodes;
 mod slow_disks;
 mod standbys;

@@ -107,7 +107,7 @@ fn check<T: DeserializeOwned>(released: usize, added: &[&str]) {
 
 #[test]
 fn every_new_variant_of_a_message_is_classified() {
-    check::<Message>(MESSAGES_RELEASED, &["OlderRing", "Scan", "ScanReply"]);
+    check::<Message>(MESSAGES_RELEASED, &["OlderRing", "Scan", "ScanReply", "SharedLog"]);
     check::<crate::message::PartitionOp>(18, &["ReadOrChecksum", "QueryOrChecksum", "Scan"]);
     check::<crate::message::AttemptResult>(14, &["Checksum", "Scanned"]);
     check::<crate::message::Rejection>(7, &[]);
@@ -127,7 +127,12 @@ fn every_new_variant_of_a_message_is_classified() {
     check::<crate::stale::StaleTarget>(5, &["Scan"]);
     check::<crate::previous_scans::SweepTarget>(6, &[]);
     check::<crate::verify::VerifyMessage>(14, &[]);
-    check::<paxos::EntryPayload<store::Command>>(3, &[]);
+    check::<crate::shared_log::SharedLogMessage>(
+        0,
+        &["InvitationRequest", "Invitation", "Report", "SnapshotRequest", "Snapshot"],
+    );
+    check::<paxos::EntryPayload<store::Command>>(3, &["Join", "Shared"]);
+    check::<paxos::SharedOp<store::Command>>(0, &["Parts", "Adopt", "Cancel", "Release"]);
     check::<paxos::PaxosBody<store::Command>>(12, &[]);
     check::<ring::ChordMessage>(7, &[]);
     check::<ring::members::Gossip>(6, &[]);

@@ -38,8 +38,13 @@ pub(crate) fn ring<M: Machine>(h: Hosts<M>, count: u16) -> Hosts<M> {
 
 /// Demands that a schedule fails with this text if all nodes have the mutation.
 pub(crate) fn assert_detects(name: &str, text: &str, schedule: fn(Hosts<MutantNode>)) {
+    assert_detects_with(config(), name, text, schedule);
+}
+
+/// Like [`assert_detects`], with other settings.
+pub(crate) fn assert_detects_with(config: Config, name: &str, text: &str, schedule: fn(Hosts<MutantNode>)) {
     let rule = mutation::find(name).expect("the mutation exists");
-    let Err(panic) = catch_unwind(|| schedule(Hosts::with_mutation(1, config(), rule))) else {
+    let Err(panic) = catch_unwind(|| schedule(Hosts::with_mutation(1, config, rule))) else {
         panic!("the schedule passes with the mutation {name}")
     };
     let message =

@@ -1,6 +1,7 @@
 //! The computed placement: zones, virtual nodes, convergence, and the change of rule at `kvnode upgrade finish`.
 
 use dht::Config;
+use dht::partition::Partition;
 use messages::{Reply, Request};
 use ring::{NodeRef, PartitionId};
 use sim::hosts::Hosts;
@@ -61,7 +62,13 @@ pub(crate) fn settle(h: &mut Hosts, hosts: &[u16]) {
                 "at host {host}"
             );
             let preferred = ring::pick_preferred_leader(view.partition, &members);
-            assert!(view.leader.is_none() || view.leader == preferred, "{view:?} at host {host}");
+            // A shared log has its own preferred leader.
+            let is_joined = |p: &Partition| p.id == view.partition && p.log.shared_log().is_some();
+            let is_shared = h.cluster.processes().any(|process| process.machine.partitions().any(is_joined));
+            assert!(
+                view.leader.is_none() || view.leader == preferred || is_shared,
+                "{view:?} at host {host}"
+            );
         }
     }
 }

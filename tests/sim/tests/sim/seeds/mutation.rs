@@ -11,8 +11,16 @@ const AGREEMENT: &[&str] = &["core invariant", "one state per index"];
 const HISTORY: &[&str] = &["I5"];
 /// The checks that a healed ring serves.
 const PROGRESS: &[&str] = &["I6"];
-/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `commits.rs` or `storage_rules.rs` has a schedule for each.
-const RARE: [&str; 13] = [
+/// Mutations that need rare interleavings. `nodes/rules.rs`, `nodes/late_answers.rs`, `durable/shared_logs.rs`,
+/// `commits.rs` or `storage_rules.rs` has a schedule for each.
+const RARE: [&str; 20] = [
+    "joins-reported",
+    "release-logged",
+    "releases-remembered",
+    "skip-awaits-data",
+    "parts-whole",
+    "parts-stored",
+    "bases-kept",
     "cuts-confirmed",
     "expiry-waits",
     "restore-checked",

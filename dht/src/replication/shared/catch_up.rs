@@ -1,0 +1,215 @@
+//! A member of a shared log whose partitions are not all in step with that log, and those who ask what it has voted for.
+//!
+//! A shared log's snapshot is only its table. The data comes from each partition's other replicas, as for any lagging
+//! member. The member also reports the partitions that it lacks, and the leader releases them, so that they stop
+//! running ahead.
+//!
+//! Invariants:
+//! 1. A member accepts no undecided part that it cannot apply.
+//! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never drops an
+//!    entry for which it has voted without having that entry's effects.
+
+use super::state::send;
+use crate::context::Context;
+use crate::partition::Partition;
+use crate::replication::{Replicas, prepare_outbox};
+use messages::shared_log::SharedLogMessage;
+use paxos::shared::SharedTable;
+use paxos::{Ballot, Entry, Index, LogSnapshot, Part, PaxosBody, PaxosMessage, SharedOp};
+use ring::{NodeRef, PartitionId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use store::Command;
+
+impl Replicas {
+    /// Prepares a message for a shared log, and returns false if it has to be dropped.
+    pub(in crate::replication) fn admit_to_shared(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        message: &mut PaxosMessage<Command>,
+    ) -> bool {
+        if self.all.get(id).is_none()
+            && matches!(message.body, PaxosBody::Prepare { .. } | PaxosBody::Accept { .. })
+        {
+            self.create_shared_log(ctx, id);
+        }
+        // Another set of members with the same id has another membership.
+        let Some(shared) = self.all.get(id).filter(|shared| shared.log.members().index == message.membership)
+        else {
+            return false;
+        };
+        let lacking = &self.sharing.log(id).lacking;
+        if let PaxosBody::Accept { after, entries, chosen, .. } = &mut message.body
+            && !(lacking.is_empty() && self.damaged.is_empty())
+        {
+            // Invariant 1. The leader sends the rest again, and by then the others have usually decided it.
+            let is_unusable = |part: &Part<Command>| {
+                lacking.contains(&part.partition) || self.damaged.contains_key(&part.partition)
+            };
+            let decided = shared.log.chosen().max(*chosen).saturating_sub(*after);
+            let is_refused = |(entry, offset): (&Arc<Entry<Command>>, Index)| {
+                offset > decided && entry.parts().iter().any(is_unusable)
+            };
+            if let Some(first) = entries.iter().zip(1..).position(is_refused) {
+                entries.truncate(first);
+            }
+        }
+        true
+    }
+
+    /// Whether this node has the partition's entries up to `index`, or has been removed from it since.
+    fn has_reached(&self, id: PartitionId, index: Index) -> bool {
+        let log = self.all.get(id).map(|replica| &replica.log).or_else(|| self.damaged.get(&id));
+        log.map(|log| log.chosen()).max(self.removed_at.get(&id).copied()) >= Some(index)
+    }
+
+    /// Asks the other replicas for what this node's partitions lack, and returns the joined ones that it cannot apply.
+    /// The request for an `unadopted` partition tells a member that has missed the `Join`.
+    pub(super) fn catch_up_partitions(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        unadopted: &[PartitionId],
+    ) -> Vec<PartitionId> {
+        let Some(shared) = self.all.get(id) else { return Vec::new() };
+        let behind = shared.table.rows().filter(|(partition, row)| !self.has_reached(*partition, row.index));
+        let lacking: BTreeSet<PartitionId> = behind.map(|(partition, _)| partition).collect();
+        let is_unusable = |partition: &PartitionId| {
+            let is_stopped = self.all.get(*partition).is_some_and(|replica| replica.is_stopped);
+            is_stopped || self.damaged.contains_key(partition) || lacking.contains(partition)
+        };
+        let mut unusable: BTreeSet<PartitionId> = shared.table.joined().filter(is_unusable).collect();
+        let state = self.sharing.log(id);
+        if shared.log.is_current() {
+            state.awaited.clear();
+        }
+        unusable.extend(&state.awaited);
+        let asking: BTreeSet<PartitionId> =
+            lacking.iter().chain(&state.awaited).chain(unadopted).copied().collect();
+        state.lacking = lacking;
+        if asking.is_empty() {
+            // A join that has just begun needs no request.
+            state.next_catch_up = ctx.now + ctx.config.leader_tick_interval;
+        } else if state.next_catch_up <= ctx.now {
+            state.next_catch_up = ctx.now + ctx.config.suspect_after;
+            for partition in asking {
+                self.drive(ctx, partition, |replica, ctx, out| {
+                    for node in replica.log.members().nodes.iter().filter(|node| node.id != ctx.me.id) {
+                        replica.log.request_catch_up(*node, out);
+                    }
+                });
+            }
+        }
+        unusable.into_iter().collect()
+    }
+
+    /// Whether a partition that another replica has outrun should wait for its shared log, instead of fetching a
+    /// snapshot. A joined partition retains no entries, so even a lag of one entry would cost a snapshot.
+    pub(in crate::replication) fn awaits_shared_log(
+        &mut self,
+        ctx: &Context,
+        partition: PartitionId,
+    ) -> bool {
+        let id = self.all.get(partition).and_then(|replica| replica.log.shared_log());
+        let Some(state) = id.and_then(|id| self.sharing.logs.get_mut(&id)) else { return false };
+        if state.lacking.contains(&partition) || state.awaited.contains(&partition) {
+            return false;
+        }
+        ctx.now.since(*state.outrun_since.get_or_insert(ctx.now)) < ctx.config.snapshot_timeout
+    }
+
+    pub(super) fn request_shared_snapshot(&mut self, ctx: &mut Context, id: PartitionId, from: NodeRef) {
+        let state = self.sharing.log(id);
+        if state.next_snapshot_request <= ctx.now {
+            state.next_snapshot_request = ctx.now + ctx.config.leader_tick_interval;
+            send(ctx, from, id, SharedLogMessage::SnapshotRequest);
+        }
+    }
+
+    /// Installs a shared log's snapshot if invariant 2 allows it. If not, the request is repeated.
+    pub(super) fn on_shared_snapshot(
+        &mut self,
+        ctx: &mut Context,
+        id: PartitionId,
+        snapshot: LogSnapshot,
+        table: SharedTable,
+    ) {
+        let is_newer = |shared: &Partition| {
+            snapshot.members.index == shared.log.members().index && snapshot.index > shared.log.chosen()
+        };
+        if !self.all.get(id).is_some_and(is_newer) || !table.rows().all(|(id, _)| ctx.partitions.contains(id))
+        {
+            return;
+        }
+        let behind = table.rows().filter(|(partition, row)| {
+            // The table itself supplies a release.
+            let is_joined =
+                self.all.get(*partition).is_some_and(|replica| replica.log.shared_log() == Some(id));
+            !self.has_reached(*partition, row.index.saturating_sub(u64::from(is_joined && !row.is_joined)))
+        });
+        let awaited: BTreeSet<PartitionId> = behind.map(|(partition, _)| partition).collect();
+        let is_complete = awaited.is_empty();
+        let state = self.sharing.log(id);
+        if core::mem::replace(&mut state.awaited, awaited).is_empty() {
+            state.next_catch_up = ctx.now;
+            self.sharing.tend_at(ctx.now);
+        }
+        if !is_complete {
+            return;
+        }
+        // A replay needs the entries that the partitions have applied since their checkpoints.
+        if let Some(journal) = &mut ctx.journal {
+            self.write_shared_updates(journal);
+        }
+        let Some(shared) = self.all.get_mut(id) else { return };
+        shared.log.install_snapshot(snapshot, prepare_outbox(&mut self.out, ctx));
+        shared.table = table;
+        if let Some(journal) = &mut ctx.journal {
+            self.write_shared_checkpoints(journal);
+        }
+        self.process_outputs(ctx, id);
+        self.update_mirrors(ctx, id, false);
+    }
+
+    /// Returns the function that gives a replica's `votes_end`, counting this node's votes in the shared logs.
+    pub(crate) fn votes_ends(&self) -> impl Fn(&Partition) -> Index + use<> {
+        let mut ends = BTreeMap::<PartitionId, Index>::new();
+        let mut raise =
+            |id, index: Index| _ = ends.entry(id).and_modify(|end| *end = index.max(*end)).or_insert(index);
+        for shared in self.shared_logs() {
+            let voted = shared.log.undecided().take_while(|(index, _)| *index <= shared.log.votes_end());
+            voted.flat_map(|(_, entry)| entry.parts()).for_each(|part| raise(part.partition, part.index));
+            let lacking = self.sharing.logs.get(&shared.id).into_iter().flat_map(|state| &state.lacking);
+            lacking.for_each(|id| raise(*id, shared.table.row(*id).index));
+        }
+        move |replica| replica.log.votes_end().max(ends.get(&replica.id).copied().unwrap_or(0))
+    }
+
+    /// How up to date a replica is, for a forced recovery. All partitions of a shared log rank their members alike, so
+    /// they continue from one survivor, and no entry survives in only some of them.
+    pub(crate) fn recency(&self, replica: &Partition) -> (Ballot, Index) {
+        let shared = replica.log.shared_log().and_then(|id| self.all.get(id));
+        let in_step = shared.filter(|shared| replica.log.chosen() >= shared.table.row(replica.id).index);
+        in_step.unwrap_or(replica).log.recency()
+    }
+
+    /// The undecided entries of a replica that a forced recovery keeps, because lost members may have decided them.
+    pub(in crate::replication) fn possibly_decided(&self, replica: &Partition) -> Vec<(Index, Command)> {
+        let command = |index, entry: &Entry<Command>| Some((index, entry.command()?.clone()));
+        let Some(shared) = replica.log.shared_log().and_then(|id| self.all.get(id)) else {
+            return replica.log.undecided().filter_map(|(index, entry)| command(index, entry)).collect();
+        };
+        let (mut kept, mut next) = (Vec::new(), replica.log.chosen() + 1);
+        for op in shared.log.undecided_ops() {
+            let SharedOp::Parts(parts) = op else { continue };
+            for part in parts.iter().filter(|part| part.partition == replica.id) {
+                if part.index == next {
+                    kept.extend(command(next, &part.entry));
+                    next += 1;
+                }
+            }
+        }
+        kept
+    }
+}

@@ -1,0 +1,112 @@
+//! What a node keeps in memory about its shared logs. A restart loses all of it.
+
+use crate::context::Context;
+use messages::Message;
+use messages::options::Options;
+use messages::shared_log::SharedLogMessage;
+use paxos::{Ballot, Index, Part, Replica};
+use ring::{NodeId, NodeRef, PartitionId, Time};
+use smallvec::SmallVec;
+use std::collections::{BTreeMap, BTreeSet};
+use store::Command;
+
+/// The state of all shared logs of a node.
+#[derive(Debug, Default)]
+pub(in crate::replication) struct Sharing {
+    pub(super) logs: BTreeMap<PartitionId, LogState>,
+    /// The logs that were dropped although a member may be alive. They must not be created again without their votes.
+    pub(super) forgotten: BTreeSet<PartitionId>,
+    /// The partitions whose replicas differ.
+    pub(super) disputed: Vec<PartitionId>,
+    pub(super) next_joins: Time,
+    /// When `tend_shared_logs` is due, apart from its regular calls.
+    pub(in crate::replication) next_tending: Option<Time>,
+}
+
+impl Sharing {
+    pub(super) fn log(&mut self, id: PartitionId) -> &mut LogState {
+        self.logs.entry(id).or_default()
+    }
+
+    pub(in crate::replication) fn tend_at(&mut self, at: Time) {
+        self.next_tending = Some(self.next_tending.map_or(at, |earlier| earlier.min(at)));
+    }
+}
+
+/// The state of one shared log.
+#[derive(Debug, Default)]
+pub(super) struct LogState {
+    /// What the joined partitions have been told.
+    pub(super) standing: Standing,
+    pub(super) term: Term,
+    /// Whether no local replica has its members. It then holds no elections.
+    pub(super) is_dormant: bool,
+    pub(super) invited_until: Time,
+    /// The partitions whose local replicas lack entries that this log has decided.
+    pub(super) lacking: BTreeSet<PartitionId>,
+    /// The partitions whose local replicas are behind the last snapshot that was offered.
+    pub(super) awaited: BTreeSet<PartitionId>,
+    pub(super) next_catch_up: Time,
+    pub(super) next_snapshot_request: Time,
+    /// Since when another replica of a joined partition is known to be ahead, while this log has decided nothing.
+    pub(super) outrun_since: Option<Time>,
+}
+
+/// A member's role in a shared log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Standing {
+    pub(super) leader: Option<NodeRef>,
+    /// The ballot under which this node serves as the leader, if it does.
+    pub(super) term: Option<Ballot>,
+    pub(super) is_current: bool,
+}
+
+impl Standing {
+    pub(super) fn of(log: &Replica<Command>) -> Standing {
+        Standing {
+            leader: log.leader(),
+            term: log.is_serving().then(|| log.promised()),
+            is_current: log.is_current(),
+        }
+    }
+}
+
+/// What the leader keeps during its term.
+#[derive(Debug, Default)]
+pub(super) struct Term {
+    pub(super) draft: Draft,
+    /// The partitions know that the entries up to this index were sent.
+    pub(super) marked_up_to: Index,
+    /// The `Join` entries that members have reported, each as its partition and index.
+    pub(super) candidates: BTreeMap<(PartitionId, Index), Candidate>,
+    /// The partitions whose release is undecided, and those among them that the next flush proposes.
+    pub(super) releasing: BTreeSet<PartitionId>,
+    pub(super) unsent_releases: Vec<PartitionId>,
+    /// Until when a member's refusal to share logs counts.
+    pub(super) refused_until: Time,
+    /// Whether an entry of this leader was invalid, so that it has to resign.
+    pub(super) is_broken: bool,
+}
+
+/// The leader's next entry.
+#[derive(Debug, Default)]
+pub(super) struct Draft {
+    pub(super) parts: Vec<Part<Command>>,
+    pub(super) size_bytes: usize,
+    pub(super) work_bytes: usize,
+    /// The members whose gateways wait for one of the parts.
+    pub(super) awaited_by: SmallVec<NodeId, 2>,
+}
+
+/// A partition that waits to be adopted.
+#[derive(Debug)]
+pub(super) struct Candidate {
+    pub(super) since: Time,
+    pub(super) reported_by: SmallVec<NodeId, 3>,
+    /// Whether its adoption or cancellation is proposed.
+    pub(super) is_settled: bool,
+}
+
+pub(super) fn send(ctx: &mut Context, to: NodeRef, log: PartitionId, body: SharedLogMessage) {
+    ctx.send(to, Message::SharedLog { options: Options(()), log, body: Box::new(body) });
+}

@@ -1,0 +1,422 @@
+//! Partitions with the same members share a log, and lose nothing when they join or leave it.
+
+use super::support::{ALL, assert_detects_with, assert_has_all, write_and_stop, write_keys};
+use core::time::Duration;
+use dht::Config;
+use dht::partition::Partition;
+use messages::api::RemoveOutcome;
+use messages::{Message, Reply, Request, RequestId};
+use sim::Machine;
+use sim::hosts::{Hosts, durable_config, get, put};
+use sim::release::Release;
+use store::{Change, Condition, Key, Value};
+
+const PARTITIONS: u32 = 4;
+
+/// A write of 1 KiB is large, and a partition joins again after three seconds.
+fn config() -> Config {
+    Config {
+        partitions: PARTITIONS,
+        shares_logs: true,
+        sharing_delay: Duration::from_millis(50),
+        undecided_bytes_max: 64 << 10,
+        ..durable_config()
+    }
+}
+
+fn shared<M: Machine>(h: &Hosts<M>, host: u16) -> Option<&Partition> {
+    h.node(host).core()?.shared_logs().next()
+}
+
+fn joined<M: Machine>(h: &Hosts<M>, host: u16) -> usize {
+    h.node(host).partitions().filter(|p| p.log.shared_log().is_some() && p.log.leader().is_some()).count()
+}
+
+fn await_sharing<M: Machine>(h: &mut Hosts<M>, hosts: &[u16]) {
+    h.until("all partitions have joined", |h| {
+        hosts.iter().all(|host| joined(h, *host) == h.node(*host).partitions().count())
+            && h.is_fully_replicated(hosts.len())
+    });
+}
+
+/// A ring of three durable nodes that share one log, and in which every gateway has its sessions.
+fn ring<M: Machine>(h: Hosts<M>) -> (Hosts<M>, Vec<String>) {
+    let mut h = h.formed_durable(3);
+    await_sharing(&mut h, &ALL);
+    let keys = ALL.iter().flat_map(|host| write_keys(&mut h, *host, &format!("key {host}"), 12)).collect();
+    h.advance_ms(500);
+    (h, keys)
+}
+
+fn count<M: Machine>(h: &mut Hosts<M>, kind: &str) -> u64 {
+    h.cluster.coverage().reached().get(format!("message {kind}").as_str()).copied().unwrap_or(0)
+}
+
+fn memberships<M: Machine>(h: &Hosts<M>, host: u16) -> Vec<u64> {
+    h.node(host).partitions().map(|p| p.log.members().index).collect()
+}
+
+fn large_put(key: &str) -> Request {
+    let change = Change::Put { value: Value::bytes(&[7; 2000]), condition: Condition::Always };
+    Request::Change { key: Key::new(key.as_bytes()), change }
+}
+
+/// Submits a write to each host, for keys that differ with `round`.
+fn put_everywhere<M: Machine>(h: &mut Hosts<M>, round: usize) -> Vec<(String, RequestId)> {
+    let keys = ALL.map(|host| (host, format!("round {round} at {host}")));
+    keys.into_iter().map(|(host, key)| (key.clone(), h.put(host, &key))).collect()
+}
+
+/// Submits writes that the leader handles in one iteration of its loop.
+fn put_together<M: Machine>(h: &mut Hosts<M>, keys: &[String]) -> Vec<(String, RequestId)> {
+    let leader = h.at(h.roles()[0]);
+    let ids = h
+        .cluster
+        .request_together(leader, keys.iter().map(|key| put(key)))
+        .expect("no invariant is violated");
+    keys.iter().cloned().zip(ids).collect()
+}
+
+fn acknowledged<M: Machine>(h: &mut Hosts<M>, writes: Vec<(String, RequestId)>) -> Vec<String> {
+    let is_done = |(key, id)| matches!(h.reply(id), Some(Reply::Changed { .. })).then_some(key);
+    writes.into_iter().filter_map(is_done).collect()
+}
+
+#[test]
+fn a_new_ring_shares_one_log_within_seconds_and_keeps_it() {
+    for (count, is_durable) in [(1, true), (3, true), (3, false)] {
+        let h = Hosts::with(1, Config { shares_logs: true, ..durable_config() });
+        // This waits for the joins for a few seconds at most.
+        let mut h = if is_durable { h.formed_durable(count) } else { h.formed(count) };
+        assert!((1..=count).all(|host| joined(&h, host) == 16));
+
+        let before = memberships(&h, 1);
+        let keys = write_keys(&mut h, 1, "key", 40);
+        h.advance_ms(10_000);
+        assert_has_all(&mut h, count, &keys);
+        assert_eq!(memberships(&h, 1), before);
+        assert_eq!((h.stats(1).partitions_joined, h.stats(1).log_entries), (16, 0));
+    }
+}
+
+#[test]
+fn the_writes_to_many_partitions_take_one_entry() {
+    let (mut h, keys) = ring(Hosts::with(1, config()));
+    let [a, ..] = h.roles();
+    let chosen = |h: &Hosts| shared(h, a).expect("it has the log").log.chosen();
+    let before = chosen(&h);
+    let writes = put_together(&mut h, &keys);
+    assert_eq!(acknowledged(&mut h, writes), keys);
+    assert!(chosen(&h) - before == 1, "{} entries", chosen(&h) - before);
+}
+
+#[test]
+fn a_failed_leader_causes_one_election_and_the_others_go_on_sharing() {
+    let (mut h, keys) = ring(Hosts::with(1, config()));
+    let [a, b, c] = h.roles();
+    let elections = |h: &mut Hosts| h.stats(b).totals.elections_won + h.stats(c).totals.elections_won;
+    let before = (elections(&mut h), memberships(&h, b));
+    h.cut_power(a);
+    let later = write_keys(&mut h, b, "later", 20);
+    assert_eq!((elections(&mut h) - 1, memberships(&h, b)), before);
+
+    h.advance_ms(70_000);
+    assert_eq!(joined(&h, c), 4);
+    let chunks = count(&mut h, "SnapshotChunk");
+    h.restart(&[a]);
+    await_sharing(&mut h, &ALL);
+    assert_has_all(&mut h, a, &[keys, later].concat());
+    assert_eq!(count(&mut h, "SnapshotChunk"), chunks, "it catches up from the log");
+}
+
+#[test]
+fn a_large_write_is_sent_once_and_takes_only_its_partition_out_for_a_while() {
+    let (mut h, _) = ring(Hosts::with(1, config()));
+    let [a, b, _] = h.roles();
+    // The gateway has a session in this key's partition.
+    h.write(b, "large");
+    let attempts = count(&mut h, "Attempt");
+    assert!(matches!(h.call(b, large_put("large")), Reply::Changed { .. }));
+    assert_eq!((count(&mut h, "Attempt") - attempts, joined(&h, a)), (1, 3));
+    h.advance_ms(2000);
+    assert_eq!(joined(&h, a), 3);
+    await_sharing(&mut h, &ALL);
+    assert!(h.has(a, "large"));
+}
+
+/// Strikes `events` events after a partition has begun to leave its shared log, or to join it again. Returns false if the
+/// change is over by then.
+fn strike_during_change(is_join: bool, events: usize, fault: usize) -> bool {
+    let (mut h, mut keys) = ring(Hosts::with(1, config()));
+    let roles = h.roles();
+    let large = h.submit(roles[0], large_put("large"));
+    let mut writes = vec![("large".to_owned(), large)];
+    let is_sealed =
+        |h: &mut Hosts| ALL.iter().any(|host| h.node(*host).partitions().any(|p| p.log.is_sealed()));
+    if is_join {
+        h.advance_ms(1000);
+    }
+    h.step_until("the change begins", is_sealed);
+    writes.extend((0..4).flat_map(|round| put_everywhere(&mut h, round)));
+    (0..events).for_each(|_| h.step());
+    let is_over = !is_sealed(&mut h) && h.is_fully_replicated(3);
+
+    let host = roles[fault % 3];
+    match fault / 3 {
+        0 => h.cut_power(host),
+        1 => _ = h.isolate(host),
+        _ => h.cut_all_power(),
+    }
+    keys.extend(acknowledged(&mut h, writes));
+    // Any two members have every acknowledged write, and serve every partition.
+    let others: Vec<u16> = ALL.into_iter().filter(|other| *other != host).collect();
+    h.restart(&others.iter().copied().filter(|other| !h.is_running(*other)).collect::<Vec<_>>());
+    assert_has_all(&mut h, others[0], &keys);
+    keys.extend(write_keys(&mut h, others[1], "later", 12));
+
+    h.heal();
+    h.restart(&[host]);
+    await_sharing(&mut h, &ALL);
+    assert_has_all(&mut h, host, &keys);
+    h.cluster.check_all_records().expect("the replicas are equal");
+    !is_over
+}
+
+/// Tries each of the nine faults at every `stride`-th event, or one of them in turn.
+fn strike_at_each_step(stride: usize, tries_all_faults: bool) {
+    for is_join in [false, true] {
+        let is_under_way = |step: &usize| {
+            let faults = if tries_all_faults { 0..9 } else { step % 9..step % 9 + 1 };
+            faults.filter(|fault| strike_during_change(is_join, step * stride, *fault)).count() > 0
+        };
+        let steps = (0..).take_while(is_under_way).count();
+        assert!(steps * stride >= 15, "the change takes only {steps} steps");
+    }
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn a_fault_during_a_join_or_a_release_loses_nothing() {
+    strike_at_each_step(5, false);
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_fault_at_any_step_of_a_join_or_a_release_loses_anything() {
+    strike_at_each_step(1, true);
+}
+
+fn lose_the_reports_of_one_member<M: Machine>(h: Hosts<M>) {
+    let (mut h, keys) = ring(h);
+    let [a, _, c] = h.roles();
+    h.call(a, large_put("large"));
+    h.step_until("it joins again", |h| {
+        ALL.iter().any(|host| h.node(*host).partitions().any(|p| p.log.is_sealed()))
+    });
+    // The partition's own leader may be any member, so the one that misses the `Join` is chosen now.
+    let is_sealed = |host: u16| h.node(host).partitions().any(|p| p.log.is_sealed());
+    let late = if is_sealed(c) { h.roles()[1] } else { c };
+    h.hold(
+        &ALL,
+        &[late],
+        |message| matches!(message, Message::Log { partition, .. } if !partition.is_shared_log()),
+    );
+    h.until("the partition has no leader", |h| !h.node(a).partitions().all(|p| p.log.leader().is_some()));
+    h.until("the join is cancelled", |h| {
+        h.node(a).partitions().any(|p| p.log.shared_log().is_none() && p.log.leader().is_some())
+    });
+    assert_has_all(&mut h, a, &keys);
+    h.heal();
+    await_sharing(&mut h, &ALL);
+}
+
+#[test]
+fn a_join_that_a_member_misses_is_cancelled() {
+    lose_the_reports_of_one_member(Hosts::with(1, config()));
+    assert_detects_with(config(), "joins-reported", "adoption", lose_the_reports_of_one_member);
+}
+
+fn cut_off_a_follower<M: Machine>(h: Hosts<M>) {
+    let (mut h, _) = ring(h);
+    let [a, _, c] = h.roles();
+    let cut = h.isolate(c);
+    let keys = write_keys(&mut h, a, "later", 20);
+    h.advance_ms(3000);
+    assert_eq!(
+        h.node(c).partitions().filter(|p| p.log.shared_log().is_some()).count(),
+        4,
+        "a log was reopened"
+    );
+    h.reconnect(cut);
+    assert_has_all(&mut h, c, &keys);
+}
+
+#[test]
+fn only_a_release_reopens_the_own_log_of_a_partition() {
+    cut_off_a_follower(Hosts::with(1, config()));
+    assert_detects_with(config(), "release-logged", "a log was reopened", cut_off_a_follower);
+}
+
+/// The leader truncates its log for lack of memory.
+fn with_short_log() -> Config {
+    Config { log_bytes_max: 4 << 10, ..config() }
+}
+
+fn return_after_truncation<M: Machine>(h: Hosts<M>, loses_leader: bool) {
+    let (mut h, mut keys) = ring(h);
+    let [a, b, c] = h.roles();
+    h.cut_power(c);
+    h.call(a, large_put("large"));
+    keys.extend(write_keys(&mut h, a, "later", 100));
+    assert!(shared(&h, b).is_some_and(|shared| shared.log.catch_up_bytes().is_none()));
+    if loses_leader {
+        h.cut_power(a);
+    }
+    h.restart(&[c]);
+    assert_has_all(&mut h, c, &keys);
+    if loses_leader {
+        keys.extend(write_keys(&mut h, c, "last", 12));
+        h.restart(&[a]);
+    }
+    await_sharing(&mut h, &ALL);
+    h.cut_all_power();
+    h.restart(&[a, c]);
+    assert_has_all(&mut h, c, &keys);
+}
+
+#[test]
+fn a_member_that_has_missed_truncated_entries_catches_up_also_without_the_leader() {
+    return_after_truncation(Hosts::with(1, with_short_log()), false);
+    return_after_truncation(Hosts::with(1, with_short_log()), true);
+    for mutation in ["skip-awaits-data", "releases-remembered"] {
+        assert_detects_with(with_short_log(), mutation, "one table per index", |h| {
+            return_after_truncation(h, true)
+        });
+    }
+}
+
+fn restart_from_checkpoints_of_all_ages<M: Machine>(h: Hosts<M>) {
+    let (mut h, mut keys) = ring(h);
+    for round in 0..4 {
+        keys.extend(write_keys(&mut h, 1, &format!("round {round}"), 25));
+        write_and_stop(&mut h, 2, "last");
+        h.cut_all_power();
+        h.restart(&ALL);
+    }
+    assert_has_all(&mut h, 3, &keys);
+    let reached = h.cluster.coverage().reached();
+    assert!(reached["checkpoint of a shared log"] > 6 && reached["checkpoint"] > 24, "{reached:?}");
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn partitions_replay_the_shared_log_from_checkpoints_of_any_age() {
+    restart_from_checkpoints_of_all_ages(Hosts::with(1, config()));
+    assert_detects_with(config(), "parts-stored", "restart", restart_from_checkpoints_of_all_ages);
+    assert_detects_with(config(), "bases-kept", "restart", restart_from_checkpoints_of_all_ages);
+}
+
+fn write_together<M: Machine>(h: Hosts<M>) {
+    let (mut h, keys) = ring(h);
+    put_together(&mut h, &keys);
+    h.advance_ms(500);
+}
+
+#[test]
+fn a_replica_with_half_of_an_entry_is_detected() {
+    assert_detects_with(config(), "parts-whole", "synced quorum", write_together);
+}
+
+#[test]
+fn a_deposed_leader_serves_no_read_of_a_partition_that_it_has_released() {
+    let (mut h, _) = ring(Hosts::with(1, Config { partitions: 1, ..config() }));
+    let [a, b, c] = h.roles();
+    // The others decide the release and resume the partition's log. They still answer the leadership checks.
+    h.hold(&[b, c], &[a], |message| matches!(message, Message::Log { .. }));
+    h.put(b, "announced");
+    h.submit(a, large_put("large"));
+    h.until("the release is proposed", |h| h.log(a).is_sealed());
+    let read = h.submit(a, get("announced"));
+    h.advance_ms(300);
+    assert_eq!(h.take(read), None);
+    h.heal();
+    assert!(matches!(h.reply(read), Some(Reply::Value { .. })));
+}
+
+#[test]
+fn one_node_that_refuses_shared_logs_has_all_partitions_released() {
+    for role in [0, 2] {
+        let (mut h, keys) = ring(Hosts::with(1, config()));
+        let host = h.roles()[role];
+        h.cluster.config_mut().shares_logs = false;
+        h.restart(&[host]);
+        h.until("all are released", |h| {
+            ALL.iter().all(|host| joined(h, *host) == 0) && h.is_fully_replicated(3)
+        });
+        h.advance_ms(2000);
+        let before = memberships(&h, host);
+        h.advance_ms(15_000);
+        assert_eq!((memberships(&h, host), joined(&h, host)), (before, 0));
+        assert_has_all(&mut h, host, &keys);
+
+        h.cluster.config_mut().shares_logs = true;
+        h.restart(&[host]);
+        await_sharing(&mut h, &ALL);
+    }
+}
+
+#[test]
+fn nothing_is_shared_before_the_upgrade_is_finished() {
+    let mut h = Hosts::with(1, config());
+    h.install(&ALL, Release::Previous);
+    let mut h = h.formed_durable(3);
+    let keys = write_keys(&mut h, 1, "key", 12);
+    h.install(&ALL, Release::Current);
+    h.restart(&ALL);
+    h.advance_ms(8000);
+    assert!(ALL.iter().all(|host| shared(&h, *host).is_none()));
+    h.finish_upgrade(1, false);
+    await_sharing(&mut h, &ALL);
+    assert_has_all(&mut h, 2, &keys);
+}
+
+#[test]
+fn partitions_leave_their_log_to_move_and_the_logs_of_a_former_node_are_dropped() {
+    let (mut h, keys) = ring(Hosts::with(1, Config { partitions: 16, ..config() }));
+    h.start_durable(4, &[1]);
+    h.until("the new node has replicas", |h| h.node(4).partitions().count() > 4);
+    await_sharing(&mut h, &[1, 2, 3, 4]);
+    h.advance_ms(3000);
+    let leaders = [1, 2, 3, 4].map(|host| h.stats(host).partitions_led);
+    assert!(leaders.iter().filter(|led| **led > 0).count() >= 3, "{leaders:?}");
+
+    h.leave(1);
+    await_sharing(&mut h, &[2, 3, 4]);
+    h.until("one log is left", |h| {
+        [2, 3, 4].iter().all(|host| h.node(*host).shared_logs().count() == 1) && h.are_disks_idle()
+    });
+    h.restart(&[2, 3, 4]);
+    assert_has_all(&mut h, 4, &keys);
+}
+
+#[test]
+fn a_salvage_keeps_the_parts_that_the_survivor_does_not_know_to_be_decided() {
+    let (mut h, mut keys) = ring(Hosts::with(1, config()));
+    let [a, b, c] = h.roles();
+    let lost = [h.at(a), h.at(b)];
+    h.mute(&[a], &[b], "Accept");
+    write_and_stop(&mut h, a, "last");
+    h.cut_power(a);
+    h.cut_power(b);
+    keys.push("last".to_owned());
+    assert!(shared(&h, c).is_some_and(|shared| shared.log.undecided().next().is_some()));
+    h.advance_ms(2000);
+    for node in lost {
+        assert!(matches!(h.remove(c, node), RemoveOutcome::Pending(_)));
+    }
+    h.call(c, Request::ForceRecovery { is_dry_run: false });
+    assert_has_all(&mut h, c, &keys);
+    await_sharing(&mut h, &[c]);
+    h.restart(&[c]);
+    assert_has_all(&mut h, c, &keys);
+}
