@@ -245,6 +245,8 @@ struct PendingRequests {
     reservations: Reservations,
     /// The log positions after which commit ids must be kept, because a large commit is still on its way.
     kept_points: KeptPoints,
+    /// Whether `txn::forgetting` has a timer for the commit ids.
+    has_id_timer: bool,
 
     // Long reads: watches that wait for a change, then watches and filter queries (*finds*) that are answered in several steps.
     watches: Vec<ParkedWatch>,

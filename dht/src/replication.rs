@@ -83,7 +83,7 @@ pub(crate) enum PartitionNotice {
     /// This member, which is far away, is about to replace a live leader. The gateway then sends its small writes straight to
     /// it.
     Successor(PartitionId, NodeRef),
-    /// A partition that this node leads has transactions' locks, decisions or commit IDs, which `txn::recovery` looks after.
+    /// A partition that this node leads has work for `txn::recovery` (`Partition::needs_survey`).
     Transactions(PartitionId),
 }
 
@@ -633,7 +633,7 @@ impl Replicas {
         note_ring_contents(ctx, replica);
         self.usage.recount(replica);
         self.flush_queue.enqueue(replica);
-        if !replica.records.has_no_transaction_state() && replica.log.is_leader() {
+        if replica.needs_survey() && replica.log.is_leader() {
             self.notices.push(PartitionNotice::Transactions(id));
         }
         for event in events {

@@ -389,11 +389,16 @@ impl Change {
     }
 
     /// Bytes of the values that it carries.
+    #[inline]
     pub fn size_bytes(&self) -> usize {
         let len = |v: &Value| v.as_bytes().len();
         match self {
             Change::Delete { .. } | Change::SetTtl { .. } => 0,
-            Change::KeepingTtl(change) => change.to_change().size_bytes(),
+            Change::KeepingTtl(change) => match &**change {
+                ValueChange::Put(value, _) | ValueChange::AddOnNumber(value) => len(value),
+                ValueChange::TestAndSet(a, b) | ValueChange::AddDelOnList(a, b) => len(a) + len(b),
+                ValueChange::Patch(patch, _) => len(patch.value()),
+            },
             Change::Put { value, .. } | Change::PutFor { value, .. } => len(value),
             Change::TestAndSet { old, new } => len(old) + len(new),
             Change::AddOnNumber { by } | Change::AddOnNumberFor { by, .. } | Change::Increment { by, .. } => {
@@ -514,6 +519,17 @@ fn is_finite(number: &Value) -> bool {
 
 /// Adds `by` to the value. The sum of two integers is an integer, and any other sum is a double.
 fn add_number(current: Option<&Value>, by: &Value) -> ChangeOutcome {
+    // Nearly all sums are of small integers, which need no allocation but that of the result.
+    if let (Some(a), Some(b)) = (current.and_then(Value::as_small_int), by.as_small_int())
+        && let Some(sum) = a.checked_add(b)
+    {
+        return if b == 0 { ChangeOutcome::Unchanged } else { ChangeOutcome::Write(Some(Value::int(sum))) };
+    }
+    add_decoded(current, by)
+}
+
+/// The general case of `add_number`.
+fn add_decoded(current: Option<&Value>, by: &Value) -> ChangeOutcome {
     const NUMBER: TypeName = "integer or double";
     // Check the types first, to avoid decoding a huge list only to reject it.
     for operand in current.into_iter().chain([by]) {
@@ -600,6 +616,22 @@ mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
+
+    /// An integer of any length in bytes, often at the limit of that length.
+    fn integer() -> impl Strategy<Value = BigInt> {
+        let near_limit = (0..72u32, -2..=2i8, any::<bool>()).prop_map(|(bits, offset, is_negative)| {
+            (BigInt::from(if is_negative { -1 } else { 1 }) << bits) + offset
+        });
+        prop_oneof![near_limit, any::<i64>().prop_map(BigInt::from), Just(BigInt::ZERO)]
+    }
+
+    proptest! {
+        #[test]
+        fn small_integers_add_up_like_large_ones(a in integer(), b in integer()) {
+            let (a, b) = (Value::encode(&Data::Int(a)), Value::encode(&Data::Int(b)));
+            prop_assert_eq!(add_number(Some(&a), &b), add_decoded(Some(&a), &b));
+        }
+    }
 
     fn with(v: Option<Value>) -> Record {
         Record { version: 7, value: v }

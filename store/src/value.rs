@@ -116,7 +116,19 @@ impl Value {
 
     /// An integer value.
     pub fn int(i: i64) -> Value {
-        Value::encode(&Data::Int(BigInt::from(i)))
+        // The canonical encoding leaves out the leading bytes that only repeat the sign. One sign bit must stay.
+        let sign_bits = if i < 0 { i.leading_ones() } else { i.leading_zeros() };
+        let redundant_bytes = usize::try_from((sign_bits - 1) / 8).unwrap_or(0);
+        Value::tagged(INT, &i.to_be_bytes()[redundant_bytes..])
+    }
+
+    /// The integer, if it is an integer value that fits 64 bits.
+    pub(crate) fn as_small_int(&self) -> Option<i64> {
+        let digits = self.0.strip_prefix(&[INT])?;
+        let mut bytes = [if *digits.first()? < 0x80 { 0 } else { 0xff }; size_of::<i64>()];
+        let start = bytes.len().checked_sub(digits.len())?;
+        bytes[start..].copy_from_slice(digits);
+        Some(i64::from_be_bytes(bytes))
     }
 
     /// Validates untrusted bytes and wraps them as a value.

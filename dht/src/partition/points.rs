@@ -98,6 +98,19 @@ impl Partition {
         caller.respond(ctx, AttemptResult::Point(point));
     }
 
+    /// Whether `txn::recovery` has to look at this partition: it has locks, orphans, or commit ids that no timer will forget.
+    #[inline]
+    pub(crate) fn needs_survey(&self) -> bool {
+        !self.records.has_no_locks()
+            || (!self.pending.has_id_timer && self.records.commit_ids_len() > 0)
+            || (self.records.decisions_len() > 0 && self.records.orphaned_decisions().next().is_some())
+    }
+
+    /// Notes whether the timer that forgets commit ids is running.
+    pub(crate) fn set_id_timer(&mut self, is_running: bool) {
+        self.pending.has_id_timer = is_running;
+    }
+
     /// The version after which no id should be forgotten now, because a large commit may be on its way.
     pub(crate) fn kept_point(&self, ctx: &Context) -> Option<Index> {
         let mut kept = self.pending.kept_points.0.iter();

@@ -49,8 +49,9 @@ pub(super) struct Forgetting {
 
 impl Forgetting {
     /// Starts the timer of a partition that has ids, unless it is running.
-    pub(super) fn start_timer(&mut self, ctx: &Context, replica: &Partition) {
+    pub(super) fn start_timer(&mut self, ctx: &Context, replica: &mut Partition) {
         let Some(newest_version) = replica.records.commits_up_to() else { return };
+        replica.set_id_timer(true);
         let had_no_timer = self.partitions_with_timer.insert(replica.id);
         if had_no_timer {
             let due = ctx.running_time + ctx.config.commit_id_retention;
@@ -80,7 +81,8 @@ impl Forgetting {
         partition: PartitionId,
         ids: &RecordedIds,
     ) {
-        let Some(replica) = replicas.get(partition) else { return };
+        let Some(replica) = replicas.get_mut(partition) else { return };
+        replica.set_id_timer(false);
         // A client that is still sending a large commit has asked to keep the ids after some version (`partition::points`).
         // Without them, the partition could not tell whether that commit is new. The kept ids get a new timer once the entry
         // below is applied.

@@ -19,7 +19,7 @@
 //! coordinator's session in that partition is closed, as happens to the sessions of a dead node. T is then an orphan.
 //!
 //! Most locks block nothing. So only a partition in which a request waits is checked every few milliseconds, and a *survey*
-//! checks the others ten times a second.
+//! checks the others that have locks ten times a second.
 //!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.

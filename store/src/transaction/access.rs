@@ -57,10 +57,11 @@ pub enum Access {
 impl Access {
     /// The lock that it needs.
     pub fn mode(&self) -> LockMode {
-        if *self == Access::Read { LockMode::Shared } else { LockMode::Exclusive }
+        if matches!(self, Access::Read) { LockMode::Shared } else { LockMode::Exclusive }
     }
 
     /// The bytes of the values that it carries.
+    #[inline]
     pub(crate) fn size_bytes(&self) -> usize {
         match self {
             Access::Read | Access::Reserve => 0,
