@@ -41,6 +41,7 @@ pub(crate) mod held;
 mod history;
 pub(crate) mod index;
 mod item_reservations;
+pub(crate) mod joint;
 mod key_lock_queue;
 mod keys;
 pub(crate) mod listing;
@@ -190,6 +191,7 @@ impl ProposalKey {
     fn of(command: &Command) -> Option<ProposalKey> {
         match command {
             Command::Execute { seq, .. } => Some(ProposalKey::Seq(seq.session, seq.seq)),
+            Command::Joint(part) => part.seq().map(|seq| ProposalKey::Seq(seq.session, seq.seq)),
             Command::OpenSession { gateway, nonce } => Some(ProposalKey::OpenSession(*gateway, *nonce)),
             Command::OpenNamedSession { gateway, name } => {
                 Some(ProposalKey::OpenSession(*gateway, name.nonce))
@@ -456,10 +458,17 @@ impl Partition {
 
     /// Whether the replica holds client data, decided or not.
     pub(crate) fn may_have_data(&self) -> bool {
-        let is_client_command =
-            |command: &Command| matches!(command, Command::Execute { action, .. } if !writes_layout(action));
+        let is_client_command = |command: &Command| {
+            matches!(command, Command::Execute { action, .. } if !writes_layout(action))
+                || matches!(command, Command::Joint(_))
+        };
         !self.records.is_empty()
             || self.log.undecided().any(|(_, entry)| entry.commands().any(is_client_command))
+    }
+
+    /// The commands that are in the log, and not known to be decided.
+    fn undecided_commands(&self) -> impl Iterator<Item = (Index, &Command)> {
+        self.log.undecided().filter_map(|(index, entry)| Some((index, entry.command()?)))
     }
 
     /// The replica's current keys and memory usage.
@@ -512,7 +521,7 @@ impl Partition {
     }
 
     /// Whether a restore, overdue expiries or the limit on pending operations keep this operation out.
-    fn is_too_busy_for(&self, ctx: &Context, op: &PartitionOp) -> bool {
+    pub(crate) fn is_too_busy_for(&self, ctx: &Context, op: &PartitionOp) -> bool {
         let awaits_restore = self.records.is_restoring() && !is_served_during_restore(op);
         // A backup reads a partition twice, and its hold queues the writes in between. They must not shut out the second read.
         let is_full =
@@ -758,6 +767,9 @@ impl Partition {
             // The requests that wait for a key which is now free go ahead.
             self.grant_locks(ctx);
         }
+        if has_applied {
+            self.pending.locks.wake_claims();
+        }
         self.update_ttl_times(ctx, has_applied);
         // A new leader starts its expiry timers once it has caught up, and every replica notes the time of the history's new
         // events.
@@ -819,11 +831,11 @@ impl Partition {
         if let Some(ProposalKey::OpenSession(gateway, nonce)) = ProposalKey::of(command) {
             return (gateway == me).then(|| OwnEntry::OpenSession { nonce, leader: self.log.leader() });
         }
-        let Command::Execute { seq, action } = command else { return None };
+        let seq = command.seq()?;
         let is_own = self.records.sessions().get(seq.session).is_some_and(|session| session.gateway == me);
         // This replica may be damaged, so what a write has read comes from the leader. One of release 0.9 would not reply.
-        let awaits_leader = || answer.has_reads(action) && ctx.ring_has(Capability::CheckedReads);
-        (is_own && is_final(answer) && !awaits_leader()).then_some(OwnEntry::Execute(*seq))
+        let awaits_leader = || has_own_reads(command, answer) && ctx.ring_has(Capability::CheckedReads);
+        (is_own && is_final(answer) && !awaits_leader()).then_some(OwnEntry::Execute(seq))
     }
 
     /// On loss of leadership, rejects unproposed requests and tells the other callers to ask the next leader.
@@ -889,6 +901,11 @@ fn may_change_locks(command: &Command) -> bool {
         || matches!(command, Command::Execute { action, .. } if action.lock_holder().is_some())
 }
 
+/// Whether a result has values that the applying replica has read. Those of a joint entry were read by the leader.
+fn has_own_reads(command: &Command, answer: &CommandResult) -> bool {
+    matches!(command, Command::Execute { action, .. } if answer.has_reads(action))
+}
+
 /// Whether this result ends the operation. One that met a lock or a closed session is retried.
 fn is_final(answer: &CommandResult) -> bool {
     !matches!(answer, CommandResult::Locked(_) | CommandResult::Closed)
@@ -919,15 +936,20 @@ fn learns_result_locally(
     command: &Command,
     answer: &CommandResult,
 ) -> bool {
-    let Command::Execute { action, .. } = command else { return false };
     // A repeated or a traced attempt always gets a reply.
     let may_learn = caller.attempt == 1 && !caller.is_traced;
     // Gateways take only two kinds of results from their replicas: those of writes that need a single entry, and those of the
     // steps of a two-phase commit, which are the actions with `accesses`.
-    let is_single_entry_write =
-        matches!(action, Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. });
-    let is_commit_step = action.accesses().is_some();
-    let is_taken_locally = (is_single_entry_write || is_commit_step) && !answer.has_reads(action);
+    let is_single_entry_write = matches!(
+        command,
+        Command::Joint(_)
+            | Command::Execute {
+                action: Action::Change { .. } | Action::Edit { .. } | Action::Commit { .. },
+                ..
+            }
+    );
+    let is_commit_step = matches!(command, Command::Execute { action, .. } if action.accesses().is_some());
+    let is_taken_locally = (is_single_entry_write || is_commit_step) && !has_own_reads(command, answer);
     may_learn && is_taken_locally && is_final(answer) && log.is_learnt_by(&ctx.process, caller.node.id, index)
 }
 

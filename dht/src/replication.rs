@@ -32,6 +32,7 @@ mod flush;
 mod former;
 mod handover;
 mod history;
+mod joint;
 mod memory;
 mod persistence;
 mod pins;
@@ -51,6 +52,7 @@ use finishes::FinishTimers;
 use flush::FlushQueue;
 use former::FormerReplicas;
 use handover::Handovers;
+use joint::JointQueue;
 use messages::api::{Event, Phase};
 use messages::link::Lane;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
@@ -64,7 +66,7 @@ use shared::Sharing;
 use smaller_members::SmallerMembers;
 use std::collections::{BTreeMap, BTreeSet};
 use store::expiry::starts::{TtlEvent, event_time_ms};
-use store::{Command, Records};
+use store::{Action, Command, Records};
 
 /// While a TTL or lease is running, the node wakes at least this often. A jump of the clock must not count towards those, and
 /// the node notices a jump only by waking later than it had planned.
@@ -136,6 +138,8 @@ pub(crate) struct Replicas {
     /// The deadlines of deferred *finishes*: the entries that release a committed transaction's locks, and wait to be sent
     /// together with another entry.
     finishes: FinishTimers,
+    /// The joint commits that wait for a key or a hold.
+    joint: JointQueue,
     /// The partitions with proposals or reads for the next flush.
     flush_queue: FlushQueue,
 
@@ -436,6 +440,9 @@ impl Replicas {
         // This operation could run into the locks that deferred finishes have yet to release, so those are proposed first.
         if sees_locks(&op) && self.all.get(id).and_then(Partition::finishes_due).is_some() {
             self.change(id, |replica| replica.propose_finishes(ctx));
+        }
+        if let PartitionOp::Execute(seq, Action::ConcludeJointly(commit)) = op {
+            return self.on_joint_commit(ctx, (id, seq), caller, commit);
         }
         self.pass_to_leader(ctx, id, caller, op);
     }

@@ -463,6 +463,7 @@ fn new_call(ctx: &mut Context, replicas: &Replicas, request: TxRequest) -> TxCal
     // changed since earlier calls read them.
     let is_contended = admission::is_contended(ctx, replicas, &request);
     let overwritten = admission::overwritten_keys(ctx, replicas, &request);
+    let shares_log = admission::shares_log(ctx, replicas, &request);
     let started_us = ctx.tx_clock.next_us(ctx.now);
     TxCall {
         turn: reservations::turn(ctx, &request, started_us),
@@ -473,6 +474,7 @@ fn new_call(ctx: &mut Context, replicas: &Replicas, request: TxRequest) -> TxCal
         locks_decider: false,
         overwritten,
         is_contended,
+        shares_log,
     }
 }
 

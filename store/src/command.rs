@@ -34,14 +34,16 @@ use crate::history::HistoryStep;
 use crate::key::Key;
 use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
-use crate::transaction::access::{Accesses, Conclusion, Evaluated};
+use crate::transaction::access::{Accesses, Conclusion, Evaluated, LockMode};
 use crate::transaction::commit_id::ReadPoint;
+use crate::transaction::joint::{JointCommit, JointPart, JointResult};
 use crate::transaction::once::{CollectionPart, Concluded, OnceConclusion, OnceTicket};
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
 use crate::value::Value;
 use ring::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// The most bytes that a command's fixed fields encode to, those of its action included.
 const HEADER_BYTES: usize = 80;
@@ -186,6 +188,8 @@ pub enum Command {
     },
     /// Sets the rules that say which changes the partition keeps for watches, or discards old ones.
     History(HistoryStep),
+    /// This partition's part of a joint entry. Needs feature level 8.
+    Joint(Box<JointPart>),
 }
 
 /// An operation that runs in a client session.
@@ -283,6 +287,10 @@ pub enum Action {
     /// Denies a commit with a point, unless it has an outcome. A denial is reported as a [`CommandResult::Conflict`] without
     /// keys.
     FenceOnce(OnceTicket),
+    /// Asks the leader of a shared log for a joint entry, which it logs as [`Command::Joint`]. It logs this action only to
+    /// decline. The result is then [`CommandResult::Aborted`], which the session also gives to every other attempt. Needs
+    /// feature level 8.
+    ConcludeJointly(Arc<JointCommit>),
 }
 
 /// The result of applying a command.
@@ -328,6 +336,8 @@ pub enum CommandResult {
     },
     /// The result of [`Action::ConcludeOnce`] with a collection. Truncating it keeps its outcome.
     Concluded(Box<Concluded>),
+    /// The result of [`Action::ConcludeJointly`] without a conflict. It is never truncated.
+    Joint(Arc<JointResult>),
 }
 
 impl CommandResult {
@@ -338,6 +348,8 @@ impl CommandResult {
             Some(&concluded.evaluated)
         } else if let CommandResult::Evaluated(evaluated) = self {
             Some(evaluated)
+        } else if let CommandResult::Joint(result) = self {
+            Some(&result.evaluated)
         } else {
             None
         }
@@ -360,6 +372,8 @@ impl CommandResult {
             CommandResult::Concluded(concluded) => {
                 has_values(&concluded.evaluated) || concluded.edited().is_some_and(has_items)
             }
+            // The leader has read these values, and the entry carries them.
+            CommandResult::Joint(_) => false,
             CommandResult::Done { .. }
             | CommandResult::Conflict(_)
             | CommandResult::Locked(_)
@@ -390,6 +404,7 @@ impl CommandResult {
             | CommandResult::Closed => 0,
             CommandResult::Evaluated(evaluated) => evaluated.size_bytes(),
             CommandResult::Concluded(concluded) => concluded.size_bytes(),
+            CommandResult::Joint(result) => result.size_bytes(),
         }
     }
 
@@ -409,6 +424,7 @@ impl CommandResult {
             }
             CommandResult::Conflict(keys) => self.size_bytes() + size_of::<Key>() * keys.capacity(),
             CommandResult::Evaluated(_) => self.size_bytes() + size_of::<Evaluated>(),
+            CommandResult::Joint(_) => self.size_bytes() + size_of::<JointResult>(),
             CommandResult::Concluded(concluded) => {
                 let results = concluded.edited().and_then(|edited| edited.txn.as_ref());
                 let results_bytes =
@@ -453,6 +469,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Evaluated(_)
+            | CommandResult::Joint(_)
             | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => self.clone(),
         }
@@ -481,6 +498,7 @@ impl CommandResult {
             | CommandResult::Committed
             | CommandResult::Closed
             | CommandResult::Evaluated(_)
+            | CommandResult::Joint(_)
             | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => false,
         }
@@ -488,6 +506,26 @@ impl CommandResult {
 }
 
 impl Command {
+    /// The gateway's operation that it answers, if any.
+    #[inline]
+    pub fn seq(&self) -> Option<SessionSeq> {
+        if let Command::Execute { seq, .. } = self {
+            Some(*seq)
+        } else if let Command::Joint(part) = self {
+            part.seq()
+        } else {
+            None
+        }
+    }
+
+    /// Whether it may write this plain key, or lock it in order to write it.
+    pub fn may_write(&self, key: &Key) -> bool {
+        if let Command::Joint(part) = self {
+            return part.writes.iter().any(|(written, _)| written == key);
+        }
+        matches!(self, Command::Execute { action, .. } if action.locks().any(|lock| lock == (key, LockMode::Exclusive)))
+    }
+
     /// How much more than its own size it may add to the data.
     #[inline]
     pub fn amplification_bytes(&self) -> usize {
@@ -514,6 +552,7 @@ impl Command {
             | Command::Compact { collection, .. }
             | Command::ExpireRestore { collection, .. } => collection.as_bytes().len(),
             Command::History(step) => step.size_bytes(),
+            Command::Joint(part) => part.size_bytes(),
             Command::OverridePlacement { members } => NODE_ID_BYTES * members.len(),
             Command::CheckpointKeyAges { ages } => KeyAge::BYTES * ages.len(),
             Command::CheckpointLeases { collection, leases } => {
@@ -575,6 +614,7 @@ impl Action {
                     + conclusion.accesses.size_bytes()
                     + collection_bytes
             }
+            Action::ConcludeJointly(commit) => commit.size_bytes(),
             Action::Abort { .. } | Action::Resolve { .. } | Action::Fence { .. } | Action::FenceOnce(_) => 0,
         }
     }
@@ -615,6 +655,7 @@ impl Action {
                 conclusion.accesses.adds_no_data()
                     && self.edit().is_none_or(|(_, edit)| edit.is_allowed_when_full())
             }
+            Action::ConcludeJointly(commit) => commit.adds_no_data(),
             Action::Decide { .. }
             | Action::Fence { .. }
             | Action::FenceOnce(_)

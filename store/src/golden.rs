@@ -4,6 +4,7 @@
 mod clock_versions;
 mod history;
 mod increments;
+mod joint_entries;
 mod joint_revisions;
 mod level_3;
 mod level_4;

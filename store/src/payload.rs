@@ -14,8 +14,14 @@ impl paxos::Payload for Command {
 
     #[inline]
     fn heap_bytes(&self) -> usize {
-        // Only actions have lists whose items are much larger in memory than encoded.
-        let lists = if let Command::Execute { action, .. } = self { list_bytes(action) } else { 0 };
+        // Only these have lists whose items are much larger in memory than encoded.
+        let lists = if let Command::Execute { action, .. } = self {
+            list_bytes(action)
+        } else if let Command::Joint(part) = self {
+            size_of_val(&**part) + size_of_val(part.writes.as_slice())
+        } else {
+            0
+        };
         Command::size_bytes(self) + lists
     }
 }

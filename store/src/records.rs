@@ -31,6 +31,7 @@ mod commit;
 mod demotion;
 mod forgetting;
 mod history;
+pub mod joint;
 mod locks;
 mod once;
 mod overwrites;
@@ -456,6 +457,7 @@ impl Records {
                 return CommandResult::Aborted;
             }
             Command::Execute { seq, action } => return self.apply_once(version, seq, action),
+            Command::Joint(part) => return self.apply_joint(version, part),
             Command::OpenSession { gateway, nonce } => {
                 let session = self.sessions.open(version, *gateway, *nonce);
                 return CommandResult::Done { version: session, value: None };
@@ -600,6 +602,7 @@ impl Records {
                 .or_else(|| self.find_lock(action))
                 .unwrap_or_else(|| self.conclude_once(version, conclusion)),
             Action::FenceOnce(ticket) => self.fence_once(version, ticket),
+            Action::ConcludeJointly(_) => CommandResult::Aborted,
             Action::Abort { tx } => match self.tx_status(tx) {
                 TxStatus::Committed => CommandResult::Committed,
                 TxStatus::Aborted => CommandResult::Aborted,

@@ -15,8 +15,7 @@
 //! 3. A closed session never reopens, because its ID is the index of the entry that opened it, or its [name](named) is spent.
 //! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result that does not fit
 //!    is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no data depends on it. The result of
-//!    locking or committing a transaction's keys ([`CommandResult::Evaluated`]) is never truncated, because it has at most 1
-//!    KiB of values.
+//!    locking or committing a transaction's plain keys is never truncated, because it has at most 4 KiB of values.
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
 

@@ -24,6 +24,7 @@
 pub mod access;
 pub mod commit_id;
 pub(crate) mod commit_ids;
+pub mod joint;
 pub mod once;
 pub(crate) mod state;
 

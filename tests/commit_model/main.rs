@@ -2,11 +2,12 @@
 //!
 //! `partition` is a small state machine with the store's rules, and `comparison` checks each of its steps against the real
 //! store. `world` adds a client, coordinators and faults, which are written after the real ones but not compared with them.
-//! `search` visits every state within the bounds of a `scenario`.
+//! `search` visits every state within the bounds of a `scenario`. `joint` is a second model, of joint entries.
 //!
 //! Source: `docs/design/commits.md`.
 
 mod comparison;
+mod joint;
 mod partition;
 mod real;
 mod rules;

@@ -81,6 +81,7 @@ pub(crate) fn answer(result: CommandResult) -> Answer {
         CommandResult::Closed => Answer::Closed,
         CommandResult::Evaluated(_)
         | CommandResult::Concluded(_)
+        | CommandResult::Joint(_)
         | CommandResult::Refused { .. }
         | CommandResult::Locked(_)
         | CommandResult::NameSpent { .. } => panic!("the model has no answer for {result:?}"),

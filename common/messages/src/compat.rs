@@ -38,6 +38,8 @@ pub enum Capability {
     Scan,
     /// Partitions with the same members share one log.
     SharedLogs,
+    /// A transaction within one shared log is one entry.
+    JointEntries,
 }
 
 /// What a capability depends on.
@@ -58,6 +60,7 @@ impl Capability {
             | Self::Demotion
             | Self::ExpiringLeases
             | Self::HiddenMachines
+            | Self::JointEntries
             | Self::NoBuiltInToken
             | Self::SharedLogs => Need::Level(Level::L8),
         }

@@ -66,6 +66,10 @@ pub struct Totals {
     pub wounds: u64,
     /// The same, because a transaction held its locks without making progress.
     pub stalled_aborts: u64,
+    /// Joint entries that this node proposed as a leader.
+    pub joint_entries: u64,
+    /// Joint commits that it declined, so that they took two phases.
+    pub joint_declines: u64,
     /// Stale reads of this node's clients.
     pub stale_reads: StaleReadCounts,
     /// The bytes that applying commands has processed, beyond the commands themselves.

@@ -23,7 +23,7 @@ pub enum TxPhase {
     Read,
     /// Validates that its reads are still current.
     Validate,
-    /// Commits in a single partition, with one log entry.
+    /// Commits with one log entry, and without locks.
     Install,
     /// Locks its keys.
     Lock,

@@ -304,11 +304,12 @@ impl CutParticipant {
         let Some(current) = &mut self.current else { return };
         let Some(until) = current.hold_until.take() else { return };
         // The end of a hold proposes the writes that have waited, so a longer log counts as a delayed write (invariant 2).
+        // So does a waiting joint commit, which the next flush proposes.
         let mut has_delayed = false;
         for LedPartition { id, last } in &current.led {
             replicas.change(*id, |p| {
                 p.end_hold(ctx, hold_id(current.cut));
-                has_delayed |= p.log.last() > *last;
+                has_delayed |= p.log.last() > *last || p.has_claims();
             });
         }
         let held_for = ctx.now.min(until).since(current.hold_began);

@@ -142,7 +142,10 @@ fn may_return_data(action: &Action) -> bool {
         ),
         Action::Edit { edit, .. } => edit.txn().is_some(),
         Action::Commit { keys, .. } | Action::Lock { keys, .. } => !keys.is_empty(),
-        Action::Prepare { .. } | Action::Conclude(_) | Action::ConcludeOnce(_) => true,
+        Action::Prepare { .. }
+        | Action::Conclude(_)
+        | Action::ConcludeOnce(_)
+        | Action::ConcludeJointly(_) => true,
         Action::Decide { .. }
         | Action::Fence { .. }
         | Action::FenceOnce(_)

@@ -24,6 +24,7 @@ use messages::message::{AttemptResult, Rejection};
 use messages::scan::Scan;
 use messages::tx::Turn;
 use ring::{NodeRef, PartitionId, Time};
+use store::transaction::joint::JointTicket;
 use store::{Action, CommitId, Key, SessionSeq, TxId};
 
 /// The recipient of an operation's result.
@@ -142,6 +143,7 @@ impl GatewayOp {
     pub(super) fn is_commit_with_id(&self) -> bool {
         self.action().is_some_and(|action| match action {
             Action::Conclude(conclusion) => conclusion.ticket.is_some(),
+            Action::ConcludeJointly(commit) => matches!(commit.ticket, Some(JointTicket::WithoutPoint(_))),
             Action::Commit { op, .. } | Action::Decide { op, .. } => op.is_some(),
             Action::Change { .. }
             | Action::ConcludeOnce(_)

@@ -127,6 +127,7 @@ impl Partition {
         if holds.is_active() {
             return;
         }
+        self.pending.locks.wake_claims();
         for (caller, command) in core::mem::take(&mut holds.waiting) {
             match caller {
                 Some(caller) => _ = self.propose(ctx, caller, command),

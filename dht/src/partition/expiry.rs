@@ -314,6 +314,9 @@ impl Partition {
                 // `locks` names all plain keys that the action touches.
                 action.locks().map(|(key, _)| (key.clone(), self.records.version_at(index))).collect()
             }
+            Command::Joint(part) => {
+                part.keys_with_ttls().map(|key| (key.clone(), self.records.version_at(index))).collect()
+            }
             Command::Execute { .. }
             | Command::FinishTx { commits: false, .. }
             | Command::ExpireLease { .. }
@@ -356,6 +359,7 @@ impl Partition {
                 self.track_history(ctx, index, collection);
             }
             Command::FinishTx { .. }
+            | Command::Joint(_)
             | Command::OpenSession { .. }
             | Command::OpenNamedSession { .. }
             | Command::CloseSession { .. }

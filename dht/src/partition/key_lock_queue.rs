@@ -35,7 +35,7 @@ use ring::Time;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use store::collection::KeyRange;
-use store::transaction::access::LockMode;
+use store::transaction::access::{Accesses, Conclusion, LockMode};
 use store::{Action, Command, CommandResult, Key, SessionSeq, TxId};
 
 /// Orders requests from the oldest to the youngest.
@@ -60,6 +60,8 @@ struct LockRequest {
     arrived_at: Time,
     /// When its gateway last asked for it.
     renewed_at: Time,
+    /// Set if it only keeps the place of the waiting joint commit with this number. It is then never proposed or answered.
+    claim: Option<u64>,
 }
 
 impl LockRequest {
@@ -86,9 +88,25 @@ pub(super) struct LockQueue {
     proposed: Vec<(ProposalKey, ProposedLocks)>,
     /// The latest time of the logical clock that this leader has seen.
     clock_us: u64,
+    /// Whether nothing has happened that could let a waiting joint commit proceed, since those were last tried.
+    are_claims_asleep: bool,
 }
 
 impl LockQueue {
+    #[inline]
+    pub(super) fn wake_claims(&mut self) {
+        self.are_claims_asleep = false;
+    }
+
+    /// Whether a request that has started before `started_us` waits for a lock that excludes this one.
+    #[inline]
+    pub(super) fn has_older_claim(&self, key: &Key, mode: LockMode, started_us: u64) -> bool {
+        let older = self.waiting.iter().take_while(|request| request.seniority.started_us < started_us);
+        older
+            .flat_map(|request| request.action.locks())
+            .any(|(other, claimed)| claimed.excludes(mode) && other == key)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
     }
@@ -132,8 +150,7 @@ impl LockQueue {
 
     /// Whether a request that has started before `started_us` waits to write the key.
     pub(super) fn has_older_write(&self, key: &Key, started_us: u64) -> bool {
-        let older = self.waiting.iter().take_while(|request| request.seniority.started_us < started_us);
-        older.flat_map(|request| request.action.locks()).any(|lock| lock == (key, LockMode::Exclusive))
+        self.has_older_claim(key, LockMode::Shared, started_us)
     }
 
     /// The items that the requests which have started before `started_us` wait to write.
@@ -188,6 +205,7 @@ impl Partition {
             seniority,
             arrived_at: ctx.now,
             renewed_at: ctx.now,
+            claim: None,
         };
         // A repeated attempt keeps the place of the request that is already waiting.
         let request = self.pending.locks.take_repeated(ctx, caller).unwrap_or(new_request);
@@ -371,7 +389,8 @@ impl Partition {
 
     /// Proposes the waiting requests whose keys have become free, the oldest first. `begin_turns` then answers the reads of
     /// retried transactions that have waited to reserve those keys.
-    pub(super) fn grant_locks(&mut self, ctx: &mut Context) {
+    pub(crate) fn grant_locks(&mut self, ctx: &mut Context) {
+        self.pending.locks.wake_claims();
         self.propose_unblocked(ctx);
         self.begin_turns(ctx);
     }
@@ -387,10 +406,11 @@ impl Partition {
         let mut claims = Claims::default();
         claims.add(queue.proposed_locks());
         for request in core::mem::take(&mut queue.waiting) {
-            if self.answer_if_overwritten(ctx, &request) {
+            let is_claim = request.claim.is_some();
+            if !is_claim && self.answer_if_overwritten(ctx, &request) {
                 continue;
             }
-            let must_wait = self.must_wait(ctx, &request, |key, mode| claims.excludes(key, mode));
+            let must_wait = is_claim || self.must_wait(ctx, &request, |key, mode| claims.excludes(key, mode));
             // Younger requests must neither overtake one that waits, nor ask for a lock that a granted one will keep.
             if must_wait || request.action.keeps_locks() {
                 claims.add(request.action.locks());
@@ -452,6 +472,55 @@ impl Partition {
         if self.pending.locks.len() < count_before {
             self.grant_locks(ctx);
         }
+    }
+}
+
+impl Partition {
+    /// Keeps the place of a joint commit that has to wait. Like a lock request, it delays younger requests for its keys, has
+    /// younger holders aborted, and is dropped if it waits for too long.
+    pub(crate) fn add_claim(&mut self, ctx: &mut Context, number: u64, accesses: Accesses) {
+        let action = Action::Conclude(Box::new(Conclusion {
+            tx: None,
+            participants: Vec::new(),
+            ticket: None,
+            accesses,
+        }));
+        let seniority = self.assign_seniority(ctx, &action);
+        let request = LockRequest {
+            caller: AttemptCaller::internal(ctx.me),
+            seq: SessionSeq::default(),
+            action,
+            written_items: Vec::new(),
+            seniority,
+            arrived_at: ctx.now,
+            renewed_at: ctx.now,
+            claim: Some(number),
+        };
+        let waiting = &mut self.pending.locks.waiting;
+        waiting.insert(waiting.partition_point(|other| other.seniority <= seniority), request);
+        ctx.lock_waits.push(self.id);
+    }
+
+    pub(crate) fn has_claim(&self, number: u64) -> bool {
+        self.pending.locks.waiting.iter().any(|request| request.claim == Some(number))
+    }
+
+    pub(crate) fn has_claims(&self) -> bool {
+        self.pending.locks.waiting.iter().any(|request| request.claim.is_some())
+    }
+
+    /// Removes a claim. The requests that have waited behind it go on at the next `grant_locks`.
+    pub(crate) fn remove_claim(&mut self, number: u64) {
+        self.pending.locks.waiting.retain(|request| request.claim != Some(number));
+    }
+
+    /// Whether the joint commits that wait here should be tried again.
+    pub(crate) fn are_claims_awake(&self) -> bool {
+        !self.pending.locks.are_claims_asleep
+    }
+
+    pub(crate) fn put_claims_to_sleep(&mut self) {
+        self.pending.locks.are_claims_asleep = true;
     }
 }
 

@@ -37,12 +37,10 @@ use crate::context::Context;
 use core::time::Duration;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use messages::tx::{ReservingRead, Turn, TurnEnd};
-use paxos::EntryPayload;
 use ring::Time;
 use std::collections::{BTreeMap, BTreeSet};
+use store::Key;
 use store::collection::KeyRange;
-use store::transaction::access::LockMode;
-use store::{Command, Key};
 
 /// The most reservations in a partition, and the most keys whose reads wait. One transaction can have 10,000 keys there.
 const RESERVATIONS_MAX: usize = 16 << 10;
@@ -407,10 +405,7 @@ impl Partition {
     /// Reads a key once the writes of it that are in the log, but not decided yet, are applied. An earlier value would make the
     /// transaction conflict again.
     fn read_after_writes(&mut self, ctx: &mut Context, caller: AttemptCaller, read: KeyRead) {
-        let writes = self.log.undecided().filter(|(_, entry)| {
-            matches!(&entry.command, EntryPayload::Apply(Command::Execute { action, .. })
-                if action.locks().any(|lock| lock == (&read.key, LockMode::Exclusive)))
-        });
+        let writes = self.undecided_commands().filter(|(_, command)| command.may_write(&read.key));
         match writes.last() {
             Some((index, _)) => self.defer_read(caller, ReadTarget::Key(read), index),
             None => self.read_key(ctx, caller, read),

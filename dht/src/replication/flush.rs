@@ -113,6 +113,7 @@ impl Replicas {
         while let Some(id) = ctx.links.pop_resumable() {
             self.drive(ctx, id, |replica, ctx, out| replica.log.replicate(&ctx.process, out));
         }
+        self.resume_joint_commits(ctx);
         self.replicate_proposals(ctx);
         while self.propose_drafts() || !self.flush_queue.proposed.is_empty() {
             self.replicate_proposals(ctx);
@@ -124,6 +125,10 @@ impl Replicas {
                 // `answer_reads`).
                 self.flush(ctx);
             }
+        }
+        if self.has_joint_commits_to_resume() {
+            // Where this node alone is a quorum, the entries for which they have waited were applied at once.
+            self.flush(ctx);
         }
     }
 

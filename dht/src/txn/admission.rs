@@ -20,6 +20,7 @@ use crate::gateway::limits;
 use crate::replication::Replicas;
 use messages::api::{Denial, Failure, Reply, TxOutcome, TxRequest, TxResponse};
 use messages::commit::CommitPoint;
+use messages::compat::Capability;
 use messages::tx::TxLog;
 use std::collections::BTreeSet;
 use store::collection::Txn;
@@ -170,6 +171,14 @@ pub(super) fn overwritten_keys(ctx: &Context, replicas: &Replicas, request: &TxR
             .is_some_and(|replica| !replica.is_stopped && replica.records.is_overwritten(key, entry.seen))
     });
     overwritten.map(|(key, _)| key.clone()).collect()
+}
+
+/// Whether a call commits, and its partitions seem to share a log, so that it may ask for a joint entry.
+pub(super) fn shares_log(ctx: &Context, replicas: &Replicas, request: &TxRequest) -> bool {
+    let decider = request.once.as_ref().and_then(|once| once.point).map(|point| point.partition);
+    request.commit
+        && ctx.ring_has(Capability::JointEntries)
+        && replicas.may_share_log(ctx, request.keys().map(|key| ctx.partition(key)).chain(decider))
 }
 
 /// Whether a call only reads, and the local replicas show that transactions are about to write at least two of its keys. The

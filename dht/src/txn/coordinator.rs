@@ -29,8 +29,8 @@
 //! | `Deciding` | `Conclude` writes `a` and the decision, and the client gets its reply | |
 //! | `Unlocking` | | `FinishTx` applies the intent |
 //!
-//! A commit within one partition needs only `Deciding`. A call that does not commit usually needs only
-//! `Reading`, and returns what it has read in the log.
+//! A commit within one partition, or within one shared log (`joint`), needs only `Deciding`. A call that does not commit
+//! usually needs only `Reading`, and returns what it has read in the log.
 //!
 //! Invariants:
 //! 1. *Committed* is reported only once the decision partition has logged the decision, and *not committed* only if that can
@@ -42,6 +42,7 @@
 
 mod deciding;
 mod fetching;
+mod joint;
 mod kind;
 mod locking;
 mod once;
@@ -145,6 +146,8 @@ pub(super) struct TxCall {
     pub(super) overwritten: Vec<Key>,
     /// Whether several of the keys that it reads are being written, so that two rounds of reads would hardly agree.
     pub(super) is_contended: bool,
+    /// Whether it commits, and all its partitions seem to share a log.
+    pub(super) shares_log: bool,
 }
 
 /// The state of one run.
@@ -184,6 +187,8 @@ pub(super) struct Coordinator {
     decider: PartitionId,
     /// The id under which it takes locks. A commit that takes none has no id.
     tx: Option<TxId>,
+    /// Whether it has asked for a joint entry, which the leader has not declined.
+    is_joint: bool,
     /// The version that each key gets if it is written.
     versions: BTreeMap<Key, u64>,
 
@@ -222,6 +227,7 @@ impl Coordinator {
             participants: Vec::new(),
             decider: PartitionId(0),
             tx: None,
+            is_joint: false,
             versions: BTreeMap::new(),
             is_committed: false,
             is_fenced: false,
@@ -310,7 +316,7 @@ impl Coordinator {
             Stage::Reading => TxPhase::Read,
             Stage::Validating | Stage::ReadingLocked => TxPhase::Validate,
             Stage::AllocatingId | Stage::Locking | Stage::WritingIntents => TxPhase::Lock,
-            // Without an id, the commit has taken no locks, and is a single entry in one partition.
+            // Without an id, the commit has taken no locks, and is a single entry.
             Stage::Deciding if self.tx.is_none() => TxPhase::Install,
             Stage::Deciding | Stage::Confirming => TxPhase::Decide,
             Stage::Resolving | Stage::Rereading => TxPhase::LookUp,
@@ -352,6 +358,7 @@ impl Coordinator {
         let handled = match self.stage {
             Stage::Locking | Stage::WritingIntents => self.on_locked(round),
             Stage::Confirming => self.on_confirmed(&only_result(round)),
+            Stage::Deciding if self.is_joint => self.on_decided_jointly(only_result(round)),
             Stage::Deciding => self.on_decided(only_result(round)),
             Stage::Resolving => self.on_resolved(&round),
             Stage::Aborting => return self.on_aborted(&only_result(round)),

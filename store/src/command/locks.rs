@@ -60,6 +60,7 @@ impl Action {
             | Action::Resolve { .. }
             | Action::Fence { .. }
             | Action::FenceOnce(_)
+            | Action::ConcludeJointly(_)
             | Action::Restore { .. }
             | Action::Administer { .. }
             | Action::RaiseRevision { .. } => {}

@@ -6,9 +6,10 @@ use crate::collection::{
 };
 use crate::patch::Patch;
 use crate::testing::blob;
-use crate::transaction::access::{Access, Accesses, Conclusion, KeyAccess};
+use crate::transaction::access::{Access, Accesses, Conclusion, Evaluation, KeyAccess};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
-use crate::{CommitSessionId, Condition};
+use crate::transaction::joint::{JointOutcome, JointTicket, JointVerdict, RecordedId};
+use crate::{CommitSessionId, Condition, Record};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -138,6 +139,12 @@ fn action() -> impl Strategy<Value = Action> {
         Just(Action::Abort { tx }),
         Just(Action::Fence { id: op, read }),
         accesses.clone().prop_map(move |accesses| Action::Prepare { tx, accesses: Box::new(accesses) }),
+        vec((Just(partition), accesses.clone()), 0..4).prop_map(move |participants| {
+            Action::ConcludeJointly(Arc::new(JointCommit {
+                ticket: ticket.map(JointTicket::WithoutPoint),
+                participants,
+            }))
+        }),
         (accesses, vec(Just(partition), 0..50)).prop_map(move |(accesses, participants)| {
             Action::Conclude(Box::new(Conclusion { tx: Some(tx), participants, ticket, accesses }))
         }),
@@ -146,11 +153,32 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
+fn joint_part() -> impl Strategy<Value = JointPart> {
+    let read = value().prop_map(|value| Record { version: u64::MAX, value: Some(value) });
+    let evaluated = (vec(read, 0..9), vec(number(), 0..9)).prop_map(|(reads, versions)| {
+        let point = ReadPoint { recovery_id: u64::MAX, version: u64::MAX };
+        let evaluated = Evaluated { point, clock_us: u64::MAX, evaluation: Evaluation::Complete, reads };
+        JointOutcome::Evaluated(Arc::new(JointResult { evaluated, versions }))
+    });
+    let outcome = prop_oneof![evaluated, vec(key(), 0..9).prop_map(JointOutcome::Conflict)];
+    let write = (key(), value().prop_map(|value| Intent::PutFor(value, u64::MAX)));
+    (vec(write, 0..30), proptest::option::of(outcome)).prop_map(|(writes, outcome)| {
+        let id = Some(RecordedId::WithPoint(CommitId { session: CommitSessionId(u64::MAX), seq: u64::MAX }));
+        let tx = TxId { partition: PartitionId(u32::MAX), session: u64::MAX, seq: u64::MAX };
+        JointPart {
+            tx,
+            writes,
+            verdict: outcome.map(|outcome| JointVerdict { acked_up_to: u64::MAX, id, outcome }),
+        }
+    })
+}
+
 fn command() -> impl Strategy<Value = Command> {
     let checkpoint =
         number().prop_map(|n| LeaseCheckpoint { lease: lease(n), granted: n, remaining_ms: Some(n) });
     prop_oneof![
         8 => (number(), action()).prop_map(|(n, action)| Command::Execute { seq: SessionSeq { session: n, seq: n, acked_up_to: n }, action }),
+        2 => joint_part().prop_map(|part| Command::Joint(Box::new(part))),
         1 => vec((key(), number()), 0..50).prop_map(|keys| Command::Expire { keys }),
         1 => (key(), number()).prop_map(|(collection, n)| Command::ExpireLease { collection, lease: lease(n), granted: n }),
         1 => (key(), number()).prop_map(|(collection, first)| Command::Compact { collection, first }),

@@ -31,6 +31,7 @@ impl Action {
             | Action::Prepare { .. }
             | Action::Conclude(_)
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => None,
         }
     }
@@ -55,6 +56,7 @@ impl Action {
             | Action::Prepare { .. }
             | Action::Conclude(_)
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => None,
         }
     }
@@ -79,6 +81,7 @@ impl Action {
             | Action::Prepare { .. }
             | Action::Conclude(_)
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => None,
         }
     }
@@ -101,6 +104,7 @@ impl Action {
             | Action::Conclude(_)
             | Action::ConcludeOnce(_)
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => None,
         }
     }
@@ -123,6 +127,7 @@ impl Action {
             | Action::Conclude(_)
             | Action::ConcludeOnce(_)
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => false,
         }
     }
@@ -145,6 +150,7 @@ impl Action {
             | Action::RaiseRevision { .. }
             | Action::Administer { .. }
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => false,
         }
     }

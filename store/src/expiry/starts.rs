@@ -56,6 +56,7 @@ impl TtlEvent {
     pub fn of(command: &Command) -> Option<TtlEvent> {
         match command {
             Command::Execute { action, .. } => TtlEvent::of_action(action),
+            Command::Joint(part) => part.keys_with_ttls().next().map(|_| TtlEvent::Start),
             Command::FinishTx { commits, .. } => commits.then_some(TtlEvent::Start),
             Command::CheckpointKeyAges { .. } => Some(TtlEvent::KeysLogged),
             Command::CheckpointLeases { leases, .. } => {

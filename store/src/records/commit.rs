@@ -21,15 +21,13 @@
 mod tests;
 
 use super::Records;
-use crate::change::{Change, ChangeOutcome, TtlEffect};
+use crate::change::{ChangeOutcome, TtlEffect};
 use crate::command::{Action, CommandResult};
 use crate::history::Cause;
 use crate::key::Key;
 use crate::record::{Index, Record, RecordRef};
 use crate::recovery::recovery_id;
-use crate::transaction::access::{
-    Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation, KeyAccess,
-};
+use crate::transaction::access::{Access, Accesses, Conclusion, EVALUATED_BYTES_MAX, Evaluated, Evaluation};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
 use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::{CommitId, Decision, Intent, Lock, ObservedState, TxId};
@@ -123,7 +121,12 @@ impl Records {
             return Some(CommandResult::Aborted);
         }
         // A commit without an ID has no earlier sending to look for, so it may run.
-        let CommitTicket { id, read, is_repeated } = conclusion.ticket?;
+        self.find_outcome(conclusion.ticket.as_ref()?, self.applied)
+    }
+
+    /// The answer to a sending whose commit ID is recorded or may have been forgotten, in a log that has `reached` this index.
+    pub(super) fn find_outcome(&self, ticket: &CommitTicket, reached: Index) -> Option<CommandResult> {
+        let CommitTicket { id, read, is_repeated } = *ticket;
         let horizon = self.tx_state.as_ref().map(|tx_state| tx_state.horizon).unwrap_or_default();
         // A sending that the client has marked as repeated must have read after every forgotten ID. A first sending may come
         // from a slow transaction, so only the forgotten IDs that a repetition may have recorded count against it.
@@ -131,7 +134,7 @@ impl Records {
         match self.commits.status(&id) {
             IdStatus::Committed => Some(CommandResult::Committed),
             // The ID cannot have been forgotten, so the commit is new. Without a read point, there is nothing to check.
-            IdStatus::Missing if read.is_none_or(|read| self.was_read_after(read, forgotten)) => None,
+            IdStatus::Missing if read.is_none_or(|read| was_read_after(read, forgotten, reached)) => None,
             IdStatus::Denied | IdStatus::Missing => Some(CommandResult::Conflict(Vec::new())),
         }
     }
@@ -216,7 +219,8 @@ impl Records {
             } else {
                 None
             };
-            let intent = self.intent_of_access(accessed, read.as_ref(), accesses.value_bytes_max);
+            let ttl_ms = self.full_ttl_ms(&accessed.key);
+            let intent = intent_of_access(&accessed.access, read.as_ref(), ttl_ms, accesses.value_bytes_max);
             if intent.is_none() {
                 evaluation = Evaluation::Refused;
             }
@@ -226,49 +230,6 @@ impl Records {
         reads.shrink_to_fit();
         let evaluated = Evaluated { point: self.read_point(self.applied), clock_us, evaluation, reads };
         Ok(Validated { evaluated: Box::new(evaluated), intents })
-    }
-
-    /// The write intent of one key, or `None` if it fails the transaction. `read` is the key's state, if the result has it.
-    fn intent_of_access(
-        &self,
-        accessed: &KeyAccess,
-        read: Option<&Record>,
-        value_bytes_max: u64,
-    ) -> Option<Intent> {
-        let key = &accessed.key;
-        match (&accessed.access, read) {
-            (Access::Read | Access::Reserve, _) => Some(Intent::Keep),
-            (Access::Write(intent), _) => Some(intent.clone()),
-            (Access::Rewrite(value), _) => Some(Intent::put(value.clone(), self.full_ttl_ms(key))),
-            (Access::Update(change), Some(read)) => self.intent_of_change(key, read, change, value_bytes_max),
-            // If the values do not fit into the result, no update is evaluated.
-            (Access::Update(_), None) => Some(Intent::Keep),
-        }
-    }
-
-    /// The write intent of a change, or `None` if it fails the transaction.
-    fn intent_of_change(
-        &self,
-        key: &Key,
-        record: &Record,
-        change: &Change,
-        value_bytes_max: u64,
-    ) -> Option<Intent> {
-        match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
-            ChangeOutcome::Write(Some(value)) => Some(match change.ttl_effect() {
-                // `KeepOrStart` comes from `Change::AddOnNumberFor`, which no client can put into a transaction. It removes the
-                // TTL here, and must go on doing so, because a logged command keeps its effect.
-                TtlEffect::Remove | TtlEffect::KeepOrStart(_) => Intent::Put(value),
-                TtlEffect::Start(ttl_ms) => Intent::PutFor(value, ttl_ms),
-                TtlEffect::Restart => Intent::put(value, self.full_ttl_ms(key)),
-                TtlEffect::Keep => Intent::PutKeepingTtl(value),
-            }),
-            ChangeOutcome::Write(None) => Some(Intent::Delete),
-            ChangeOutcome::Unchanged => Some(Intent::Keep),
-            // Deleting a missing key does not fail a transaction.
-            ChangeOutcome::Refused(_) if change.is_optional() => Some(Intent::Keep),
-            ChangeOutcome::Refused(_) => None,
-        }
     }
 
     /// Makes sure that the commit with this ID is not applied from now on. Returns `Committed` if it was applied before,
@@ -282,17 +243,49 @@ impl Records {
         let was_committed = self.commits.record(version, id, false);
         if was_committed {
             CommandResult::Committed
-        } else if read.is_some_and(|read| self.was_read_after(read, forgotten)) {
+        } else if read.is_some_and(|read| was_read_after(read, forgotten, self.applied)) {
             CommandResult::Aborted
         } else {
             // The ID may have been recorded and then forgotten (invariant 2).
             CommandResult::Forgotten
         }
     }
+}
 
-    /// Whether a read saw at least this version. It does not count if an operator has since forced the partition to recover
-    /// without a quorum, which changes the recovery ID and may have lost commit IDs.
-    fn was_read_after(&self, read: ReadPoint, version: Index) -> bool {
-        read.recovery_id == recovery_id(self.applied) && read.version >= version
+/// Whether a read saw at least this version of a log that has `reached` this index. It does not count if an operator has since
+/// forced the partition to recover without a quorum, which changes the recovery ID and may have lost commit IDs.
+fn was_read_after(read: ReadPoint, version: Index, reached: Index) -> bool {
+    read.recovery_id == recovery_id(reached) && read.version >= version
+}
+
+/// The write intent of one key, or `None` if it fails the transaction. `read` is the key's state, if the result has it, and
+/// `ttl_ms` is the TTL with which the key was written.
+pub(super) fn intent_of_access(
+    access: &Access,
+    read: Option<&Record>,
+    ttl_ms: Option<u64>,
+    value_bytes_max: u64,
+) -> Option<Intent> {
+    let (change, record) = match (access, read) {
+        // If the values do not fit into the result, no update is evaluated.
+        (Access::Read | Access::Reserve, _) | (Access::Update(_), None) => return Some(Intent::Keep),
+        (Access::Write(intent), _) => return Some(intent.clone()),
+        (Access::Rewrite(value), _) => return Some(Intent::put(value.clone(), ttl_ms)),
+        (Access::Update(change), Some(record)) => (change, record),
+    };
+    match change.apply(record, usize::try_from(value_bytes_max).unwrap_or(usize::MAX)) {
+        ChangeOutcome::Write(Some(value)) => Some(match change.ttl_effect() {
+            // `KeepOrStart` comes from `Change::AddOnNumberFor`, which no client can put into a transaction. It removes the TTL
+            // here, and must go on doing so, because a logged command keeps its effect.
+            TtlEffect::Remove | TtlEffect::KeepOrStart(_) => Intent::Put(value),
+            TtlEffect::Start(ttl_ms) => Intent::PutFor(value, ttl_ms),
+            TtlEffect::Restart => Intent::put(value, ttl_ms),
+            TtlEffect::Keep => Intent::PutKeepingTtl(value),
+        }),
+        ChangeOutcome::Write(None) => Some(Intent::Delete),
+        ChangeOutcome::Unchanged => Some(Intent::Keep),
+        // Deleting a missing key does not fail a transaction.
+        ChangeOutcome::Refused(_) if change.is_optional() => Some(Intent::Keep),
+        ChangeOutcome::Refused(_) => None,
     }
 }

@@ -37,6 +37,7 @@ use crate::collection::EditResult;
 use crate::command::CommandResult;
 use crate::record::Index;
 use crate::recovery::recovery_id;
+use crate::transaction::CommitId;
 use crate::transaction::access::Evaluation;
 use crate::transaction::commit_ids::IdStatus;
 use crate::transaction::once::{
@@ -46,7 +47,7 @@ use crate::transaction::once::{
 
 /// The outcome of a commit, which all its sendings get.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+pub(super) enum Verdict {
     Committed,
     Denied,
 }
@@ -77,7 +78,7 @@ impl Records {
         if let Some(verdict) = self.find_verdict(ticket, self.applied.saturating_sub(1)) {
             return verdict;
         }
-        self.record_verdict(version, ticket, Verdict::Denied);
+        self.record_verdict(version, ticket.id, Verdict::Denied);
         CommandResult::Conflict(Vec::new())
     }
 
@@ -97,7 +98,7 @@ impl Records {
             Ok(validated) => validated,
             // A denial is recorded too, so that a later sending cannot commit (invariant 1).
             Err(changed) => {
-                self.record_verdict(version, ticket, Verdict::Denied);
+                self.record_verdict(version, ticket.id, Verdict::Denied);
                 return CommandResult::Conflict(changed);
             }
         };
@@ -114,10 +115,10 @@ impl Records {
         }
         // `Evaluation::TooLarge` alone takes neither branch. Nothing was evaluated, so the commit has no outcome yet.
         if evaluated.evaluation == Evaluation::Refused || matches!(in_collection, Some(Err(_))) {
-            self.record_verdict(version, ticket, Verdict::Denied);
+            self.record_verdict(version, ticket.id, Verdict::Denied);
         } else if evaluated.evaluation == Evaluation::Complete {
             self.install_commit(version, *tx, participants, accesses, &intents);
-            self.record_verdict(version, ticket, Verdict::Committed);
+            self.record_verdict(version, ticket.id, Verdict::Committed);
         }
         match in_collection {
             Some(collection) => {
@@ -170,9 +171,9 @@ impl Records {
     }
 
     /// Records the outcome of a commit for its later sendings.
-    fn record_verdict(&mut self, version: Index, ticket: &OnceTicket, verdict: Verdict) {
+    pub(super) fn record_verdict(&mut self, version: Index, id: CommitId, verdict: Verdict) {
         let tx_state = self.tx_state.get_or_insert_default();
-        tx_state.once_ids.record(version, ticket.id, verdict == Verdict::Committed);
+        tx_state.once_ids.record(version, id, verdict == Verdict::Committed);
         if tx_state.once_ids.len() > ONCE_IDS_MAX {
             // The horizon must pass the displaced ID, or its commit would count as new (invariant 2).
             let displaced = tx_state.once_ids.forget_oldest(1);

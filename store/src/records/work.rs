@@ -59,6 +59,7 @@ impl Records {
             | Command::KeepFirstRevision
             | Command::RaiseVersions { .. }
             | Command::History(_)
+            | Command::Joint(_)
             | Command::CheckpointKeyAges { .. }
             | Command::CheckpointLeases { .. } => 0,
         };
@@ -105,6 +106,7 @@ impl Records {
             | Action::Prepare { .. }
             | Action::Conclude(_)
             | Action::Fence { .. }
+            | Action::ConcludeJointly(_)
             | Action::FenceOnce(_) => 0,
         })
     }

@@ -29,6 +29,7 @@ impl LevelMin for Command {
     fn level_min(&self) -> Level {
         match self {
             Self::Execute { action, .. } => action.level_min(),
+            Self::Joint(_) => Capability::JointEntries.level(),
             _ => Level::OLDEST,
         }
     }
@@ -45,6 +46,7 @@ impl LevelMin for Action {
                 let of_edit = self.edit().map_or(Level::OLDEST, |(_, edit)| edit.level_min());
                 conclusion.accesses.keys.level_min().and(of_edit)
             }
+            Self::ConcludeJointly(_) => Capability::JointEntries.level(),
             Self::Administer { step, .. } => step.level_min(),
             Self::Restore { step: RestoreStep::Load(entries), .. } => entries.level_min(),
             Self::Restore { step: RestoreStep::Demote | RestoreStep::Reopen, .. } => {

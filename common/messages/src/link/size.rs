@@ -67,6 +67,7 @@ pub fn size_estimate(message: &Message) -> usize {
                 }
                 AttemptResult::Applied(CommandResult::Evaluated(evaluated)) => evaluated.size_bytes(),
                 AttemptResult::Applied(CommandResult::Concluded(concluded)) => concluded.size_bytes(),
+                AttemptResult::Applied(CommandResult::Joint(result)) => result.size_bytes(),
                 AttemptResult::Backup(result) => result.size_bytes(),
                 AttemptResult::Keys(page) => page.size_bytes(),
                 AttemptResult::History(answer) => answer.size_bytes(),

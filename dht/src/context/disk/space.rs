@@ -103,7 +103,10 @@ pub(crate) fn admit_chunk(
 
 /// The size of an entry that adds data, and 0 for any other (invariant 1).
 fn added_bytes(entry: &Entry<Command>) -> usize {
-    let adds_data = |command: &Command| matches!(command, Command::Execute { action, .. } if !action.is_allowed_when_full());
+    let adds_data = |command: &Command| {
+        matches!(command, Command::Execute { action, .. } if !action.is_allowed_when_full())
+            || matches!(command, Command::Joint(part) if part.adds_data())
+    };
     if entry.commands().any(adds_data) { entry.size_bytes() } else { 0 }
 }
 

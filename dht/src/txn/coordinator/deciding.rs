@@ -130,12 +130,17 @@ impl Coordinator {
     /// such as "add 1" or "set if absent", and has committed if all of them apply. It returns the values that it has read, so
     /// that `execute` can run the steps on them here, which yields the results for the client.
     pub(super) fn on_concluded(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
+        // This puts the returned values into `self.log`, and notes the entry's version for the keys that it writes.
+        self.record_answer(self.decider_index(), evaluated.point.version, &evaluated.reads);
+        self.on_evaluated(evaluated)
+    }
+
+    /// Ends the run as the deciding entry says, once its reads and versions are recorded.
+    pub(super) fn on_evaluated(&mut self, evaluated: &Evaluated) -> Result<(), Failure> {
         let index = self.decider_index();
         self.is_fenced = evaluated.evaluation == Evaluation::Refused;
         // The entry's position can be the point of the client's next commit.
         self.next_position = Some(evaluated.point);
-        // This puts the returned values into `self.log`, and notes the entry's version for the keys that it writes.
-        self.record_answer(index, evaluated.point.version, &evaluated.reads);
         match evaluated.evaluation {
             Evaluation::Complete => {
                 // The conclusion has released the decision partition's locks itself.

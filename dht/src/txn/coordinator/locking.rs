@@ -19,7 +19,7 @@
 //! written, because there is then no conclusion to check the decision partition's keys.
 
 use super::plan::Participant;
-use super::{Coordinator, CoordinatorOutput, Fetched, Operations, Round, Stage, applied, not_applied};
+use super::{Coordinator, Fetched, Operations, Round, Stage, applied, not_applied};
 use crate::gateway::{GatewayOp, OperationResult};
 use messages::api::Failure;
 use messages::message::{AttemptResult, Rejection};
@@ -53,9 +53,10 @@ impl Coordinator {
             // A local replica shows that keys have changed since they were read. The conflict is certain, so locks would only
             // delay others.
             self.on_changed(self.call.overwritten.clone());
+        } else if self.fits_joint_entry() {
+            self.decide_jointly();
         } else {
-            self.stage = Stage::AllocatingId;
-            self.outputs.push_back(CoordinatorOutput::AllocateId);
+            self.begin_two_phases();
         }
     }
 

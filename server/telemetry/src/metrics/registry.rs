@@ -291,6 +291,12 @@ pub const METRICS: &[Metric] = &[
         "Requests of this node to abort a holder of locks, by reason: an older transaction was waiting (older), or the holder made no progress (stalled)",
     ),
     metric(
+        Counter,
+        "kvnode_transaction_joint_commits_total",
+        &["result"],
+        "Commits over several partitions that this node was asked to log as one entry, by result: logged, or declined and left to two phases",
+    ),
+    metric(
         Gauge,
         "kvnode_watchers",
         &["kind"],

@@ -143,12 +143,12 @@ fn every_new_variant_of_a_message_is_classified() {
 
 #[test]
 fn every_new_variant_of_a_command_or_its_result_is_classified() {
-    check::<store::Action>(15, &[]);
+    check::<store::Action>(15, &["ConcludeJointly"]);
     check::<store::Change>(11, &[]);
     check::<store::ChangeRefusal>(9, &[]);
     check::<store::CollectionEdit>(8, &[]);
-    check::<store::Command>(17, &[]);
-    check::<store::CommandResult>(12, &[]);
+    check::<store::Command>(17, &["Joint"]);
+    check::<store::CommandResult>(12, &["Joint"]);
     check::<store::Condition>(3, &[]);
     check::<store::Intent>(5, &[]);
     check::<store::ObservedState>(3, &[]);

@@ -1,0 +1,50 @@
+//! One partition's side of a joint commit at the leader. `replication::joint` brings the partitions together.
+
+use super::{AttemptCaller, Partition};
+use crate::context::Context;
+use paxos::Index;
+use store::records::joint::LedPartition;
+use store::transaction::access::LockMode;
+use store::transaction::joint::JointPart;
+use store::{Command, Key, Records};
+
+/// A partition as one joint commit sees it.
+pub(crate) struct JointParticipant<'a> {
+    pub(crate) replica: &'a Partition,
+    /// The age of the commit's transaction.
+    pub(crate) started_us: u64,
+    /// Whether the commit has waited so long that reservations no longer delay it.
+    pub(crate) is_overdue: bool,
+}
+
+impl LedPartition for JointParticipant<'_> {
+    fn records(&self) -> &Records {
+        &self.replica.records
+    }
+
+    fn last(&self) -> Index {
+        self.replica.log.last()
+    }
+
+    fn undecided(&self) -> impl Iterator<Item = (Index, &Command)> {
+        self.replica.undecided_commands()
+    }
+
+    fn is_promised(&self, key: &Key, mode: LockMode) -> bool {
+        let pending = &self.replica.pending;
+        let is_reserved = mode == LockMode::Exclusive && pending.reservations.has_older(key, self.started_us);
+        (is_reserved && !self.is_overdue) || pending.locks.has_older_claim(key, mode, self.started_us)
+    }
+}
+
+impl Partition {
+    /// Whether a cut keeps new entries out of the log.
+    pub(crate) fn is_held(&self) -> bool {
+        self.pending.holds.is_active()
+    }
+
+    /// Appends this partition's part of a joint entry. `caller` gets the result if the part has the verdict.
+    pub(crate) fn propose_part(&mut self, ctx: &mut Context, caller: AttemptCaller, part: JointPart) {
+        self.propose(ctx, caller, Command::Joint(Box::new(part)));
+    }
+}
