@@ -50,6 +50,7 @@ mod grpc;
 mod health_check;
 mod identity;
 mod io_threads;
+mod joint_entries;
 mod json_api;
 mod key_commands;
 mod layout;

@@ -141,6 +141,7 @@ pub const EXPECTED_COMMITS: &[&str] = &[
     "failed condition in one call",
     "first attempt after its denial",
     "forced recovery",
+    "joint commit",
     "lock with several holders",
     "mixed commit after an upgrade",
     "mixed commit in one call",
@@ -239,6 +240,9 @@ impl Coverage {
             Message::Attempt { attempt, .. } if *attempt > 1 => self.count("retried attempt"),
             Message::Attempt { op: PartitionOp::Execute(_, Action::Abort { .. }), .. } => {
                 self.count("abort requested")
+            }
+            Message::Attempt { op: PartitionOp::Execute(_, Action::ConcludeJointly(_)), .. } => {
+                self.count("joint commit")
             }
             Message::AttemptReply { result: AttemptResult::Rejected(d), .. } => {
                 self.count(&format!("rejected {}", variant(d)));

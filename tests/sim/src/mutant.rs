@@ -15,6 +15,7 @@ mod collections;
 mod cuts;
 mod deltas;
 mod durable;
+mod joint;
 mod shared_logs;
 mod transactions;
 
@@ -167,6 +168,7 @@ impl MutantNode {
         self.confirmations.observe_inbound(from, &message);
         self.status_checks.mutate_inbound(&mut message);
         self.mutate_once_ticket(&mut message);
+        self.mutate_joint_commit(from, &mut message);
         self.mutate_delta_request(&mut message);
         self.mutate_history_poll(&mut message);
         self.mutate_for_shared_logs(from, &mut message);

@@ -58,6 +58,11 @@ pub enum Rule {
     IdKept,
     PointKept,
     ExpiryWaits,
+    JointSeesUndecided,
+    JointReadsChecked,
+    JointWhole,
+    JointIdsRecorded,
+    JointDeclineLogged,
     RecoveryEpochGrows,
     EventsComplete,
     EventsOnce,
@@ -195,6 +200,11 @@ const fn commit_mutation(rule: Rule, name: &'static str, how: &'static str) -> M
     in_scenario(Scenario::Commits, mutation(rule, name, how, Profile::Steady))
 }
 
+/// With a copy on every node, all partitions share one log.
+const fn joint_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    Mutation { replicas: Some(5), ..commit_mutation(rule, name, how) }
+}
+
 const fn lock_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
     in_scenario(Scenario::ConsulLocks, mutation(rule, name, how, Profile::Steady))
 }
@@ -229,7 +239,7 @@ const fn resource_mutation(rule: Rule, name: &'static str, how: &'static str) ->
 }
 
 /// All mutations.
-pub const RULES: [Mutation; 116] = [
+pub const RULES: [Mutation; 121] = [
     under_harsh_faults(
         3,
         mutation(Rule::PromiseKept, "promise-kept", "a nacked proposal gets a vote", Profile::Crash),
@@ -492,6 +502,27 @@ pub const RULES: [Mutation; 116] = [
             "a conflict is reported without asking about other sendings",
             Profile::Messages,
         ),
+    ),
+    joint_mutation(
+        Rule::JointSeesUndecided,
+        "joint-sees-undecided",
+        "a joint commit is compared only with the applied state",
+    ),
+    joint_mutation(
+        Rule::JointReadsChecked,
+        "joint-reads-checked",
+        "a joint commit ignores the keys that it has only read",
+    ),
+    joint_mutation(Rule::JointWhole, "joint-whole", "a joint entry has only the decision partition's part"),
+    joint_mutation(
+        Rule::JointIdsRecorded,
+        "joint-ids-recorded",
+        "a joint entry neither checks nor records its commit id",
+    ),
+    joint_mutation(
+        Rule::JointDeclineLogged,
+        "joint-decline-logged",
+        "a commit takes two phases although it may get a joint entry",
     ),
     collection_mutation(Rule::EventsComplete, "events-complete", "a watch batch omits its first revision"),
     collection_mutation(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),

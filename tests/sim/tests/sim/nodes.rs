@@ -22,6 +22,7 @@ mod hot;
 mod hot_keys;
 mod identity;
 mod idle;
+mod joint;
 mod key_queries;
 mod key_spaces;
 mod key_watches;

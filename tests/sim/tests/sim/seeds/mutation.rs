@@ -49,6 +49,8 @@ fn invariants_of(name: &str) -> &'static [&'static str] {
         | "ring-checked" | "one-call-resolved" | "old-logs-resolved" | "denial-proved" => &["at most once"],
         "abort-applied" | "cuts-resolved" | "locks-confirmed" | "wound-recorded" => HISTORY,
         "sendings-asked" | "point-checked" | "denial-fenced" | "id-kept" | "point-kept" => &["at most once"],
+        "joint-sees-undecided" | "joint-reads-checked" | "joint-whole" => HISTORY,
+        "joint-ids-recorded" | "joint-decline-logged" => &["at most once"],
         "guards-concluded" => &["guards"],
         "refusal-heeded" => &["conditions"],
         "ttl-installed" | "ttl-restarted" => &["expiry"],
@@ -159,6 +161,13 @@ fn each_broken_rule_of_watches_makes_the_events_differ_from_the_applied_writes()
     let rules = RULES.iter().filter(|rule| rule.needs_consumers);
     let first_seed = |name| if name == "losses-reported" { 48 } else { 1 };
     assert_detected(&rules.map(|rule| (rule.name, first_seed(rule.name))).collect::<Vec<_>>());
+}
+
+#[test]
+#[ignore = "slow, but in the gate"]
+fn each_broken_rule_of_joint_entries_is_detected() {
+    let rules = RULES.iter().filter(|rule| rule.name.starts_with("joint-"));
+    assert_detected(&rules.map(|rule| (rule.name, 1)).collect::<Vec<_>>());
 }
 
 #[test]
