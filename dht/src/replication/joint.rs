@@ -68,13 +68,6 @@ pub(super) struct JointQueue {
 }
 
 impl Replicas {
-    /// Whether these partitions seem to share a log. Only their leader knows for sure.
-    pub(crate) fn may_share_log(&self, ctx: &Context, ids: impl Iterator<Item = PartitionId>) -> bool {
-        let _ = ctx;
-        let mut logs = ids.map(|id| self.all.get(id).and_then(|replica| replica.log.shared_log()));
-        logs.next().flatten().is_some_and(|first| logs.all(|log| log == Some(first)))
-    }
-
     /// Handles an attempt of a joint commit at the leader of its decision partition.
     pub(super) fn on_joint_commit(
         &mut self,

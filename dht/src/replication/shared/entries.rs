@@ -27,7 +27,6 @@ pub(super) fn part_cost_bytes(config: &Config) -> usize {
 
 impl Replicas {
     /// Whether this node can propose in all these partitions with one entry.
-    #[expect(dead_code, reason = "no commit proposes in several partitions yet")]
     pub(crate) fn can_propose_together(&self, ids: &[PartitionId]) -> bool {
         let log_of = |id: &PartitionId| {
             let log = &self.all.get(*id)?.log;
@@ -39,7 +38,6 @@ impl Replicas {
 
     /// Calls `propose` for each partition, and puts all its proposals into one entry. The caller has checked
     /// `can_propose_together`.
-    #[expect(dead_code, reason = "no commit proposes in several partitions yet")]
     pub(crate) fn propose_together(
         &mut self,
         ctx: &mut Context,

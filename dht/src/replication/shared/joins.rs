@@ -58,6 +58,25 @@ fn is_willing(ctx: &Context) -> bool {
     ctx.config.shares_logs && ctx.layout().rule != PlacementRule::Scattered
 }
 
+impl Replicas {
+    /// Whether these partitions seem to share a log. Only their leader knows for sure.
+    pub(crate) fn may_share_log(&self, ctx: &Context, mut ids: impl Iterator<Item = PartitionId>) -> bool {
+        let Some(first) = ids.next() else { return false };
+        if let Some(replica) = self.all.get(first) {
+            let log = replica.log.shared_log();
+            return log.is_some() && ids.all(|id| self.all.get(id).is_some_and(|other| other.log.shared_log() == log));
+        }
+        // A gateway without the replicas assumes that partitions have joined wherever they can.
+        let members = ctx.target_members(first);
+        let has_same_members = |id| {
+            let others = ctx.target_members(id);
+            others.len() == members.len() && others.iter().all(|node| members.contains(node))
+        };
+        let can_join = |node: &NodeRef| ctx.member(node.id).is_live() && node.id.is_durable() == members[0].id.is_durable();
+        is_willing(ctx) && ids.all(has_same_members) && members.iter().all(can_join)
+    }
+}
+
 /// Whether a partition is led by this node, and is stable and healthy enough to join.
 fn is_ready(ctx: &Context, replica: &Partition) -> bool {
     let members = replica.log.members();
