@@ -539,6 +539,8 @@ fn led_by_after<C>(entry: &Entry<C>, led_by: Ballot) -> Ballot {
         EntryPayload::Join if entry.created_by == led_by => Ballot::SHARED,
         // A release. The log has had no leader of its own since.
         EntryPayload::Reconfigure(_) if entry.created_by == Ballot::SHARED => Ballot::default(),
+        // An election has put this entry in the place of one of `led_by`, on whose effects its later ones may rest.
+        EntryPayload::Shared(_) if entry.created_by != led_by => Ballot::default(),
         EntryPayload::Join
         | EntryPayload::Reconfigure(_)
         | EntryPayload::Apply(_)

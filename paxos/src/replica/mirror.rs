@@ -12,7 +12,7 @@
 //!
 //! Source: `docs/design/shared-logs.md`.
 
-use super::{ElectionDelay, LogSnapshot, Outbox, Replica, ReplicaEvent, Role};
+use super::{ElectionDelay, LogSnapshot, Outbox, Replica, ReplicaEvent, Role, led_by_after};
 use crate::entry::{Ballot, Entry, EntryPayload, Index, Membership, Part, Payload, SharedOp};
 use crate::process::ProcessState;
 use crate::shared;
@@ -231,13 +231,10 @@ impl<C: Payload> Replica<C> {
     /// The undecided entries that would take effect if they were decided.
     pub fn undecided_ops(&self) -> impl Iterator<Item = &SharedOp<C>> {
         let mut led_by = self.led_by;
-        self.undecided().filter_map(move |(_, entry)| match &entry.command {
-            EntryPayload::Shared(op) => (entry.created_by == led_by).then_some(op),
-            EntryPayload::NewLeader => {
-                led_by = entry.created_by;
-                None
-            }
-            EntryPayload::Reconfigure(_) | EntryPayload::Apply(_) | EntryPayload::Join => None,
+        self.undecided().filter_map(move |(_, entry)| {
+            led_by = led_by_after(entry, led_by);
+            let EntryPayload::Shared(op) = &entry.command else { return None };
+            (entry.created_by == led_by).then_some(op)
         })
     }
 

@@ -1,7 +1,8 @@
 //! Scripted schedules in which the log would lose entries, diverge or stall if a protocol rule were missing.
 
 use crate::support::scripted::{A, B, C, D, ScriptedGroup, node};
-use paxos::{ElectionDelay, PaxosBody, ReconfigError, ReplicaEvent};
+use paxos::{Ballot, ElectionDelay, Entry, EntryPayload, Outbox, PaxosBody, PaxosMessage, ReconfigError, ReplicaEvent, SharedOp};
+use std::sync::Arc;
 
 #[test]
 fn a_command_is_applied_everywhere_once_a_quorum_has_it() {
@@ -34,6 +35,21 @@ fn decided_entries_override_those_of_a_deposed_leader() {
     s.tick(A);
     // The 3 was never acknowledged, so it may or may not be applied.
     assert_eq!(s.applied, ["x3y", "x3y", "x3y"]);
+}
+
+/// Elections recover each index by itself, so they can keep a leader's second entry and replace its first with an older one.
+#[test]
+fn a_shared_log_skips_the_entries_of_a_leader_that_follow_one_which_was_replaced() {
+    let mut s = ScriptedGroup::new(3, 3);
+    let entry = |round, command| Arc::new(Entry { created_by: Ballot { round, node: node(A).id }, command });
+    let first = |round| entry(round, EntryPayload::NewLeader);
+    let parts = |round| entry(round, EntryPayload::Shared(SharedOp::Parts(Vec::new())));
+    let entries = [first(2), parts(2), parts(1), parts(2), first(4), parts(4)].into_iter().collect();
+    let message = PaxosMessage { membership: 0, body: PaxosBody::Decided { after: 0, entries, chosen: 6 } };
+    let replica = &mut s.replicas[B];
+    replica.handle(&mut s.processes[B], node(A), message, &mut Outbox::default());
+    let is_skipped = core::iter::from_fn(|| replica.next_decided().map(|(_, entry)| replica.is_stale(&entry)));
+    assert_eq!(is_skipped.collect::<Vec<_>>(), [false, false, true, true, false, false]);
 }
 
 #[test]
