@@ -226,7 +226,10 @@ impl World {
         let (amount, seq) = (self.coordinators[c].amount, seq(c, Stage::Joint));
         let participants =
             vec![(PartitionId(0), self.accesses(-amount)), (PartitionId(1), self.accesses(amount))];
-        let commit = JointCommit { ticket: Some(JointTicket::WithPoint(self.ticket(amount))), participants };
+        // A transfer that has only one coordinator needs no id, and then only its session keeps it from being applied twice.
+        let has_id = c == 1 || self.scenario.other.0 == amount;
+        let commit =
+            JointCommit { ticket: has_id.then(|| JointTicket::WithPoint(self.ticket(amount))), participants };
         let parts = match plan_joint_entry((PartitionId(0), seq), &commit, &[Led(self, 0), Led(self, 1)], 1) {
             Ok(parts) => parts,
             Err(Obstacle::Wait) => return false,
@@ -319,6 +322,8 @@ impl World {
             Some("no replica has half of a transfer")
         } else if self.reports.iter().any(|(amount, is_committed)| is_applied(*amount) != *is_committed) {
             Some("every report is true")
+        } else if moved == 0 && !self.reports.is_empty() && self.scenario.other.1 != Stage::Fence {
+            Some("a conflict is reported only with a transfer that is applied")
         } else if self.scenario.has_read && moved == 11 {
             Some("only one transfer commits on the same reads")
         } else if is_final && self.coordinators.iter().any(|coordinator| coordinator.stage != Stage::Done) {

@@ -1,5 +1,6 @@
 //! One partition's side of a joint commit at the leader. `replication::joint` brings the partitions together.
 
+use super::reservations::WaitingWrite;
 use super::{AttemptCaller, Partition};
 use crate::context::Context;
 use paxos::Index;
@@ -10,10 +11,11 @@ use store::{Command, Key, Records};
 
 /// A partition as one joint commit sees it.
 pub(crate) struct JointParticipant<'a> {
+    pub(crate) ctx: &'a Context,
     pub(crate) replica: &'a Partition,
     /// The age of the commit's transaction.
     pub(crate) started_us: u64,
-    /// Whether the commit has waited so long that reservations no longer delay it.
+    /// Whether the commit has waited so long that only a long turn still delays it.
     pub(crate) is_overdue: bool,
 }
 
@@ -32,8 +34,10 @@ impl LedPartition for JointParticipant<'_> {
 
     fn is_promised(&self, key: &Key, mode: LockMode) -> bool {
         let pending = &self.replica.pending;
-        let is_reserved = mode == LockMode::Exclusive && pending.reservations.has_older(key, self.started_us);
-        (is_reserved && !self.is_overdue) || pending.locks.has_older_claim(key, mode, self.started_us)
+        let write =
+            WaitingWrite { started_us: self.started_us, is_overdue: self.is_overdue, is_commit: true };
+        (mode == LockMode::Exclusive && pending.reservations.delays(self.ctx, key, write))
+            || pending.locks.has_older_claim(key, mode, self.started_us)
     }
 }
 

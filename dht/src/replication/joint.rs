@@ -124,19 +124,19 @@ impl Replicas {
         if !self.can_propose_together(&ids) {
             return Step::Decline;
         }
+        if let Some((_, accesses)) = commit.participants.first() {
+            ctx.tx_clock.observe(ctx.now, accesses.clock_us);
+        }
+        let (started_us, clock_us) = (request.started_us(), ctx.tx_clock.next_us(ctx.now));
         let is_overdue = ctx.now.since(request.arrived_at) >= ctx.config.lock_age_max;
-        let started_us = request.started_us();
-        let replicas = ids.iter().filter_map(|id| self.all.get(*id));
-        let led: SmallVec<JointParticipant<'_>, 4> =
-            replicas.map(|replica| JointParticipant { replica, started_us, is_overdue }).collect();
-        if led.len() < ids.len() || !led.iter().all(|led| led.replica.log.is_serving()) {
-            return Step::Decline;
-        } else if led.iter().any(|led| led.replica.is_held()) {
+        let (shared_ctx, replicas) = (&*ctx, ids.iter().filter_map(|id| self.all.get(*id)));
+        let led: SmallVec<JointParticipant<'_>, 4> = replicas
+            .map(|replica| JointParticipant { ctx: shared_ctx, replica, started_us, is_overdue })
+            .collect();
+        if led.iter().any(|led| led.replica.is_held()) {
             return Step::Wait;
         }
-        ctx.tx_clock
-            .observe(ctx.now, commit.participants.first().map_or(0, |(_, accesses)| accesses.clock_us));
-        let plan = plan_joint_entry((decider, seq), commit, &led, ctx.tx_clock.next_us(ctx.now));
+        let plan = plan_joint_entry((decider, seq), commit, &led, clock_us);
         drop(led);
         match plan {
             Ok(parts) => {

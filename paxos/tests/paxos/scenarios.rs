@@ -1,7 +1,10 @@
 //! Scripted schedules in which the log would lose entries, diverge or stall if a protocol rule were missing.
 
 use crate::support::scripted::{A, B, C, D, ScriptedGroup, node};
-use paxos::{Ballot, ElectionDelay, Entry, EntryPayload, Outbox, PaxosBody, PaxosMessage, ReconfigError, ReplicaEvent, SharedOp};
+use paxos::{
+    Ballot, ElectionDelay, Entry, EntryPayload, Outbox, PaxosBody, PaxosMessage, ReconfigError, ReplicaEvent,
+    SharedOp,
+};
 use std::sync::Arc;
 
 #[test]
@@ -48,7 +51,8 @@ fn a_shared_log_skips_the_entries_of_a_leader_that_follow_one_which_was_replaced
     let message = PaxosMessage { membership: 0, body: PaxosBody::Decided { after: 0, entries, chosen: 6 } };
     let replica = &mut s.replicas[B];
     replica.handle(&mut s.processes[B], node(A), message, &mut Outbox::default());
-    let is_skipped = core::iter::from_fn(|| replica.next_decided().map(|(_, entry)| replica.is_stale(&entry)));
+    let is_skipped =
+        core::iter::from_fn(|| replica.next_decided().map(|(_, entry)| replica.is_stale(&entry)));
     assert_eq!(is_skipped.collect::<Vec<_>>(), [false, false, true, true, false, false]);
 }
 

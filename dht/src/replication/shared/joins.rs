@@ -64,7 +64,8 @@ impl Replicas {
         let Some(first) = ids.next() else { return false };
         if let Some(replica) = self.all.get(first) {
             let log = replica.log.shared_log();
-            return log.is_some() && ids.all(|id| self.all.get(id).is_some_and(|other| other.log.shared_log() == log));
+            return log.is_some()
+                && ids.all(|id| self.all.get(id).is_some_and(|other| other.log.shared_log() == log));
         }
         // A gateway without the replicas assumes that partitions have joined wherever they can.
         let members = ctx.target_members(first);
@@ -72,7 +73,9 @@ impl Replicas {
             let others = ctx.target_members(id);
             others.len() == members.len() && others.iter().all(|node| members.contains(node))
         };
-        let can_join = |node: &NodeRef| ctx.member(node.id).is_live() && node.id.is_durable() == members[0].id.is_durable();
+        let can_join = |node: &NodeRef| {
+            ctx.member(node.id).is_live() && node.id.is_durable() == members[0].id.is_durable()
+        };
         is_willing(ctx) && ids.all(has_same_members) && members.iter().all(can_join)
     }
 }

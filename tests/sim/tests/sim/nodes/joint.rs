@@ -11,7 +11,6 @@ use messages::tx::{Step, TxLog};
 use messages::{Failure, Message, Reply, Request, RequestId};
 use sim::hosts::{Hosts, PARTITIONS};
 use sim::network::NetworkConditions;
-use std::collections::BTreeSet;
 use store::{Action, Change, Condition, RecordRef, Value};
 
 const DELAY: Duration = Duration::from_millis(2);
@@ -38,8 +37,12 @@ fn warmed(mut h: Hosts) -> Hosts {
     h
 }
 
+fn config() -> Config {
+    Config { partitions: PARTITIONS, shares_logs: true, ..Config::default() }
+}
+
 fn ring() -> Hosts {
-    warmed(Hosts::ring(1, 3))
+    warmed(Hosts::with(1, config()).formed(3))
 }
 
 /// The joint entries and the declined commits of all running nodes.
@@ -81,6 +84,9 @@ fn replies(h: &mut Hosts, requests: Vec<RequestId>) -> Vec<Option<Reply>> {
 #[test]
 fn transfers_between_hot_keys_share_one_round_and_get_their_own_results() {
     let mut h = ring();
+    let one_way = Duration::from_millis(40);
+    h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(2)));
+    h.delay(&[1, 2, 3], one_way);
     let began = h.cluster.now();
     let requests = (1..=3).cycle().take(60).map(|host| submit(&mut h, host, one_call(transfer()))).collect();
     let mut outcomes = Vec::new();
@@ -91,7 +97,7 @@ fn transfers_between_hot_keys_share_one_round_and_get_their_own_results() {
         };
         outcomes.push((*version, balance.clone()));
     }
-    assert!(h.cluster.now().since(began) <= DELAY * 10, "{:?}", h.cluster.now().since(began));
+    assert!(h.cluster.now().since(began) < one_way * 5, "{:?}", h.cluster.now().since(began));
     outcomes.sort();
     assert!(outcomes.iter().map(|(_, balance)| balance.clone()).eq((1..=60).map(Value::int)), "{outcomes:?}");
     let (version, balance) = outcomes.pop().unwrap();
@@ -165,12 +171,13 @@ fn sendings_of_one_id_are_applied_once_although_the_later_ones_take_two_phases()
 
 #[test]
 fn the_leader_may_lose_its_power_at_any_step_of_a_chain_of_entries() {
-    let config = Config { partitions: PARTITIONS, ..Config::default() };
-    let mut h = warmed(Hosts::with_sync_latency(1, config, DELAY / 2).formed_durable(3));
-    let (mut moved, mut leaders) = (0, BTreeSet::new());
+    let mut h = warmed(Hosts::with_sync_latency(1, config(), DELAY / 2).formed_durable(3));
+    let mut moved = 0;
     for steps in (0..24).step_by(3) {
         let [leader, gateway, _] = h.roles();
-        leaders.insert(leader);
+        let before = counts(&mut h).0;
+        commit(&mut h, gateway, one_call(vec![add("a", 0), add("b", 0)]));
+        assert_eq!(counts(&mut h).0, before + 1, "the log is shared in each round");
         let mut requests = Vec::new();
         for step in 0..steps.max(1) {
             requests.push(submit(&mut h, gateway, one_call(transfer())));
@@ -189,7 +196,6 @@ fn the_leader_may_lose_its_power_at_any_step_of_a_chain_of_entries() {
             [Some(Value::int(-moved)), Some(Value::int(moved))]
         );
     }
-    assert!(leaders.len() > 1 || counts(&mut h).0 > 0, "no joint entry was tested");
 }
 
 #[test]
