@@ -36,7 +36,7 @@ use crate::record::Index;
 use crate::restore::{RestoreId, RestoreStep};
 use crate::transaction::access::{Accesses, Conclusion, Evaluated, LockMode};
 use crate::transaction::commit_id::ReadPoint;
-use crate::transaction::joint::{JointCommit, JointPart, JointResult};
+use crate::transaction::joint::{JointCommit, JointOutcome, JointPart, JointResult};
 use crate::transaction::once::{CollectionPart, Concluded, OnceConclusion, OnceTicket};
 use crate::transaction::{CommitId, Intent, ObservedState, TxId};
 use crate::ttl::{KeyAge, LeaseCheckpoint};
@@ -502,6 +502,23 @@ impl CommandResult {
             | CommandResult::NameSpent { .. }
             | CommandResult::Forgotten => false,
         }
+    }
+}
+
+impl JointOutcome {
+    pub(crate) fn to_result(&self) -> CommandResult {
+        match self {
+            JointOutcome::Evaluated(result) => CommandResult::Joint(Arc::clone(result)),
+            JointOutcome::Conflict(keys) => CommandResult::Conflict(keys.clone()),
+        }
+    }
+}
+
+impl JointPart {
+    /// The coordinator's operation that this part answers, if it has the verdict.
+    pub fn seq(&self) -> Option<SessionSeq> {
+        let acked_up_to = self.verdict.as_ref()?.acked_up_to;
+        Some(SessionSeq { session: self.tx.session, seq: self.tx.seq, acked_up_to })
     }
 }
 

@@ -8,7 +8,7 @@ use crate::patch::Patch;
 use crate::testing::blob;
 use crate::transaction::access::{Access, Accesses, Conclusion, Evaluation, KeyAccess};
 use crate::transaction::commit_id::{CommitTicket, ReadPoint};
-use crate::transaction::joint::{JointOutcome, JointTicket, JointVerdict, RecordedId};
+use crate::transaction::joint::{JointTicket, JointVerdict, RecordedId};
 use crate::{CommitSessionId, Condition, Record};
 use proptest::collection::vec;
 use proptest::prelude::*;

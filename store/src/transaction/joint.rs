@@ -12,7 +12,6 @@ use super::access::{Accesses, Evaluated, Evaluation};
 use super::commit_id::CommitTicket;
 use super::once::OnceTicket;
 use super::{CommitId, Intent, TxId};
-use crate::command::{CommandResult, SessionSeq};
 use crate::key::Key;
 use crate::record::Index;
 use ring::PartitionId;
@@ -103,13 +102,6 @@ impl JointOutcome {
     pub fn is_committed(&self) -> bool {
         matches!(self, JointOutcome::Evaluated(result) if result.evaluated.evaluation == Evaluation::Complete)
     }
-
-    pub(crate) fn to_result(&self) -> CommandResult {
-        match self {
-            JointOutcome::Evaluated(result) => CommandResult::Joint(Arc::clone(result)),
-            JointOutcome::Conflict(keys) => CommandResult::Conflict(keys.clone()),
-        }
-    }
 }
 
 /// A commit ID, and the table in which it belongs.
@@ -124,7 +116,7 @@ pub enum RecordedId {
 /// What the decision partition records of a joint commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JointVerdict {
-    /// As in [`SessionSeq`]. The transaction's ID has the session and the sequence number.
+    /// As in `SessionSeq`. The transaction's ID has the session and the sequence number.
     pub acked_up_to: u64,
     /// The ID to record, if any.
     pub id: Option<RecordedId>,
@@ -144,12 +136,6 @@ pub struct JointPart {
 }
 
 impl JointPart {
-    /// The coordinator's operation that this part answers, if it has the verdict.
-    pub fn seq(&self) -> Option<SessionSeq> {
-        let acked_up_to = self.verdict.as_ref()?.acked_up_to;
-        Some(SessionSeq { session: self.tx.session, seq: self.tx.seq, acked_up_to })
-    }
-
     /// The keys that it gives a new TTL.
     pub fn keys_with_ttls(&self) -> impl Iterator<Item = &Key> {
         self.writes.iter().filter(|(_, intent)| intent.ttl_ms().is_some()).map(|(key, _)| key)
