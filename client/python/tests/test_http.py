@@ -20,7 +20,7 @@ class Source:
     async def receive(self, _expected_bytes: int = 0) -> bytes:
         return next(self._parts, b"")
 
-    def is_idle(self) -> bool:
+    def is_idle(self, _is_trusted: bool) -> bool:
         return True
 
 

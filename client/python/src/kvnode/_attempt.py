@@ -92,13 +92,13 @@ class Attempt:
 
     async def prepare(self, plan: Plan) -> None:
         """Gets a connection on which the request may be sent."""
-        await self.connect(plan.step_s)
+        await self.connect(plan.step_s, not plan.is_write)
         if plan.is_write:
             await self.confirm(plan.needs_ready, plan.always_confirms)
 
-    async def connect(self, timeout_s: float) -> None:
+    async def connect(self, timeout_s: float, is_repeatable: bool = False) -> None:
         node = self.node
-        connection = node.take_idle(timeout_s)
+        connection = node.take_idle(timeout_s, is_repeatable)
         if connection is None:
             with _before_sending(node):
                 connection = await self.nodes.connect(node, timeout_s)

@@ -160,9 +160,9 @@ class Connection:
         """Returns whether the body ends after the lines that were read."""
         return not await self._body.part(self._read_part, 1)
 
-    def is_reusable(self) -> bool:
+    def is_reusable(self, is_trusted: bool = False) -> bool:
         is_read = self._bytes_left == 0 and not self._has_chunks_left and not self._received.unread
-        return self._stays_open and is_read and self.socket.is_idle()
+        return self._stays_open and is_read and self.socket.is_idle(is_trusted)
 
     def close(self) -> None:
         self.socket.close()

@@ -22,6 +22,8 @@ from ._socket import Link, Socket, is_name
 CLIENT_PORT = 8000
 # A node closes a connection after 600 s without a request. A write must not race with that.
 IDLE_MAX_S = 300
+# A call that can be repeated saves the system call that checks a connection, if that has answered so recently.
+TRUSTED_S = 0.002
 # How many idle connections to a node are kept, and how many requests of tasks it gets at a time in each lane.
 CONNECTIONS_MAX = 64
 LOOKUP_INTERVAL_S = 10
@@ -92,13 +94,14 @@ class Node:
         self._idle: deque[Connection] = deque()
         self.is_open = True
 
-    def take_idle(self, timeout_s: float) -> Connection | None:
+    def take_idle(self, timeout_s: float, is_repeatable: bool = False) -> Connection | None:
         while True:
             try:
                 connection = self._idle.pop()
             except IndexError:
                 return None
-            if time.monotonic() - connection.answered_at <= IDLE_MAX_S and connection.is_reusable():
+            idle_s = time.monotonic() - connection.answered_at
+            if idle_s <= IDLE_MAX_S and connection.is_reusable(is_repeatable and idle_s < TRUSTED_S):
                 connection.socket.timeout_s = timeout_s
                 return connection
             connection.close()

@@ -164,10 +164,12 @@ class Socket:
                 self._link.note_activity()
                 return part
 
-    def is_idle(self) -> bool:
-        """Whether it is open at both ends, has nothing to read, and is not shared with the parent of a fork."""
+    def is_idle(self, is_trusted: bool) -> bool:
+        """Whether it is not shared with the parent of a fork, and unless trusted, is open and has nothing to read."""
         if self._pid != os.getpid():
             return False
+        if is_trusted:
+            return True
         try:
             self._socket.recv(1)
         except (BlockingIOError, ssl.SSLWantReadError):

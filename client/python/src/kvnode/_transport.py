@@ -298,7 +298,8 @@ class Transport:
         while True:
             with Attempt(self.nodes, plan.node, plan.may_leave, plan.is_urgent) as attempt:
                 if deadline is not None:
-                    await attempt.wait_for_slot(plan.lane, deadline - time.monotonic())
+                    if plan.node.slots is not None:
+                        await attempt.wait_for_slot(plan.lane, deadline - time.monotonic())
                     # A node answers a call in its queue only after seconds, and must not count as silent for that.
                     if plan.lane is not Lane.QUEUE:
                         limit_s = plan.limit(limit_s, deadline - time.monotonic())
