@@ -43,7 +43,7 @@ async fn both_kinds_of_keys_are_written_read_and_deleted_under_conditions() {
         assert!(described["ttl_milliseconds"].is_string(), "{described}");
         assert!(described.to_string().contains(r#"{"$bytes":""}"#), "{described}");
 
-        assert_error(parsed(at("DELETE", &format!("if_version={version}"), "").await), (409, "KV-CON-001"));
+        assert_error(parsed(at("DELETE", &format!("if_version={version}"), "").await), (409, "KV-CON-002"));
         for existed in [true, false] {
             assert_eq!(parsed(at("DELETE", "", "").await).1["existed"], existed);
         }
