@@ -21,6 +21,7 @@ use messages::key_watch::{KeyWatch, WatchPosition, WatchSource};
 use parking_lot::Mutex;
 use proto::client_api::ValueForm;
 use proto::error::ApiError;
+use proto::tokens::encode_position;
 use ring::PartitionId;
 use runtime::budget::{Account, Class, Grant};
 use runtime::offload;
@@ -97,6 +98,8 @@ type CursorName = (Arc<[Key]>, u64);
 pub(super) struct Cursor {
     all: Arc<KeyCursors>,
     pub(super) progress: Progress,
+    /// The encoded position.
+    token: OnceLock<Vec<u8>>,
     reads_max: usize,
     next: Mutex<NextStep>,
     /// The size of the steps through which earlier cursors keep this one.
@@ -152,9 +155,9 @@ impl KeyCursors {
         }
         // It may outlast this watcher. Each has reserved as much for a position, and the poll for the unread keys.
         let _memory = Account::of_node(api.account().budget()).force(Class::Events, progress.size_bytes());
-        let next = Mutex::default();
+        let (token, next) = Default::default();
         let cursor =
-            Arc::new(Cursor { all: Arc::clone(all), progress, reads_max, next, kept_bytes, _memory });
+            Arc::new(Cursor { all: Arc::clone(all), progress, token, reads_max, next, kept_bytes, _memory });
         if let Some(name) = name {
             all.by_position.lock().insert(name, Arc::downgrade(&cursor));
         }
@@ -183,6 +186,11 @@ impl Cursor {
         let progress =
             Progress { prefixes, position, unread: VecDeque::new(), next_position: None, unreachable };
         KeyCursors::find_or_add(api, progress, READS_FIRST, 0).0
+    }
+
+    /// The token from which a watch resumes at its position.
+    pub(super) fn token(&self) -> &[u8] {
+        self.token.get_or_init(|| encode_position(&self.progress.position, &self.progress.prefixes))
     }
 
     /// The next step for a watcher whose last read has ended at `last_read`.

@@ -19,7 +19,7 @@ use messages::key_watch::{KeyChanges, KeyWatch, PositionLoss, WatchSource};
 use messages::scan::Shows;
 use messages::{Reply, Request};
 use proto::error::ApiError;
-use proto::tokens::{decode_position, encode_position};
+use proto::tokens::decode_position;
 use runtime::budget::{Class, Grant};
 use std::sync::Arc;
 use store::Key;
@@ -210,7 +210,7 @@ impl KeyWatcher {
         let position = (has_read_all && self.is_position_new && is_due).then(|| {
             self.positions_paid_until = self.positions_paid_until.max(now) + POSITION_INTERVAL;
             self.is_position_new = false;
-            encode_position(&progress.position, &progress.prefixes)
+            self.cursor.token().to_vec()
         });
         KeyWatchBatch {
             events,
