@@ -112,7 +112,7 @@ impl WalWriter {
         }
         let journal = ctx.journal.as_mut()?;
         self.add_replica_changes(journal, replicas, node.is_some());
-        let has_changes = !journal.records.is_empty();
+        let has_changes = !journal.records.is_empty() || node.is_some();
         let records_before_checkpoints = journal.records.len();
         // In `Phase::Held`, an upgraded node waits until its ring allows this release's formats. It writes no checkpoint
         // meanwhile, because the release that wrote its directory may be unable to read one.

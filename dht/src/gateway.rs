@@ -820,7 +820,7 @@ fn first_target(ctx: &mut Context, partition: PartitionId, mut cached: Option<No
     // An outranked leader has probably handed over, and would be slow to say so. It is asked only if no target member is better.
     let is_struggling = false;
     let candidates = ctx.nodes_to_ask(partition, is_struggling);
-    let best = ctx.best_leader(partition, &candidates);
+    let best = ctx.presumed_leader(partition, &candidates);
     cached.into_iter().chain(best).min_by_key(|node| ctx.member(node.id).leader_key())
 }
 

@@ -229,7 +229,7 @@ fn group_by_leader(
 ) -> BTreeMap<NodeRef, PartitionSet> {
     let mut by_leader = BTreeMap::<NodeRef, PartitionSet>::new();
     for id in partitions.iter() {
-        let node = leader(id).or_else(|| ctx.best_leader(id, &ctx.target_members(id)));
+        let node = leader(id).or_else(|| ctx.presumed_leader(id, &ctx.target_members(id)));
         // `resolve` gives the node its current address.
         by_leader.entry(ctx.resolve(node.unwrap_or(ctx.me))).or_default().insert(id);
     }

@@ -32,7 +32,7 @@ pub struct Report {
     pub joins: Vec<(PartitionId, Index)>,
     /// The partitions whose parts the sender cannot apply.
     pub unusable: Vec<PartitionId>,
-    /// Whether the sender's settings forbid shared logs.
+    /// Whether the sender wants all partitions released, for example because its settings forbid shared logs.
     pub is_unwilling: bool,
 }
 

@@ -288,6 +288,16 @@ impl Context {
         predecessors.zip(places()).find_map(|(before, place)| if before.is_none() { place } else { None })
     }
 
+    /// The member that probably leads a partition. A shared log has its own preferred leader, which only the claims show.
+    pub(crate) fn presumed_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeRef> {
+        let claims = |node: &NodeRef| {
+            let leadership = self.member_info(node.id).and_then(|info| info.leadership.as_ref());
+            self.config.shares_logs
+                && leadership.is_some_and(|leadership| leadership.claims.contains(partition))
+        };
+        self.leader_order(partition, members).min_by_key(|n| (self.member(n.id).leader_key(), !claims(n)))
+    }
+
     /// The one of a partition's members that would lead best.
     pub(crate) fn best_leader(&self, partition: PartitionId, members: &[NodeRef]) -> Option<NodeRef> {
         self.leader_order(partition, members).min_by_key(|n| self.member(n.id).leader_key())

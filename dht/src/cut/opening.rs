@@ -47,9 +47,9 @@ pub(super) struct Openings {
     wake_at: Option<Time>,
 }
 
-/// The node that should lead the first partition. If gateways disagree about it, they only share fewer cuts.
+/// The node that probably leads the first partition. If gateways disagree about it, they only share fewer cuts.
 fn coordinator(ctx: &Context) -> NodeRef {
-    let best = ctx.best_leader(PartitionId(0), &ctx.target_members(PartitionId(0)));
+    let best = ctx.presumed_leader(PartitionId(0), &ctx.target_members(PartitionId(0)));
     best.filter(|node| ctx.member(node.id).is_responsive()).unwrap_or(ctx.me)
 }
 

@@ -120,7 +120,7 @@ impl Lanes {
     pub(super) fn restart(&mut self, ctx: &Context, replicas: &Replicas) {
         let lane = |partition: PartitionId| {
             let leader = replicas.get(partition).and_then(|p| p.log.leader());
-            let leader = leader.or_else(|| ctx.best_leader(partition, &ctx.target_members(partition)));
+            let leader = leader.or_else(|| ctx.presumed_leader(partition, &ctx.target_members(partition)));
             Lane {
                 leader: leader.map(|node| node.id),
                 heard_at: ctx.now,

@@ -174,6 +174,10 @@ impl LoadBalancer {
     ) {
         room.expire_promises(ctx, replicas);
         self.measure(ctx, replicas);
+        // A busy collection fills its own messages, and its leader has to be free to move.
+        for id in self.busy(ctx, replicas).map(|(p, _)| p.id).collect::<Vec<_>>() {
+            replicas.release_for_long(ctx, id);
+        }
         self.spread_overrides(ctx, replicas, rebalancer);
         if may_move(ctx) {
             let load = self.load(ctx, replicas);

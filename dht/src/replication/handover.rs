@@ -20,7 +20,7 @@ use core::time::Duration;
 use messages::link::SMALL_BYTES_MAX;
 use messages::message::{AttemptResult, PartitionOp, Rejection};
 use paxos::Ballot;
-use ring::{NodeId, NodeRef, PartitionId, Time};
+use ring::{NodeRef, PartitionId, Time};
 use std::collections::BTreeMap;
 
 /// A change is overdue after this many round trips to the farthest member.
@@ -55,16 +55,6 @@ fn is_between_leaders(ctx: &Context, replica: &Partition) -> bool {
     replica.log.is_member(&ctx.process) && (replica.log.leader().is_none() || replica.log.is_sealed())
 }
 
-/// Whether a member is near enough that writes can be held for a whole change between two logs.
-pub(super) fn allows_log_changes(ctx: &Context, member: NodeId) -> bool {
-    ctx.round_trip(member) * LOG_CHANGE_ROUND_TRIPS_MAX <= hold_max(ctx)
-}
-
-/// A third of an operation's deadline, which leaves the gateway time to try elsewhere.
-fn hold_max(ctx: &Context) -> Duration {
-    ctx.config.operation_deadline / 3
-}
-
 impl Replicas {
     /// Notes that this node has proposed a membership, or gives or takes the leadership.
     pub(crate) fn begin_handover(&mut self, ctx: &Context, id: PartitionId) {
@@ -90,7 +80,8 @@ impl Replicas {
     }
 
     fn hold_for(&mut self, ctx: &Context, id: PartitionId, wait: Duration) {
-        let until = ctx.now + wait.min(hold_max(ctx));
+        // The wait is capped at a third of an operation's deadline, which leaves the gateway time to try elsewhere.
+        let until = ctx.now + wait.min(ctx.config.operation_deadline / 3);
         // Attempts that are held already keep their deadline.
         if self.handovers.all.get(&id).is_none_or(|earlier| earlier.held.is_empty()) {
             self.handovers.all.insert(id, Handover { until, held: Vec::new(), large_bytes: 0 });

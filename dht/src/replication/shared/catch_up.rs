@@ -9,7 +9,7 @@
 //! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never drops an
 //!    entry for which it has voted without having that entry's effects.
 
-use super::state::send;
+use super::state::{LogState, send};
 use crate::context::Context;
 use crate::partition::Partition;
 use crate::replication::{Replicas, prepare_outbox};
@@ -104,6 +104,15 @@ impl Replicas {
         unusable.into_iter().collect()
     }
 
+    /// Whether this member may be unable to vote in a shared log for long, because of only some of its partitions. In their own
+    /// logs, the others would keep its vote.
+    pub(super) fn is_stuck(&self, ctx: &Context, id: PartitionId) -> bool {
+        let has_waited = |state: &LogState| {
+            !state.awaited.is_empty() && ctx.now.since(state.awaited_since) >= ctx.config.snapshot_timeout
+        };
+        ctx.disk.is_full() || ctx.disk.is_exhausted() || self.sharing.logs.get(&id).is_some_and(has_waited)
+    }
+
     /// Whether a partition that another replica has outrun should wait for its shared log, instead of fetching a
     /// snapshot. A joined partition retains no entries, so even a lag of one entry would cost a snapshot.
     pub(in crate::replication) fn awaits_shared_log(
@@ -152,7 +161,7 @@ impl Replicas {
         let is_complete = awaited.is_empty();
         let state = self.sharing.log(id);
         if core::mem::replace(&mut state.awaited, awaited).is_empty() {
-            state.next_catch_up = ctx.now;
+            (state.next_catch_up, state.awaited_since) = (ctx.now, ctx.now);
             self.sharing.tend_at(ctx.now);
         }
         if !is_complete {

@@ -14,7 +14,7 @@ use super::state::{Candidate, send};
 use crate::config::Config;
 use crate::context::Context;
 use crate::partition::{AttemptCaller, Partition, ReplicaUsage};
-use crate::replication::handover::allows_log_changes;
+
 use crate::replication::{PartitionNotice, Replicas};
 use core::time::Duration;
 use messages::api::Phase;
@@ -25,7 +25,7 @@ use messages::shared_log::{Report, SharedLogMessage};
 use paxos::shared::{SharedTable, log_id};
 use paxos::{ElectionDelay, Index, Membership, Replica, SharedOp};
 use ring::layout::PlacementRule;
-use ring::members::{Life, Vote};
+use ring::members::{Life, Member, Vote};
 use ring::{NodeRef, PartitionId};
 use std::collections::BTreeMap;
 
@@ -33,8 +33,11 @@ use std::collections::BTreeMap;
 const JOINS_MAX: usize = 128;
 /// A released partition keeps its own log for this many times `sharing_delay`.
 const RELEASE_DELAYS: u32 = 5;
-/// The same after a large or expensive write, because more of them are likely.
+/// The same after a large or expensive write, or much load on a collection, because more is likely.
 const BULK_DELAYS: u32 = 60;
+/// Members that are farther apart share no log. Each change of logs would delay writes by several round trips, and one leader
+/// would be far from most clients.
+const DISTANCE_MAX: Duration = Duration::from_millis(25);
 /// How long an invitation holds.
 const INVITATION_TIME: Duration = Duration::from_secs(2);
 /// How long a refusal holds. Its member repeats it every second.
@@ -83,6 +86,10 @@ impl Replicas {
 /// Whether a partition is led by this node, and is stable and healthy enough to join.
 fn is_ready(ctx: &Context, replica: &Partition) -> bool {
     let members = replica.log.members();
+    let is_near = |node: &NodeRef| {
+        let distance = || ctx.members.get(node.id).and_then(Member::distance);
+        node.id == ctx.me.id || distance().is_some_and(|distance| distance <= DISTANCE_MAX)
+    };
     let is_healthy = |node: &NodeRef| {
         let member = ctx.member(node.id);
         member.stays()
@@ -91,7 +98,7 @@ fn is_ready(ctx: &Context, replica: &Partition) -> bool {
             // A node counts as catching up until it has measured its distance to others, which a lone one never does.
 && (!member.is_catching_up || members.nodes.len() == 1)
             && !ctx.is_stopping(node.id)
-&& allows_log_changes(ctx, node.id)
+&& is_near(node)
             // A node remembers a proof of death for as long as invariant 3 needs only for one of its own kind.
             && node.id.is_durable() == ctx.me.id.is_durable()
     };
@@ -305,7 +312,7 @@ impl Replicas {
         if !unadopted.is_empty() || !unusable.is_empty() {
             self.sharing.tend_at(ctx.now + ctx.config.leader_tick_interval);
         }
-        let report = Report { joins, unusable, is_unwilling: !is_willing(ctx) };
+        let report = Report { joins, unusable, is_unwilling: !is_willing(ctx) || self.is_stuck(ctx, id) };
         let Some(leader) = self.all.get(id).and_then(|shared| shared.log.leader()) else { return };
         if leader.id == ctx.me.id {
             self.on_report(ctx, leader, id, report);
@@ -469,8 +476,13 @@ impl Replicas {
         caller: AttemptCaller,
         op: PartitionOp,
     ) {
+        self.release_for_long(ctx, id);
+        self.hold_large_write(ctx, id, caller, op);
+    }
+
+    /// Keeps a partition that this node leads in its own log for a while, and releases it if necessary.
+    pub(crate) fn release_for_long(&mut self, ctx: &Context, id: PartitionId) {
         self.change(id, |replica| replica.keep_own_log(ctx, BULK_DELAYS));
         self.release(ctx, id);
-        self.hold_large_write(ctx, id, caller, op);
     }
 }

@@ -46,6 +46,7 @@ pub(super) struct LogState {
     pub(super) lacking: BTreeSet<PartitionId>,
     /// The partitions whose local replicas are behind the last snapshot that was offered.
     pub(super) awaited: BTreeSet<PartitionId>,
+    pub(super) awaited_since: Time,
     pub(super) next_catch_up: Time,
     pub(super) next_snapshot_request: Time,
     /// Since when another replica of a joined partition is known to be ahead, while this log has decided nothing.
