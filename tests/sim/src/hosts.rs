@@ -96,6 +96,12 @@ impl<M: Machine> Hosts<M> {
         Hosts { cluster, done: BTreeMap::new() }
     }
 
+    /// Keeps each partition in its own log, for a script that needs a leader at every host or looks into those logs.
+    pub fn with_own_logs(mut self) -> Hosts<M> {
+        self.cluster.config_mut().shares_logs = false;
+        self
+    }
+
     /// Starts hosts 1 to `count`, joining through host 1, and waits until the ring is fully replicated.
     pub fn formed(mut self, count: u16) -> Hosts<M> {
         self.start(1, &[1], true);

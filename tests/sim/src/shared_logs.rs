@@ -50,6 +50,12 @@ impl SharedLogChecker {
         self.in_step.remove(&node);
     }
 
+    /// Forgets what the logs have decided, because a node has started from a disk that may have lost votes.
+    pub fn forget_history(&mut self) {
+        self.tables.clear();
+        self.handed_out.clear();
+    }
+
     /// Checks a node after an input.
     pub fn check(
         &mut self,

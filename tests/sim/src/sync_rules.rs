@@ -290,7 +290,9 @@ impl Synced {
                     _ => return true,
                 };
                 let Some(log) = self.logs.get(partition) else {
-                    return self.removed_at(*partition) > Some(message.membership);
+                    // A shared log is dropped without a tombstone, and its table stays in the model.
+                    return self.removed_at(*partition) > Some(message.membership)
+                        || self.tables.contains_key(partition);
                 };
                 log.members().index > message.membership
                     || log.members().index == message.membership

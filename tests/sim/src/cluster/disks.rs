@@ -91,6 +91,9 @@ impl<M: Machine> Cluster<M> {
         let logs = logs.chain(shared.clone().map(|shared| (shared.id, shared.log.clone())));
         self.sync_rules.on_restored(node, logs, volume.is_tampered())?;
         self.sync_rules.on_tables_restored(node, shared);
+        if volume.is_tampered() {
+            self.shared_logs.forget_history();
+        }
         if self.resources.is_some() {
             work.check(node, machine.partitions())?;
         }

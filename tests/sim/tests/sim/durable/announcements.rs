@@ -1,7 +1,8 @@
 //! A follower decides its gateway's writes when it and the leader have synced them.
 
 use super::support::{
-    assert_detects, config, finish_batch, hosts, put_item, revision, ring, step_to_reply, write_and_stop,
+    VotingLog, assert_detects, config, finish_batch, hosts, put_item, revision, ring, step_to_reply,
+    write_and_stop,
 };
 use messages::collections::Query;
 use messages::{Reply, Request};
@@ -74,7 +75,7 @@ fn write_while_a_disk_is_stalled<M: Machine>(h: Hosts<M>, role: usize) {
     h.cluster.stall_disk(roles[role], true);
     let id = h.put(b, "key");
     h.advance_ms(500);
-    assert_eq!(h.log(b).last(), h.log(b).chosen() + 1, "the follower has the entry, undecided");
+    assert_eq!(h.voting_log(b).last(), h.voting_log(b).chosen() + 1, "the follower has the entry, undecided");
     assert_eq!(h.take(id), None);
     h.cluster.stall_disk(roles[role], false);
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));

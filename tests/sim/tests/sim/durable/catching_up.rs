@@ -24,7 +24,7 @@ fn overwrite(h: &mut Hosts, host: u16, key: &str, value_bytes: usize, times: usi
 /// A ring whose last member is down.
 fn ring_with_absent_member() -> (Hosts, [u16; 3]) {
     let config = Config { wal_slack_bytes: 32 << 20, snapshot_chunk_bytes_max: 256 << 10, ..config() };
-    let mut h = ring(Hosts::with_segment_bytes(1, config, 256 << 10), 3);
+    let mut h = ring(Hosts::with_segment_bytes(1, config, 256 << 10).with_own_logs(), 3);
     let roles = h.roles();
     h.crash(roles[2]);
     (h, roles)
@@ -54,7 +54,7 @@ fn a_start_retains_no_more_log_than_its_memory_allows() {
 #[test]
 fn a_node_above_its_limit_keeps_the_elections_that_a_member_has_missed() {
     let config = Config { snapshot_chunk_bytes_max: 256 << 10, ..config() };
-    let mut h = ring(Hosts::with_segment_bytes(1, config, 256 << 10), 3);
+    let mut h = ring(Hosts::with_segment_bytes(1, config, 256 << 10).with_own_logs(), 3);
     (0..20).for_each(|key| overwrite(&mut h, 1, &key.to_string(), 64 << 10, 1));
     h.advance_ms(1000);
     h.cut_all_power();

@@ -46,7 +46,7 @@ fn restart_from_a_checkpoint_with_votes<M: Machine>(h: Hosts<M>) {
 
 #[test]
 fn promises_and_undecided_entries_outlive_the_segments_that_first_held_them() {
-    restart_from_a_checkpoint_with_votes(hosts());
+    restart_from_a_checkpoint_with_votes(hosts().with_own_logs());
     assert_detects("promises-stored", "restart", restart_from_a_checkpoint_with_votes);
 }
 

@@ -132,7 +132,7 @@ fn a_far_process_is_proved_dead_within_a_few_round_trips() {
 
 #[test]
 fn a_member_does_not_lead_while_it_is_far() {
-    let mut h = ring(Hosts::new(1), 3);
+    let mut h = ring(Hosts::new(1).with_own_logs(), 3);
     serve(&mut h, 1);
     let shares = ALL.map(|host| led(&h, host));
     move_away(&mut h, 3);

@@ -195,7 +195,7 @@ fn a_diverged_leader_serves_nothing_until_its_repair_and_keeps_its_votes_over_a_
 
 #[test]
 fn a_member_that_lags_behind_a_repaired_leader_gets_a_snapshot_from_the_majority() {
-    let mut h = ring(Hosts::with(1, Config { log_bytes_max: 1000, ..config() }), 3);
+    let mut h = ring(Hosts::with(1, Config { log_bytes_max: 1000, ..config() }).with_own_logs(), 3);
     let [leader, lagging, other] = h.roles();
     corrupt(&mut h, leader, "first");
     verify(&mut h, other);

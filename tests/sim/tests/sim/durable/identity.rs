@@ -184,6 +184,8 @@ fn a_log_that_was_recovered_from_old_copies_issues_no_version_again() {
         let Reply::Value { version, .. } = h.call(1, sim::hosts::get("key")) else { panic!("no value") };
         version
     };
+    // The history forks on purpose, so one index has two states.
+    h.cluster.set_records_check_interval(u64::MAX);
     let old = [1, 2, 3].map(|host| (host, h.at(host), h.copy(host)));
     let lost = (0..50).map(|_| write(&mut h)).max().unwrap();
     h.cut_all_power();

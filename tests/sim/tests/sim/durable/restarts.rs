@@ -85,7 +85,7 @@ fn the_reply_to_a_watch_of_an_earlier_boot_answers_no_other_operation() {
 
 #[test]
 fn a_follower_restarted_with_undecided_entries_catches_up_without_an_election() {
-    let mut h = ring(hosts(), 3);
+    let mut h = ring(hosts().with_own_logs(), 3);
     let [a, b, c] = h.roles();
     let ballot = h.log(a).promised();
     h.cut_power(c);

@@ -102,7 +102,7 @@ fn an_interrupted_restore_stays_closed_through_restarts_and_is_repeated() {
 
 #[test]
 fn a_restore_that_has_opened_some_partitions_only_opens_the_rest() {
-    let mut h = empty_ring(2, 3, 3);
+    let mut h = ring_with_three_leaders();
     let (restore, _) = begin_restore(&mut h, 1, 1).expect("the ring is empty");
     load(&mut h, 1, restore, &BACKUP).expect("it loads");
     h.mute(&[1], &[2], "Attempt");
@@ -186,7 +186,7 @@ fn a_raised_collection_keeps_its_keys_and_compacts_earlier_watchers() {
 
 #[test]
 fn a_ring_that_was_written_before_a_restore_had_closed_it_is_opened_again() {
-    let mut h = empty_ring(2, 3, 3);
+    let mut h = ring_with_three_leaders();
     let request = BackupRequest::BeginRestore { backup: 1, first_version: FIRST_VERSION };
     h.hold(&[1], &[2], |m| matches!(m, Message::Attempt { op: PartitionOp::Execute(..), .. }));
     let begin = h.submit(1, Request::Backup(Box::new(request)));
@@ -386,4 +386,11 @@ fn later_pages_of_leases_show_the_instant_of_the_first_in_a_restored_ring() {
     let (index, _) = page(&mut h, None);
     grant(&mut h, 4);
     assert_eq!(page(&mut h, Some((index, LeaseId(1)))).1, [LeaseId(2), LeaseId(3)]);
+}
+
+/// An empty ring in which a broken link keeps a step of a restore from only some partitions.
+fn ring_with_three_leaders() -> Hosts {
+    Hosts::with(2, dht::Config { partitions: 32, ..sim::hosts::durable_config() })
+        .with_own_logs()
+        .formed_durable(3)
 }

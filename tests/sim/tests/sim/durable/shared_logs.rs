@@ -1,6 +1,8 @@
 //! Partitions with the same members share a log, and lose nothing when they join or leave it.
 
-use super::support::{ALL, assert_detects_with, assert_has_all, write_and_stop, write_keys};
+use super::support::{
+    ALL, assert_detects_with, assert_has_all, put_item, revision, write_and_stop, write_keys,
+};
 use core::time::Duration;
 use dht::Config;
 use dht::partition::Partition;
@@ -9,7 +11,7 @@ use messages::{Message, Reply, Request, RequestId};
 use sim::Machine;
 use sim::hosts::{Hosts, durable_config, get, put};
 use sim::release::Release;
-use store::{Change, Condition, Key, Value};
+use store::{Change, CollectionEdit, Condition, Key, LeaseId, Value};
 
 const PARTITIONS: u32 = 4;
 
@@ -57,8 +59,7 @@ fn memberships<M: Machine>(h: &Hosts<M>, host: u16) -> Vec<u64> {
 }
 
 fn large_put(key: &str) -> Request {
-    let change = Change::Put { value: Value::bytes(&[7; 2000]), condition: Condition::Always };
-    Request::Change { key: Key::new(key.as_bytes()), change }
+    put_bytes(key, 2000)
 }
 
 /// Submits a write to each host, for keys that differ with `round`.
@@ -254,7 +255,7 @@ fn cut_off_a_follower<M: Machine>(h: Hosts<M>) {
 #[test]
 fn only_a_release_reopens_the_own_log_of_a_partition() {
     cut_off_a_follower(Hosts::with(1, config()));
-    assert_detects_with(config(), "release-logged", "a log was reopened", cut_off_a_follower);
+    assert_detects_with(config(), "release-logged", "one state per index", cut_off_a_follower);
 }
 
 /// The leader truncates its log for lack of memory.
@@ -419,4 +420,135 @@ fn a_salvage_keeps_the_parts_that_the_survivor_does_not_know_to_be_decided() {
     await_sharing(&mut h, &[c]);
     h.restart(&[c]);
     assert_has_all(&mut h, c, &keys);
+}
+
+/// Production limits, and keys with open sessions at every gateway.
+fn ring_for_large_values() -> (Hosts, Vec<String>) {
+    let mut h = Hosts::with(
+        1,
+        Config {
+            partitions: 16,
+            shares_logs: true,
+            operation_deadline: Duration::from_secs(20),
+            ..Config::default()
+        },
+    );
+    h.cluster.set_records_check_interval(100_000);
+    let mut h = h.formed(3);
+    let keys = ALL.map(|host| write_keys(&mut h, host, "key", 50));
+    (h, keys[0].clone())
+}
+
+fn put_bytes(key: &str, bytes: usize) -> Request {
+    let change = Change::Put { value: Value::bytes(&vec![7; bytes]), condition: Condition::Always };
+    Request::Change { key: Key::new(key.as_bytes()), change }
+}
+
+/// The keys that are not in the partition of `other`.
+fn apart_from(h: &Hosts, keys: &[String], other: &str) -> Vec<String> {
+    let has = |p: &Partition, key: &str| p.records.lookup(&Key::new(key.as_bytes())).record.is_some();
+    let p = h.node(1).partitions().find(|p| has(p, other)).expect("the key exists");
+    keys.iter().filter(|key| !has(p, key)).cloned().collect()
+}
+
+#[test]
+fn a_large_write_crosses_each_slow_link_once_and_delays_no_joined_partition() {
+    const LARGE_BYTES: usize = 4 << 20;
+    let (mut h, keys) = ring_for_large_values();
+    let ([_, follower, _], others) = (h.roles(), apart_from(&h, &keys, &keys[0]));
+    ALL.iter().for_each(|to| h.limit_rate(&ALL, &[*to], 1_250_000));
+    let id = h.submit(follower, put_bytes(&keys[0], LARGE_BYTES));
+    for key in &others[..12] {
+        h.advance_ms(700);
+        let began = h.cluster.now();
+        h.write(follower, key);
+        assert!(
+            h.cluster.now().since(began) < Duration::from_millis(500),
+            "{:?}",
+            h.cluster.now().since(began)
+        );
+    }
+    assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
+    h.advance_ms(5000);
+    // To the leader, and from there to two followers.
+    assert!(h.cluster.carried_bytes() < 3 * LARGE_BYTES * 115 / 100, "{}", h.cluster.carried_bytes());
+}
+
+#[test]
+fn a_slow_follower_of_a_shared_log_delays_no_write_and_fills_no_queue() {
+    let (mut h, keys) = ring_for_large_values();
+    let [a, b, c] = h.roles();
+    h.limit_rate(&[a, b], &[c], 1_250_000);
+    for i in 0..200 {
+        h.submit(a, put_bytes(&keys[i % 5], 200_000));
+        h.advance_ms(20);
+        let began = h.cluster.now();
+        h.write(b, &keys[i % 50]);
+        assert!(h.cluster.now().since(began) < Duration::from_secs(1));
+    }
+    assert!(
+        (200_000..2 << 20).contains(&h.cluster.backlog_peak_bytes()),
+        "{}",
+        h.cluster.backlog_peak_bytes()
+    );
+}
+
+#[test]
+fn a_leader_behind_a_slow_link_hands_its_shared_log_over() {
+    let (mut h, keys) = ring_for_large_values();
+    let [a, b, c] = h.roles();
+    h.limit_rate(&[a], &[b, c], 250_000);
+    let writes: Vec<_> = (0..100)
+        .map(|i| {
+            h.advance_ms(60);
+            h.submit(b, put_bytes(&keys[i % 50], 10_000))
+        })
+        .collect();
+    assert!(writes.into_iter().all(|id| matches!(h.reply(id), Some(Reply::Changed { .. }))));
+    assert_eq!(h.stats(a).partitions_led, 0);
+}
+
+#[test]
+fn a_lease_keeps_its_time_when_its_partition_is_released_and_joins_again() {
+    let (mut h, _) = ring(Hosts::with(1, Config { partitions: 1, ..config() }));
+    let collection = Key::new(b"items");
+    let edit = CollectionEdit::Grant { lease: LeaseId(7), ttl_s: 20 };
+    assert!(matches!(h.call(1, Request::Edit { collection, edit }), Reply::Edited(_)));
+    let began = h.cluster.now();
+    let has_lease = |h: &Hosts| h.replica(1).is_some_and(|p| p.records.collections().lease_count() > 0);
+    for _ in 0..3 {
+        h.advance_ms(1000);
+        h.call(1, large_put("large"));
+        await_sharing(&mut h, &ALL);
+    }
+    assert!(has_lease(&h));
+    h.until("the lease expires", |h| !has_lease(h));
+    let lasted = h.cluster.now().since(began);
+    assert!((Duration::from_millis(19_900)..Duration::from_secs(23)).contains(&lasted), "{lasted:?}");
+}
+
+#[test]
+fn the_others_serve_beside_a_leader_that_cannot_receive_or_cannot_send() {
+    for is_deaf in [false, true] {
+        let (mut h, keys) = ring(Hosts::with(1, config()));
+        let [a, b, c] = h.roles();
+        let cut = if is_deaf { h.cut(&[b, c], &[a]) } else { h.cut(&[a], &[b, c]) };
+        h.advance_ms(4500);
+        let writes: Vec<_> = keys.iter().map(|key| (key.clone(), h.put(b, key))).collect();
+        assert_eq!(acknowledged(&mut h, writes), keys);
+        assert_eq!((h.stats(a).partitions_led, joined(&h, b)), (0, 4));
+        h.reconnect(cut);
+        h.until("the node leads again", |h| h.leads(a));
+    }
+}
+
+#[test]
+fn a_partition_with_a_busy_collection_uses_its_own_log() {
+    let (mut h, _) = ring(Hosts::with(1, Config { busy_operations_per_second: 10, ..config() }));
+    for _ in 0..200 {
+        revision(h.call(1, put_item("items", "key")));
+        h.advance_ms(25);
+    }
+    assert_eq!(joined(&h, 1), 3);
+    await_sharing(&mut h, &ALL);
 }

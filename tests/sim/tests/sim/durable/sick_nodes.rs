@@ -65,7 +65,7 @@ fn a_stalled_leader_that_hands_over_to_a_stalled_member_is_succeeded() {
 #[test]
 fn a_stalled_leader_hands_over_although_the_others_were_silent_when_it_looked_for_a_successor() {
     for silent_from_ms in (700..=2200).step_by(100) {
-        let mut h = ring(Hosts::with(1, Config { partitions: 4, ..config() }), 3);
+        let mut h = ring(Hosts::with(1, Config { partitions: 4, ..config() }).with_own_logs(), 3);
         h.advance_ms(3000);
         assert!(h.node(3).partitions().any(|p| p.log.is_leader()));
         h.cluster.stall_disk(3, true);
@@ -85,7 +85,7 @@ fn a_stalled_leader_hands_over_although_the_others_were_silent_when_it_looked_fo
 /// The member that has recovered still avoids leading, but the quorum needs its vote.
 #[test]
 fn a_stalled_leader_hands_over_although_another_member_has_just_recovered_from_a_stall() {
-    let mut h = ring(Hosts::with(1, Config { partitions: 8, ..config() }), 3);
+    let mut h = ring(Hosts::with(1, Config { partitions: 8, ..config() }).with_own_logs(), 3);
     h.cluster.stall_disk(2, true);
     assert_writes(&mut h, 1);
     h.advance_ms(3000);
@@ -144,7 +144,13 @@ fn writes_are_refused_when_the_members_with_space_are_no_quorum() {
 
 #[test]
 fn a_replica_that_cannot_store_a_snapshot_does_not_silence_its_node() {
-    let config = Config { log_bytes_max: 1 << 10, ..durable_config() };
+    return_with_a_full_disk(false, 1);
+    // The node's session was closed in another partition, which retains no entries while it is joined.
+    return_with_a_full_disk(true, 2);
+}
+
+fn return_with_a_full_disk(shares_logs: bool, behind: usize) {
+    let config = Config { shares_logs, log_bytes_max: 1 << 10, ..durable_config() };
     let mut h = ring(Hosts::with_segment_bytes(1, config, 32 << 10), 3);
     let keys = write_keys(&mut h, 1, "key", 40);
     h.advance_ms(1000);
@@ -160,7 +166,7 @@ fn a_replica_that_cannot_store_a_snapshot_does_not_silence_its_node() {
     disk.set_capacity(Some(disk.used_bytes()));
     h.restart(&[3]);
     h.advance_ms(3000);
-    assert_eq!(h.status(3).durability.partitions_recovering, 1, "one replica needs a snapshot");
+    assert_eq!(h.status(3).durability.partitions_recovering, behind, "only those need a snapshot");
     h.cut_power(2);
     h.advance_ms(2000);
     let pending: Vec<_> = keys.iter().map(|key| h.submit(1, sim::hosts::get(key))).collect();

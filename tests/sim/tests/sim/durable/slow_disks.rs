@@ -127,7 +127,7 @@ fn slow_disks_at_all_nodes_are_no_loss_of_the_quorum() {
 fn a_follower_learns_of_a_decision_that_waited_for_the_leaders_own_sync() {
     let config =
         Config { partitions: 1, leader_tick_interval: Duration::from_millis(20), ..durable_config() };
-    let mut h = Hosts::with(1, config).formed_durable(2);
+    let mut h = Hosts::with(1, config).with_own_logs().formed_durable(2);
     h.advance_ms(5000);
     let (leader, follower) = if h.leads(1) { (1, 2) } else { (2, 1) };
     h.write(leader, "session");

@@ -28,6 +28,26 @@ pub(crate) fn hosts() -> Hosts {
     Hosts::with(1, config())
 }
 
+/// Runs a schedule on a partition's own log, and then on a shared one.
+pub(crate) fn on_both_logs(schedule: impl Fn(Hosts)) {
+    for shares_logs in [false, true] {
+        schedule(Hosts::with(1, Config { shares_logs, ..config() }));
+    }
+}
+
+/// Inspects the log in which a host votes for partition 0, which may be a shared one.
+pub(crate) trait VotingLog {
+    fn voting_log(&self, host: u16) -> &paxos::Replica<store::Command>;
+}
+
+impl<M: Machine> VotingLog for Hosts<M> {
+    fn voting_log(&self, host: u16) -> &paxos::Replica<store::Command> {
+        let own = self.log(host);
+        let mut shared_logs = self.node(host).core().into_iter().flat_map(dht::DhtNode::shared_logs);
+        shared_logs.find(|shared| Some(shared.id) == own.shared_log()).map_or(own, |shared| &shared.log)
+    }
+}
+
 /// Forms an idle durable ring in which every gateway has a client session.
 pub(crate) fn ring<M: Machine>(h: Hosts<M>, count: u16) -> Hosts<M> {
     let mut h = h.formed_durable(count);
@@ -38,7 +58,7 @@ pub(crate) fn ring<M: Machine>(h: Hosts<M>, count: u16) -> Hosts<M> {
 
 /// Demands that a schedule fails with this text if all nodes have the mutation.
 pub(crate) fn assert_detects(name: &str, text: &str, schedule: fn(Hosts<MutantNode>)) {
-    assert_detects_with(config(), name, text, schedule);
+    assert_detects_with(Config { shares_logs: false, ..config() }, name, text, schedule);
 }
 
 /// Like [`assert_detects`], with other settings.

@@ -1,8 +1,8 @@
 //! A promise or vote counts only once it is on disk, and stays there.
 
 use super::support::{
-    ALL, assert_detects, assert_has_all, config, finish_batch, hosts, ring, step_to_reply, write_and_stop,
-    write_keys,
+    ALL, VotingLog, assert_detects, assert_has_all, config, finish_batch, hosts, on_both_logs, ring,
+    step_to_reply, write_and_stop, write_keys,
 };
 use dht::Config;
 use messages::Reply;
@@ -15,9 +15,12 @@ fn learn_a_decided_entry_then_restart<M: Machine>(h: Hosts<M>) {
     let [a, b, c] = h.roles();
     let cut = h.isolate(a);
     h.put(a, "never chosen");
-    let index = h.log(a).last();
+    let index = h.voting_log(a).last();
     h.write(b, "chosen");
-    assert!(h.log(a).chosen() < index && h.log(b).chosen() >= index, "the logs differ at one index");
+    assert!(
+        h.voting_log(a).chosen() < index && h.voting_log(b).chosen() >= index,
+        "the logs differ at one index"
+    );
 
     // Without these messages, `a` can learn only from `Decided`, and cannot retry its write.
     h.mute(&[b, c], &[a], "Accept");
@@ -33,7 +36,7 @@ fn learn_a_decided_entry_then_restart<M: Machine>(h: Hosts<M>) {
 
 #[test]
 fn an_entry_learnt_as_decided_replaces_the_stored_vote() {
-    learn_a_decided_entry_then_restart(hosts());
+    on_both_logs(learn_a_decided_entry_then_restart);
     assert_detects("decided-stored", "restart", learn_a_decided_entry_then_restart);
 }
 
@@ -50,7 +53,7 @@ fn a_power_cut_while_an_election_rewrites_the_log_erases_no_vote() {
 
         let muted = h.mute(&[c], &[b], "Prepare");
         h.reconnect(cut);
-        h.step_until("the follower wins", |h| h.log(b).is_leader());
+        h.step_until("the follower wins", |h| h.voting_log(b).is_leader());
         h.volume(b).cut_power_after(operations, Loss::Random);
         h.advance_ms(30);
         cuts_as_leader += u32::from(!h.is_running(b));
@@ -64,7 +67,7 @@ fn a_power_cut_while_an_election_rewrites_the_log_erases_no_vote() {
 }
 
 fn vote_after_a_snapshot_then_cut_power<M: Machine>(mut h: Hosts<M>) {
-    *h.cluster.config_mut() = Config { log_bytes_max: 0, ..config() };
+    *h.cluster.config_mut() = Config { log_bytes_max: 0, shares_logs: false, ..config() };
     let mut h = ring(h, 3);
     let [a, b, c] = h.roles();
     let cut = h.isolate(b);
@@ -101,24 +104,26 @@ fn win_again_with_a_stalled_disk<M: Machine>(h: Hosts<M>) {
     let [a, b, c] = h.roles();
     let cut = h.isolate(a);
     let id = h.put(a, "under the first ballot");
-    let index = h.log(a).last();
+    let index = h.voting_log(a).last();
     finish_batch(&mut h, a);
 
     // `c` wins the second ballot, and only its own disk has its entry at that index.
     h.mute(&[b], &[a, c], "Prepare");
     h.mute(&[c], &[b], "Accept");
-    h.step_until("the second leader wins", |h| h.log(c).is_leader());
+    h.step_until("the second leader wins", |h| h.voting_log(c).is_leader());
     h.advance_ms(50);
-    assert_eq!((h.log(c).last(), h.log(b).last()), (index, index - 1));
+    assert_eq!((h.voting_log(c).last(), h.voting_log(b).last()), (index, index - 1));
     h.isolate(c);
 
     h.reconnect(cut);
-    let second = h.log(c).promised();
-    h.step_until("the first leader wins again", |h| h.log(a).is_leader() && h.log(a).promised() > second);
+    let second = h.voting_log(c).promised();
+    h.step_until("the first leader wins again", |h| {
+        h.voting_log(a).is_leader() && h.voting_log(a).promised() > second
+    });
     h.cluster.stall_disk(a, true);
     h.advance_ms(300);
-    assert!(h.log(b).last() >= index, "the follower has voted");
-    assert!(h.log(a).chosen() < index && h.take(id).is_none(), "the leader's old vote was counted");
+    assert!(h.voting_log(b).last() >= index, "the follower has voted");
+    assert!(h.voting_log(a).chosen() < index && h.take(id).is_none(), "the leader's old vote was counted");
 
     h.cut_all_power();
     h.cluster.stall_disk(a, false);
@@ -129,7 +134,7 @@ fn win_again_with_a_stalled_disk<M: Machine>(h: Hosts<M>) {
 
 #[test]
 fn a_leaders_synced_vote_under_an_earlier_ballot_does_not_count() {
-    win_again_with_a_stalled_disk(hosts());
+    on_both_logs(win_again_with_a_stalled_disk);
     assert_detects("own-vote-synced", "synced quorum", win_again_with_a_stalled_disk);
 }
 
@@ -141,7 +146,7 @@ fn repeat_an_accept_during_a_sync<M: Machine>(h: Hosts<M>) {
     let id = h.put(a, "key");
     // The leader sends an empty `Accept` at every other tick.
     h.advance_ms(650);
-    assert_eq!(h.log(b).last(), h.log(a).last(), "the follower has the entry in memory");
+    assert_eq!(h.voting_log(b).last(), h.voting_log(a).last(), "the follower has the entry in memory");
     assert_eq!(h.take(id), None);
     h.cluster.stall_disk(b, false);
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })));
@@ -149,34 +154,37 @@ fn repeat_an_accept_during_a_sync<M: Machine>(h: Hosts<M>) {
 
 #[test]
 fn the_reply_to_an_empty_accept_waits_for_earlier_writes() {
-    repeat_an_accept_during_a_sync(hosts());
+    on_both_logs(repeat_an_accept_during_a_sync);
     assert_detects("accepted-synced", "synced votes", repeat_an_accept_during_a_sync);
 }
 
 fn campaign_during_syncs<M: Machine>(h: Hosts<M>) {
     let mut h = ring(h, 3);
     let [a, b, c] = h.roles();
-    let first = h.log(a).promised();
+    let first = h.voting_log(a).promised();
     h.mute(&[b], &[c], "Prepare");
     h.cut_power(a);
-    h.step_until("a follower campaigns", |h| h.log(c).is_candidate());
+    h.step_until("a follower campaigns", |h| h.voting_log(c).is_candidate());
     h.cluster.stall_disk(c, true);
     h.advance_ms(300);
-    assert_ne!(h.log(b).promised().node, h.at(c), "a `Prepare` left before its ballot was synced");
+    assert_ne!(h.voting_log(b).promised().node, h.at(c), "a `Prepare` left before its ballot was synced");
 
     h.cluster.stall_disk(c, false);
     let candidate = h.at(c);
-    h.step_until("the other follower promises", |h| h.log(b).promised().node == candidate);
+    h.step_until("the other follower promises", |h| h.voting_log(b).promised().node == candidate);
     h.cluster.stall_disk(b, true);
     h.advance_ms(900);
-    assert!(h.log(b).promised() > first && !h.log(c).is_leader(), "a promise left before it was synced");
+    assert!(
+        h.voting_log(b).promised() > first && !h.voting_log(c).is_leader(),
+        "a promise left before it was synced"
+    );
     h.cluster.stall_disk(b, false);
     h.write(c, "key");
 }
 
 #[test]
 fn an_election_waits_for_the_disks_of_the_candidate_and_of_its_voters() {
-    campaign_during_syncs(hosts());
+    on_both_logs(campaign_during_syncs);
     assert_detects("prepare-synced", "synced votes", campaign_during_syncs);
     assert_detects("promise-synced", "synced votes", campaign_during_syncs);
 }
@@ -191,11 +199,11 @@ fn promise_while_a_vote_waits_for_its_sync<M: Machine>(h: Hosts<M>) {
     }
     h.cluster.stall_disk(b, true);
     let id = h.put(a, "old");
-    h.step_until("the follower accepts", |h| h.log(b).last() == h.log(a).last());
+    h.step_until("the follower accepts", |h| h.voting_log(b).last() == h.voting_log(a).last());
     // A restarted member campaigns when no leader contacts it.
     h.restart(&[c]);
     let candidate = h.at(c);
-    h.step_until("the follower promises", |h| h.log(b).promised().node == candidate);
+    h.step_until("the follower promises", |h| h.voting_log(b).promised().node == candidate);
     h.cluster.stall_disk(b, false);
     assert!(matches!(h.reply(id), Some(Reply::Changed { .. })), "the held vote arrives");
 
@@ -207,7 +215,7 @@ fn promise_while_a_vote_waits_for_its_sync<M: Machine>(h: Hosts<M>) {
 
 #[test]
 fn a_vote_that_waited_for_its_sync_does_not_confirm_a_leader_deposed_meanwhile() {
-    promise_while_a_vote_waits_for_its_sync(hosts());
+    on_both_logs(promise_while_a_vote_waits_for_its_sync);
     assert_detects("reads-confirmed", "a stale read", promise_while_a_vote_waits_for_its_sync);
 }
 

@@ -22,7 +22,7 @@ pub(super) fn fill(mut h: Hosts) -> Hosts {
 }
 
 fn memory_ring(seed: u64) -> Hosts {
-    fill(Hosts::with(seed, sliced()).formed(3))
+    fill(Hosts::with(seed, sliced()).with_own_logs().formed(3))
 }
 
 fn provenance(h: &Hosts, host: u16) -> Option<Provenance> {

@@ -170,7 +170,8 @@ fn zones_and_overrides_survive_a_restart_of_all_nodes() {
 
 #[test]
 fn the_leaders_of_busy_collections_spread_out() {
-    let mut h = Hosts::with(1, Config { busy_operations_per_second: 10, ..config() }).formed(3);
+    let mut h =
+        Hosts::with(1, Config { busy_operations_per_second: 10, ..config() }).with_own_logs().formed(3);
     settle(&mut h, &[1, 2, 3]);
     let mut partition_of = |name: &String| match h.call(1, Request::Locate { key: Key::new(name.as_bytes()) })
     {

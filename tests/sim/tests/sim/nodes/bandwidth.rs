@@ -49,7 +49,7 @@ fn keys_led_by(h: &Hosts, leader: u16) -> Vec<String> {
 
 /// Three nodes with open sessions, and a key in most partitions.
 fn ring_with_keys() -> Hosts {
-    let mut h = hosts(PARTITIONS).formed(3);
+    let mut h = hosts(PARTITIONS).with_own_logs().formed(3);
     h.advance_ms(5000);
     (0..150).for_each(|i| h.write(1 + i % 3, &format!("key {}", i / 3)));
     h
@@ -57,7 +57,7 @@ fn ring_with_keys() -> Hosts {
 
 /// Two nodes with `count` values, and the links to a third that has yet to start.
 fn before_join(partitions: u32, count: usize, value: &Value, rate: usize, round_trip_ms: u64) -> Hosts {
-    filled(hosts(partitions).formed(2), count, value, rate, round_trip_ms)
+    filled(hosts(partitions).with_own_logs().formed(2), count, value, rate, round_trip_ms)
 }
 
 /// Two nodes of this release, whose ring is at the feature level of `release`, and so admits it.
@@ -489,7 +489,7 @@ fn leaders_move_to_a_new_member_a_few_at_a_time_over_long_links() {
 
 #[test]
 fn a_partition_logs_its_ttls_only_when_it_is_its_turn_to_move() {
-    let mut h = hosts(128).formed(2);
+    let mut h = hosts(128).with_own_logs().formed(2);
     let change = Change::PutFor { value: value(1), condition: Condition::Always, ttl_ms: 200_000 };
     for i in 0..400 {
         let key = Key::new(format!("key {i}").as_bytes());

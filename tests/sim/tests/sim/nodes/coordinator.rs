@@ -42,7 +42,7 @@ fn committing(steps: Vec<Step>) -> TxRequest {
 impl Run {
     /// A ring of five with three keys that have the value 0.
     fn new(seed: u64, is_hinted: bool) -> Run {
-        let mut run = Run { hosts: Hosts::ring(seed, 5) };
+        let mut run = Run { hosts: Hosts::new(seed).with_own_logs().formed(5) };
         let hint_per_mille = if is_hinted { 1000 } else { 0 };
         let reliable = NetworkConditions::reliable(Duration::from_micros(300));
         run.hosts.cluster.network().set_conditions(NetworkConditions { hint_per_mille, ..reliable });

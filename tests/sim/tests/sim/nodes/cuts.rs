@@ -173,7 +173,7 @@ fn a_snapshot_has_each_acknowledged_transaction_and_no_part_of_another() {
 
 #[test]
 fn a_cut_whose_holds_have_expired_does_not_miss_a_write() {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     h.advance_ms(5000);
     fill(&mut h, 1, 20, &Value::int(0));
     for (host, other) in [(1, 2), (2, 3), (3, 1)] {
@@ -325,7 +325,7 @@ fn a_snapshot_ends_before_its_memory_refuses_a_write() {
 
 #[test]
 fn a_snapshot_survives_a_change_of_leaders_but_not_a_restart() {
-    let mut h = Hosts::durable_ring(1, 3);
+    let mut h = Hosts::with(1, sim::hosts::durable_config()).with_own_logs().formed_durable(3);
     fill(&mut h, 1, 30, &Value::int(1));
     h.advance_ms(5000);
     let id = open(&mut h, 1);
@@ -354,7 +354,7 @@ fn a_node_without_a_quorum_opens_no_snapshot_and_keeps_no_pin() {
 
 #[test]
 fn a_snapshot_is_read_over_long_and_narrow_links() {
-    let mut h = Hosts::durable_ring(1, 3);
+    let mut h = Hosts::with(1, sim::hosts::durable_config()).with_own_logs().formed_durable(3);
     fill(&mut h, 1, 100, &Value::bytes(&[1; 5000]));
     h.delay(&[1, 2, 3], Duration::from_millis(300));
     h.limit_rate(&[2, 3], &[1], 250_000);

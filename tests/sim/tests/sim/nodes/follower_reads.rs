@@ -26,7 +26,7 @@ fn put(value: Value) -> Change {
 
 /// A ring whose replicas all have a large value. Also returns its leader, a follower and the value's version.
 fn ring_with_large_value() -> (Hosts, u16, u16, u64) {
-    let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).formed(3);
+    let mut h = Hosts::with(1, Config { partitions: 1, ..Config::default() }).with_own_logs().formed(3);
     h.cluster.set_records_check_interval(100_000);
     h.advance_ms(3000);
     let [leader, follower, _] = h.roles();

@@ -190,8 +190,9 @@ fn a_thousand_comparisons_run_in_slices_and_are_an_overload_if_they_miss_the_dea
 
 #[test]
 fn clients_that_repeat_long_comparisons_are_served_in_turn() {
-    let mut h =
-        Hosts::with(1, Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() }).formed(3);
+    let mut h = Hosts::with(1, Config { partitions: 1, slice_work_bytes: 1024, ..Config::default() })
+        .with_own_logs()
+        .formed(3);
     edit(&mut h, CollectionEdit::Grant { lease: LEASE, ttl_s: 3600 });
     put(&mut h, 0..4000, "v");
     let target = CompareOperand::Value(Value::string("v"));

@@ -34,7 +34,7 @@ fn mutated(config: Config, name: &str) -> Hosts<MutantNode> {
 
 /// Three nodes, each of which leads the partitions that it should.
 fn ring<M: Machine>(hosts: Hosts<M>) -> Hosts<M> {
-    let mut h = hosts.formed(3);
+    let mut h = hosts.with_own_logs().formed(3);
     h.advance_ms(5000);
     h
 }

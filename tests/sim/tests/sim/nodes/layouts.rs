@@ -318,7 +318,7 @@ fn the_moves_stay_throttled_after_a_restart() {
     h.cut_all_power();
     h.restart(&up_to(5));
     let mut most = 0;
-    for _ in 0..1500 {
+    for _ in 0..3000 {
         h.advance_ms(2);
         most = (1..=5).map(|host| h.stats(host).snapshots_outgoing).fold(most, usize::max);
     }

@@ -28,11 +28,18 @@ fn led(h: &Hosts, host: u16) -> usize {
 }
 
 fn rings() -> impl Iterator<Item = Hosts> {
-    crate::sample(1..4).flat_map(|seed| [Hosts::ring(seed, 3), Hosts::durable_ring(seed, 3)]).map(|mut h| {
-        h.write(1, "first");
-        h.advance_ms(1500);
-        h
-    })
+    crate::sample(1..4)
+        .flat_map(|seed| {
+            [
+                Hosts::new(seed).with_own_logs().formed(3),
+                Hosts::with(seed, sim::hosts::durable_config()).with_own_logs().formed_durable(3),
+            ]
+        })
+        .map(|mut h| {
+            h.write(1, "first");
+            h.advance_ms(1500);
+            h
+        })
 }
 
 #[test]
@@ -170,7 +177,7 @@ fn a_follower_that_was_cut_off_deposes_no_leader() {
 
 #[test]
 fn a_leader_that_cannot_receive_does_not_drop_its_near_member() {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     h.write(1, "first");
     h.delay(&[1, 2], core::time::Duration::from_millis(600));
     h.advance_ms(20_000);
@@ -238,7 +245,7 @@ fn two_relays_away(seed: u64) {
 fn a_leader_that_wakes_only_to_refute_its_death_makes_no_other_node_unready() {
     for replication_factor in [3, 1] {
         let config = dht::Config { partitions: 16, replication_factor, ..dht::Config::default() };
-        let mut h = Hosts::with(1, config).formed_durable(3);
+        let mut h = Hosts::with(1, config).with_own_logs().formed_durable(3);
         h.advance_ms(3000);
         assert!(led(&h, 3) > 0);
         let sick = h.at(3);

@@ -54,7 +54,7 @@ fn assert_all_applied(h: &mut Hosts, pending: Vec<RequestId>) {
 
 #[test]
 fn a_leader_that_decides_nothing_takes_a_bounded_backlog_and_says_so() {
-    let mut h = ring(durable_config());
+    let mut h = ring(Config { shares_logs: false, ..durable_config() });
     let [leader, one, other] = h.roles();
     h.mute(&[one, other], &[leader], "Accepted");
     let pending: Vec<_> = (0..60).map(|n| h.submit([leader, one, other][n % 3], large_put(n))).collect();

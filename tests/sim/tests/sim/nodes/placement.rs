@@ -114,6 +114,8 @@ fn nine_nodes_in_three_zones_lose_any_one_zone() {
 #[test]
 fn founders_create_their_replicas_at_the_target_placement() {
     let mut h = hosts(1, Topology { sizes: vec![1, 2], ..three_zones() });
+    // Joining a shared log begins a membership too.
+    h.cluster.config_mut().shares_logs = false;
     h.cluster.config_mut().memory_bytes_max = 1 << 30;
     (1..=9).for_each(|host| _ = h.start(host, &[1], false));
     settle(&mut h, &up_to(9));

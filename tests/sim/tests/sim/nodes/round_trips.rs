@@ -78,14 +78,16 @@ fn count(ring: fn(u64, u16) -> Hosts) -> [u128; 5] {
 
 #[test]
 fn memory_only_nodes_take_one_round_trip_even_for_a_first_write_and_two_for_a_later_transaction() {
-    assert_eq!(count(Hosts::ring), [1, 1, 1, 3, 2]);
+    assert_eq!(count(|seed, count| Hosts::new(seed).with_own_logs().formed(count)), [1, 1, 1, 3, 2]);
 }
 
 #[test]
 fn durable_nodes_take_as_many_round_trips_as_memory_only_ones() {
     // The time of a sync has a heavy tail, which must not pass for a round trip.
     let ring = |seed, count| {
-        Hosts::with_sync_latency(seed, durable_config(), Duration::from_micros(100)).formed_durable(count)
+        Hosts::with_sync_latency(seed, durable_config(), Duration::from_micros(100))
+            .with_own_logs()
+            .formed_durable(count)
     };
     assert_eq!(count(ring), [1, 1, 1, 3, 2]);
 }

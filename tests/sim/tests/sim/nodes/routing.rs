@@ -214,7 +214,7 @@ fn messages_per_operation_do_not_grow_with_the_ring() {
 #[test]
 fn no_node_is_asked_for_votes_once_a_read_is_answered() {
     for seed in crate::sample(0..5) {
-        let mut h = Hosts::ring(seed, 3);
+        let mut h = Hosts::new(seed).with_own_logs().formed(3);
         let keys: Vec<String> = (0..20).map(|i| format!("key-{i}")).collect();
         keys.iter().for_each(|key| h.write(1, key));
         assert!(keys.iter().all(|key| h.has(1, key)));

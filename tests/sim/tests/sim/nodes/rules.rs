@@ -324,8 +324,9 @@ macro_rules! is_noticed {
     };
 }
 
+/// The schedules steer the elections and memberships of the partition's own log.
 fn one_partition() -> Config {
-    Config { partitions: 1, ..Config::default() }
+    Config { partitions: 1, shares_logs: false, ..Config::default() }
 }
 
 #[test]

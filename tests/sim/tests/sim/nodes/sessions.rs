@@ -165,7 +165,8 @@ fn a_new_gateway_writes_after_more_have_gone_than_a_partition_remembers() {
 /// The first attempt precedes the opening in the log, and the second follows it.
 #[test]
 fn a_new_leader_does_not_answer_a_write_with_the_refusal_of_its_earlier_attempt() {
-    let mut h = Hosts::with(1, Config { partitions: 1, ..durable_config() }).formed_durable(3);
+    let mut h =
+        Hosts::with(1, Config { partitions: 1, ..durable_config() }).with_own_logs().formed_durable(3);
     h.start_gateway(4, &[1]);
     h.advance_ms(5000);
     let [leader, one, other] = h.roles();

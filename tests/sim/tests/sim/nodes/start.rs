@@ -183,7 +183,9 @@ fn a_founder_that_is_cut_off_while_a_third_node_joins_bootstraps_no_second_ring(
     };
     let mut behind = 0;
     for seed in crate::sample(0..8) {
-        let mut h = Hosts::with(seed, dht::Config { partitions: 1, ..dht::Config::default() }).formed(2);
+        let mut h = Hosts::with(seed, dht::Config { partitions: 1, ..dht::Config::default() })
+            .with_own_logs()
+            .formed(2);
         h.start(3, &[1], false);
         while members(&h, 2) < 3 {
             h.step();

@@ -125,7 +125,7 @@ fn the_leaders_skip_the_rest_of_a_folder_in_both_directions() {
 
 #[test]
 fn a_deposed_leader_lists_nothing() {
-    let mut h = Hosts::durable_ring(2, 3);
+    let mut h = Hosts::with(2, sim::hosts::durable_config()).with_own_logs().formed_durable(3);
     let deposed = h.at(1);
     h.cluster.pause(deposed);
     h.isolate(1);
@@ -139,7 +139,7 @@ fn a_deposed_leader_lists_nothing() {
 
 #[test]
 fn the_partitions_of_a_node_that_does_not_reply_are_left_to_the_caller() {
-    let mut h = Hosts::ring(3, 3);
+    let mut h = Hosts::new(3).with_own_logs().formed(3);
     write_keys(&mut h, 1, 40);
     h.advance_ms(5000);
     h.mute(&[3], &[1], "SweepReply");
@@ -162,7 +162,7 @@ fn a_lost_leadership_check_only_delays_a_listing() {
 #[test]
 fn a_slow_node_replies_in_parts() {
     let config = Config { partitions: 256, slice_work_bytes: 1 << 10, ..Config::default() };
-    let mut h = Hosts::with(5, config).formed(3);
+    let mut h = Hosts::with(5, config).with_own_logs().formed(3);
     write_keys(&mut h, 1, 5);
     h.advance_ms(5000);
     // Renewing the outdated votes would take a slow node longer than a sweep waits.
@@ -179,7 +179,7 @@ fn a_slow_node_replies_in_parts() {
 
 #[test]
 fn a_listing_leaves_out_some_followers_and_asks_them_soon_if_another_is_silent() {
-    let mut h = Hosts::with(6, Config { partitions: 128, ..Config::default() }).formed(7);
+    let mut h = Hosts::with(6, Config { partitions: 128, ..Config::default() }).with_own_logs().formed(7);
     h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(100)));
     write_keys(&mut h, 1, 20);
     h.advance_ms(10_000);

@@ -12,7 +12,8 @@ use store::{CollectionEdit, Key, Value};
 
 fn ring() -> Hosts {
     let config = Config { partitions: 16, ..Config::default() };
-    let mut h = Hosts::with_sync_latency(1, config, Duration::from_micros(50)).formed_durable(3);
+    let mut h =
+        Hosts::with_sync_latency(1, config, Duration::from_micros(50)).with_own_logs().formed_durable(3);
     h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(200)));
     commit(&mut h, 1, one_call(vec![add("a", 0), add("b", 0)]));
     h.advance_ms(5000);

@@ -15,7 +15,8 @@ const PROMPT: Duration = Duration::from_millis(20);
 /// A durable ring with open sessions. The partition of `a` decides the transfers.
 fn ring() -> Hosts {
     let config = Config { partitions: PARTITIONS, ..Config::default() };
-    let mut h = Hosts::with_sync_latency(1, config, Duration::from_micros(50)).formed_durable(3);
+    let mut h =
+        Hosts::with_sync_latency(1, config, Duration::from_micros(50)).with_own_logs().formed_durable(3);
     h.cluster.network().set_conditions(NetworkConditions::reliable(Duration::from_micros(200)));
     for host in 1..=3 {
         commit(&mut h, host, one_call(vec![add("a", 0), add("b", 0)]));

@@ -12,7 +12,7 @@ use store::{Change, Condition, Data, Value};
 const ONE_WAY: Duration = Duration::from_millis(5);
 
 fn ring() -> Hosts {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     h.cluster.network().set_conditions(NetworkConditions::reliable(ONE_WAY));
     h
 }
@@ -102,7 +102,7 @@ fn large_transactions_commit_beside_small_ones() {
 
 #[test]
 fn a_stall_that_is_over_does_not_prolong_a_deadlock() {
-    let mut h = Hosts::ring(1, 3);
+    let mut h = Hosts::new(1).with_own_logs().formed(3);
     let write_all = || transact(one_call((0..40).map(|n| add(&account(n), 1)).collect()));
     for _ in 0..5 {
         h.advance_ms(3000);

@@ -24,7 +24,7 @@ fn await_no_residue(h: &mut Hosts) {
 
 #[test]
 fn the_first_transaction_after_a_long_pause_commits() {
-    let mut h = Hosts::durable_ring(1, 3);
+    let mut h = Hosts::with(1, sim::hosts::durable_config()).with_own_logs().formed_durable(3);
     commit(&mut h, 3, transfer());
     h.advance_ms(100);
     let paused = h.at(3);
@@ -42,7 +42,7 @@ fn the_first_transaction_after_a_long_pause_commits() {
 fn an_unknown_outcome_leaves_nothing_behind() {
     let mut unknown = 0;
     for steps in (0..24).step_by(2) {
-        let mut h = Hosts::durable_ring(1, 3);
+        let mut h = Hosts::with(1, sim::hosts::durable_config()).with_own_logs().formed_durable(3);
         commit(&mut h, 3, transfer());
         h.advance_ms(100);
         let id = h.submit(3, Request::Transact(Box::new(transfer())));
@@ -59,7 +59,7 @@ fn an_unknown_outcome_leaves_nothing_behind() {
 
 #[test]
 fn a_decision_partition_without_a_quorum_does_not_block_keys_in_healthy_ones() {
-    let mut h = Hosts::durable_ring(1, 5);
+    let mut h = Hosts::with(1, sim::hosts::durable_config()).with_own_logs().formed_durable(5);
     let keys: Vec<String> = ["a", "z"].iter().flat_map(|p| (0..30).map(move |n| format!("{p}{n}"))).collect();
     commit(&mut h, 1, one_call(keys.iter().map(|key| add(key, 1)).collect()));
     h.advance_ms(2000);
@@ -78,7 +78,7 @@ fn a_decision_partition_without_a_quorum_does_not_block_keys_in_healthy_ones() {
 #[test]
 #[ignore = "slow, but in the gate"]
 fn a_commit_that_cannot_reach_a_participant_keeps_few_later_decisions() {
-    let mut h = Hosts::durable_ring(1, 5);
+    let mut h = Hosts::with(1, sim::hosts::durable_config()).with_own_logs().formed_durable(5);
     let keys: Vec<String> = ["a", "z"].iter().flat_map(|p| (0..30).map(move |n| format!("{p}{n}"))).collect();
     commit(&mut h, 1, one_call(keys.iter().map(|key| add(key, 0)).collect()));
     h.advance_ms(2000);
