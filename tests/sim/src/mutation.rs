@@ -201,8 +201,8 @@ const fn commit_mutation(rule: Rule, name: &'static str, how: &'static str) -> M
 }
 
 /// With a copy on every node, all partitions share one log.
-const fn joint_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
-    Mutation { replicas: Some(5), ..commit_mutation(rule, name, how) }
+const fn joint_mutation(scenario: Scenario, rule: Rule, name: &'static str, how: &'static str) -> Mutation {
+    Mutation { scenario, replicas: Some(5), ..mutation(rule, name, how, Profile::Steady) }
 }
 
 const fn lock_mutation(rule: Rule, name: &'static str, how: &'static str) -> Mutation {
@@ -504,22 +504,31 @@ pub const RULES: [Mutation; 121] = [
         ),
     ),
     joint_mutation(
+        Scenario::Transactions,
         Rule::JointSeesUndecided,
         "joint-sees-undecided",
         "a joint commit is compared only with the applied state",
     ),
     joint_mutation(
+        Scenario::Transactions,
         Rule::JointReadsChecked,
         "joint-reads-checked",
         "a joint commit ignores the keys that it has only read",
     ),
-    joint_mutation(Rule::JointWhole, "joint-whole", "a joint entry has only the decision partition's part"),
     joint_mutation(
+        Scenario::Transactions,
+        Rule::JointWhole,
+        "joint-whole",
+        "a joint entry has only the decision partition's part",
+    ),
+    joint_mutation(
+        Scenario::Commits,
         Rule::JointIdsRecorded,
         "joint-ids-recorded",
         "a joint entry neither checks nor records its commit id",
     ),
     joint_mutation(
+        Scenario::Commits,
         Rule::JointDeclineLogged,
         "joint-decline-logged",
         "a commit takes two phases although it may get a joint entry",

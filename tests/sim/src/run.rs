@@ -238,6 +238,7 @@ impl<M: Machine> Run<M> {
             | Scenario::Deltas
             | Scenario::ConsulLocks => {
                 self.form(self.settings.nodes)?;
+                self.await_joint_entries()?;
                 self.start_load();
                 let limit =
                     self.settings.scaled(LOAD_TIME) * u32::try_from(self.settings.ops / 400 + 1).unwrap_or(1);
@@ -321,6 +322,20 @@ impl<M: Machine> Run<M> {
         self.until(self.settings.scaled(FORM_TIME), "the ring did not form", |r| {
             r.why_not_converged().is_none()
         })
+    }
+
+    /// Waits a while for the partitions to share one log, if they can. A short load would end before any joint entry.
+    fn await_joint_entries(&mut self) -> Result<(), Violation> {
+        let (settings, config) = (&self.settings, &self.settings.config);
+        let has_commits = matches!(settings.scenario, Scenario::Transactions | Scenario::Commits);
+        if !has_commits || !config.shares_logs || config.replication_factor < settings.nodes {
+            return Ok(());
+        }
+        let limit = config.sharing_delay * 6 + Duration::from_secs(3);
+        let have_joined = |r: &mut Run<M>| {
+            r.cluster.processes().all(|p| p.machine.partitions().all(|p| p.log.shared_log().is_some()))
+        };
+        self.is_in_time(limit, have_joined).map(drop)
     }
 
     fn start_load(&mut self) {
