@@ -61,6 +61,11 @@ fn is_willing(ctx: &Context) -> bool {
     ctx.config.shares_logs && ctx.layout().rule != PlacementRule::Scattered
 }
 
+fn is_near(ctx: &Context, node: &NodeRef) -> bool {
+    let distance = || ctx.members.get(node.id).and_then(Member::distance);
+    node.id == ctx.me.id || distance().is_some_and(|distance| distance <= DISTANCE_MAX)
+}
+
 impl Replicas {
     /// Whether these partitions seem to share a log. Only their leader knows for sure.
     pub(crate) fn may_share_log(&self, ctx: &Context, mut ids: impl Iterator<Item = PartitionId>) -> bool {
@@ -77,7 +82,8 @@ impl Replicas {
             others.len() == members.len() && others.iter().all(|node| members.contains(node))
         };
         let can_join = |node: &NodeRef| {
-            ctx.member(node.id).is_live() && node.id.is_durable() == members[0].id.is_durable()
+            let is_alike = node.id.is_durable() == members[0].id.is_durable();
+            is_alike && ctx.member(node.id).is_live() && is_near(ctx, node)
         };
         is_willing(ctx) && ids.all(has_same_members) && members.iter().all(can_join)
     }
@@ -86,19 +92,15 @@ impl Replicas {
 /// Whether a partition is led by this node, and is stable and healthy enough to join.
 fn is_ready(ctx: &Context, replica: &Partition) -> bool {
     let members = replica.log.members();
-    let is_near = |node: &NodeRef| {
-        let distance = || ctx.members.get(node.id).and_then(Member::distance);
-        node.id == ctx.me.id || distance().is_some_and(|distance| distance <= DISTANCE_MAX)
-    };
     let is_healthy = |node: &NodeRef| {
         let member = ctx.member(node.id);
         member.stays()
             && member.takes_replicas()
             && member.votes(Vote::Promptly)
             // A node counts as catching up until it has measured its distance to others, which a lone one never does.
-&& (!member.is_catching_up || members.nodes.len() == 1)
+            && (!member.is_catching_up || members.nodes.len() == 1)
             && !ctx.is_stopping(node.id)
-&& is_near(node)
+            && is_near(ctx, node)
             // A node remembers a proof of death for as long as invariant 3 needs only for one of its own kind.
             && node.id.is_durable() == ctx.me.id.is_durable()
     };
