@@ -61,7 +61,10 @@ func (k KeySpace) transact(ctx context.Context, last lastAttempt, body func(*Tx)
 		// An attempt that has failed in a read has not shown which keys the next one needs.
 		if err != nil && (run.err == nil || turn.conflicts == 0) {
 			last = run.summary(c)
-			last.took = time.Since(began)
+			// A mixed run without writes may have waited behind the writes that its own turn delays. A longer turn prolongs that.
+			if c.writes() || !c.usesCollection() || !c.usesPlainKeys() {
+				last.took = time.Since(began)
+			}
 		}
 		run.err = malformed("the transaction has ended", "use it only inside its function")
 		if err == nil {

@@ -100,7 +100,9 @@ impl Holding {
                 Err(Failure::Run(error)) => retries.back_off(error).await?,
             }
             if !was_queued {
-                retries.record_run(began);
+                if !run.is_mixed_reader() {
+                    retries.record_run(began);
+                }
                 expected = run.into_expected();
             }
         }

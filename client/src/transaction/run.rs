@@ -169,6 +169,11 @@ impl Run {
         self.uses_plain_keys && self.items.is_some()
     }
 
+    /// Whether its commit may wait behind the writes that its own turn delays, so that its time says nothing about the client.
+    pub(super) fn is_mixed_reader(&self) -> bool {
+        self.is_mixed() && !self.has_writes()
+    }
+
     /// Ends the run after its closure has returned `result`. Also returns the results of the staged operations, unless they
     /// were lost.
     pub(super) async fn finish<T>(

@@ -45,8 +45,10 @@ class TransactionAttempt:
         forecast = self._forecast
         # A function that a conflict has cut short, as in the queue for its keys, shows nothing new about itself.
         if self._has_returned or self._has_failed or not self._turn.conflicts:
-            turn.last_run_s = time.monotonic() - self._began
             has_written = self.plain._has_operations or self.collection._has_operations
+            # A mixed run without writes may have waited behind the writes that its own turn delays.
+            is_mixed_reader = self._uses_collection and self.plain._is_used and not has_written
+            turn.last_run_s = 0.0 if is_mixed_reader else time.monotonic() - self._began
             forecast = Forecast(
                 list(self.plain._used),
                 list(self.collection._used),
