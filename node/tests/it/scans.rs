@@ -11,7 +11,7 @@ use crate::common::report_skip;
 use crate::common::rooted::ROOT_TOKEN;
 use crate::routing::count;
 use calls::{COLLECTION, Subject, number};
-use client::{Client, Condition, Filter, Listing, Operation, Value, v1};
+use client::{Client, Condition, Filter, Listing, Operation, v1};
 use harness::address::addresses;
 use harness::process::Node;
 use harness::release::previous_program;
@@ -143,7 +143,7 @@ async fn spread_ring(folder: &Folder) -> (Vec<Node>, Client, Subject) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow, but in the gate"]
+#[ignore = "slow"]
 async fn every_combination_equals_a_sorted_map_beside_locks_and_while_an_index_comes_and_goes() {
     let folder = Folder::new("scans");
     let (_nodes, kv, subject) = spread_ring(&folder).await;

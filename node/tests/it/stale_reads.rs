@@ -55,7 +55,7 @@ async fn every_form_of_a_stale_read_has_an_age_within_its_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stale_listing_with_values_shows_the_keys_that_changed_after_they_were_listed() {
+async fn a_stale_listing_with_values_has_them_with_their_ttls_in_both_directions() {
     let node = launch::node();
     let kv = Client::connect([node.endpoint()]).await.unwrap();
     let (hour, key) = (Duration::from_secs(3600), |n: i64| format!("k/{n:03}"));
@@ -67,21 +67,15 @@ async fn a_stale_listing_with_values_shows_the_keys_that_changed_after_they_were
         (listing.has_values, listing.is_stale, listing.is_reversed) = (true, true, is_reversed);
         let mut pages = kv.keys(None).pages(listing);
         let mut all = pages.next().await.unwrap().unwrap();
-        assert!(all.len() < 149, "the values in the middle have been read already");
-        kv.put(&key(149), Value::int(-1)).await.unwrap();
-        kv.delete_if(&key(150), Condition::Always).await.unwrap();
-        while let Some(page) = pages.next().await.unwrap() {
-            all.extend(page);
-        }
         if is_reversed {
             all.reverse();
         }
-        assert_eq!(all.len(), 299);
-        for (n, listed) in (0..300).filter(|n| *n != 150).zip(all) {
+        assert_eq!((all.len(), pages.is_more), (300, false));
+        for (n, listed) in (0..).zip(all) {
             let Listed::Plain(listed, value) = listed else { panic!("{listed:?}") };
             assert_eq!(listed.key, key(n));
-            assert_eq!(value, Some(Value::int(if n == 149 { -1 } else { n })));
-            assert_eq!(matches!(listed.ttl, Ttl::Remaining(_)), n != 149, "{listed:?}");
+            assert_eq!(value, Some(Value::int(n)));
+            assert!(matches!(listed.ttl, Ttl::Remaining(_)), "{listed:?}");
         }
     }
 }

@@ -178,9 +178,9 @@ async fn serve(request: http::Request<RecvStream>, mut respond: SendResponse<Byt
         "/kvnode.v1.Transactions/Point" => {
             send(&mut respond, &v1::CommitPoint { point: "point".into(), lifetime_milliseconds: 10_000 })
         }
-        "/kvnode.v1.Kv/ListKeys" => {
-            let keys = (0..5).map(|n| v1::ListedKey { key: format!("k{n}"), ..Default::default() }).collect();
-            send(&mut respond, &v1::ListKeysResponse { keys, ..Default::default() })
+        "/kvnode.v1.Documents/Page" => {
+            let keys = (0..5).map(|n| v1::Document { key: format!("k{n}"), ..Default::default() }).collect();
+            send(&mut respond, &v1::PageResponse { documents: keys, ..Default::default() })
         }
         "/kvnode.v1.Kv/Batch" => {
             let batch: v1::BatchRequest = next_message(&mut body, &mut BytesMut::new()).await.unwrap();

@@ -78,13 +78,15 @@ impl Api {
         let mut merge = PageMerge::new(scan.clone());
         merge.add(swept.page);
         let (mut deadline, mut reads_max) = (None, READS_MAX);
-        if let (Some(skipped), At::Current) = (&query.partial, scan.at) {
-            let lost = self.lost_partitions().await?;
-            unread
-                .iter()
-                .filter(|id| skipped.contains(*id) || lost.contains(*id))
-                .for_each(|id| page.missing.insert(id));
+        if let Some(skipped) = &query.partial {
+            // A partition without a quorum may still have a replica for a stale read.
+            let lost =
+                if scan.at == At::Current { self.lost_partitions().await? } else { PartitionSet::default() };
+            let given_up = unread.iter().filter(|id| skipped.contains(*id) || lost.contains(*id));
+            given_up.for_each(|id| page.missing.insert(id));
             unread.subtract(&page.missing);
+        }
+        if query.partial.is_some() && scan.at == At::Current {
             // All are asked at once, so that the page waits only once for those that do not answer.
             (deadline, reads_max) = (Some(self.partial_deadline()), partitions);
         }
