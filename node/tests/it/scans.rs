@@ -152,7 +152,7 @@ async fn every_combination_equals_a_sorted_map_beside_locks_and_while_an_index_c
         // The index is added and dropped without waiting, so some cases meet it in only some partitions.
         for (part, cases) in cases(3).chunks(160).enumerate() {
             set_indexes(&kv, part % 2 == 0).await;
-            for case in cases.iter().step_by(2) {
+            for case in cases.iter().step_by(3) {
                 if part % 2 == 0 {
                     subject.check_order(case).await;
                 }

@@ -29,7 +29,7 @@ fn indexes_are_restored_and_copied_and_what_is_left_is_named() {
         ["first", "second", "state, age\t\tjobs", "city"].map(|word| list.contains(word))
     };
     says(from, "export all.jsonl", "left out the indexes and quotas and users");
-    says(to, "import one", "kvnode index add 'state, age' --collection jobs");
+    says(to, "import one", r#"kvnode index add "state, age" --collection jobs"#);
     folder.root(to, "restore one --as first").ok();
     says(to, "restore all --collection jobs --as second", "also has 1 user");
     assert_eq!(indexed(), [true, true, false, false]);
