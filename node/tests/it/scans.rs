@@ -181,7 +181,10 @@ async fn only_a_partial_scan_leaves_out_a_missing_partition() {
     set_indexes(&kv, true).await;
     for key in subject.current.keys() {
         let place = folder.root(&nodes[0], &format!("locate {key} -o json")).ok();
-        subject.lost.extend(place.contains(&format!("{}:", victim.ip())).then(|| key.clone()));
+        let holder =
+            serde_json::from_str::<serde_json::Value>(&place).unwrap()["replicas"][0]["overlay_address"]
+                .take();
+        subject.lost.extend((holder == format!("{}:14195", victim.ip())).then(|| key.clone()));
     }
     assert!(!subject.lost.is_empty() && subject.lost.len() < subject.current.len());
     drop(victim);
@@ -194,12 +197,18 @@ async fn only_a_partial_scan_leaves_out_a_missing_partition() {
         let (_, refusal) = subject.try_call(false, "documents/page", &subject.request(case)).await;
         assert!(refusal.to_string().contains(errors::NO_QUORUM.code), "{case:?}: {refusal}");
     }
-    for case in of_plain_keys().filter(|case| case.is_partial()).filter(is_useful) {
-        subject.check(case).await;
-        subject.check_order(case).await;
-        subject.check_usage(case).await;
-        check_pager(&kv, &subject, case).await;
-    }
+    // Each stale call waits once for the lost node, so several run at a time.
+    let partial = Vec::from_iter(of_plain_keys().filter(|case| case.is_partial()).filter(is_useful));
+    let (kv, subject) = (&kv, &subject);
+    let checks = partial.chunks(partial.len().div_ceil(4)).map(|cases| async move {
+        for case in cases {
+            subject.check(case).await;
+            subject.check_order(case).await;
+            subject.check_usage(case).await;
+            check_pager(kv, subject, case).await;
+        }
+    });
+    futures_util::future::join_all(checks).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
