@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. While any connection waits, new arrivals queue behind it. Clients that were just answered cannot take
 //!    the whole budget again.
-//! 2. An iteration wakes no more connections than the next one can admit.
+//! 2. An iteration wakes not many more connections than the next one can admit. Otherwise a slow node would poll all waiting
+//!    connections for each request, and get slower with their number.
 
 use core::task::{Poll, Waker};
 use core::time::Duration;
@@ -50,6 +51,10 @@ pub(super) struct RequestAdmission {
     number_last: u64,
     /// If set, this iteration is reserved for queue numbers up to this one.
     woken_up_to: Option<u64>,
+    /// Whether a connection has found this iteration's budget spent.
+    is_spent: bool,
+    /// How many connections the last iteration could wake.
+    wakes_max: usize,
     /// How long the connection that is now being read has waited.
     pub(super) waited: Duration,
 }
@@ -71,6 +76,7 @@ impl RequestAdmission {
             (ticket.number, ticket.iteration) = (None, Some(self.iteration));
             return Poll::Ready(());
         }
+        self.is_spent |= !has_budget;
         let number = *ticket.number.get_or_insert_with(|| {
             ticket.queued_at = now;
             self.number_last += 1;
@@ -91,11 +97,11 @@ impl RequestAdmission {
     /// Wakes the head of the queue. If true, another iteration must follow even if nothing is submitted.
     #[must_use]
     pub(super) fn end_iteration(&mut self) -> bool {
+        let fitting = if core::mem::take(&mut self.is_spent) { self.admitted } else { self.wakes_max };
+        self.wakes_max = (2 * fitting).clamp(2, REQUESTS_PER_ITERATION_MAX);
         (self.iteration, self.admitted, self.woken_up_to) = (self.iteration + 1, 0, None);
         self.waited = Duration::ZERO;
-        for (number, waker) in
-            core::iter::from_fn(|| self.waiting.pop_first()).take(REQUESTS_PER_ITERATION_MAX)
-        {
+        for (number, waker) in core::iter::from_fn(|| self.waiting.pop_first()).take(self.wakes_max) {
             self.woken_up_to = Some(number);
             waker.wake();
         }
@@ -141,6 +147,18 @@ mod tests {
             assert!(admission.end_iteration());
         }
         assert!(clients.iter().all(|(_, served)| *served == 3));
+    }
+
+    #[test]
+    fn a_slow_node_wakes_few_connections_until_it_is_fast_again() {
+        let (admission, later) = (&mut RequestAdmission::default(), Time(1) + ITERATION_TIME_MAX);
+        assert!(try_submit(admission, Time(0), &mut AdmissionTicket::default()));
+        assert!((0..1000).all(|_| !try_submit(admission, later, &mut AdmissionTicket::default())));
+        for woken in [2, 4, 8] {
+            let waiting = admission.waiting.len();
+            assert!(admission.end_iteration());
+            assert_eq!(waiting - admission.waiting.len(), woken);
+        }
     }
 
     #[test]
