@@ -372,10 +372,10 @@ class PlainKeys(Verbs, Case):
         transport = self.kv._inner._transport
         call = transport.call
 
-        async def refuse_the_second_batch(method, request, effect, **more):
+        async def refuse_the_second_batch(method, request, *rest, **more):
             if method == "kv/batch" and len(request["operations"]) == 1:
                 raise refusal
-            return await call(method, request, effect, **more)
+            return await call(method, request, *rest, **more)
 
         with mock.patch.object(transport, "call", refuse_the_second_batch):
             self.assertRaisesRegex(kvnode.OutcomeUnknownError, "2 keys were deleted", self.keys.delete_prefix, self.p)
@@ -388,10 +388,10 @@ class PlainKeys(Verbs, Case):
         call, batches = transport.call, []
         leaders = _routes.Leaders({"nodes": [], "leaders": [0] * 1024, "replication_factor": 3})
 
-        async def record(method, request, effect, **more):
+        async def record(method, request, *rest, **more):
             if method == "kv/batch":
                 batches.append({leaders.partition_of(each["delete"]["key"]) for each in request["operations"]})
-            return await call(method, request, effect, **more)
+            return await call(method, request, *rest, **more)
 
         with mock.patch.object(transport, "call", record):
             self.assertEqual(self.keys.delete_prefix(self.p), 600)
@@ -403,10 +403,10 @@ class PlainKeys(Verbs, Case):
         transport = self.kv._inner._transport
         call = transport.call
 
-        async def refuse_large_batches(method, request, effect, **more):
+        async def refuse_large_batches(method, request, *rest, **more):
             if method == "kv/batch" and len(request["operations"]) > 2:
                 raise kvnode.UnavailableError("KV-REQ-007", "not enough memory", "cause", "fix")
-            return await call(method, request, effect, **more)
+            return await call(method, request, *rest, **more)
 
         with mock.patch.object(transport, "call", refuse_large_batches):
             self.assertEqual(self.keys.delete_prefix(self.p), 9)
