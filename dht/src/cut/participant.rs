@@ -50,6 +50,9 @@ use store::chain::PartitionProgress;
 /// obstacle has no known end.
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
+/// For this long, each further failed cut extends the wait of the moves. The transfers in progress have to end first.
+const MOVES_WAIT_RENEWED_MAX: Duration = Duration::from_secs(20);
+
 /// What a cut is taken for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CutPurpose {
@@ -150,9 +153,10 @@ pub(super) struct CutParticipant {
     open: Vec<OpenCut>,
     /// No hold begins before this time (invariant 2).
     paused_until: Time,
-    /// The last cut for which this node has held back writes, and the limit on that hold.
+    /// The last cut for which this node was asked to hold back writes, and the limit on that hold.
     last_hold: Option<(u64, Duration)>,
-    /// No failed cut postpones moves before this time (invariant 5).
+    /// When the last wait of the moves began, and the time before which no other begins (invariant 5).
+    moves_waiting_since: Time,
     moves_run_until: Time,
 }
 
@@ -211,6 +215,8 @@ impl CutParticipant {
         if led.is_empty() {
             return send(ctx, coordinator, CutMessage::Pinned(cut, CutPins::default()));
         }
+        let hold = hold.min(HOLD_MAX);
+        self.last_hold = Some((cut, hold));
         if let Some((obstacle, pause)) = self.obstacle(ctx, replicas, is_link) {
             return send(ctx, coordinator, CutMessage::Refused(cut, obstacle, pause));
         }
@@ -218,9 +224,7 @@ impl CutParticipant {
         if let Some(abandoned) = self.current.as_ref().map(|current| current.cut) {
             self.drop_cut(ctx, replicas, abandoned);
         }
-        let hold = hold.min(HOLD_MAX);
         let until = ctx.now + hold;
-        self.last_hold = Some((cut, hold));
         for partition in &led {
             let Some(p) = replicas.get_mut(partition.id) else { continue };
             p.begin_hold(hold_id(cut), until);
@@ -416,19 +420,30 @@ impl CutParticipant {
 
     /// Drops all that a failed cut has left, even if this node has confirmed its part.
     pub(super) fn abort(&mut self, ctx: &mut Context, replicas: &mut Replicas, cut: u64) {
-        // A change of a partition's leader or members fails a cut, and a new placement causes those without a break. So the
-        // moves that can wait do so until the coordinator has paused and tried again.
-        if let Some((_, hold)) = self.last_hold.take_if(|(held_for, _)| *held_for == cut)
-            && self.moves_run_until <= ctx.now
-        {
-            let wait = hold * (PAUSE_FACTOR + 2) + ctx.timeout(Timing::AdminReply);
-            ctx.moves_wait_until = ctx.now + wait;
-            self.moves_run_until = ctx.moves_wait_until + wait;
+        if let Some((_, hold)) = self.last_hold.take_if(|(held_for, _)| *held_for == cut) {
+            self.postpone_moves(ctx, hold);
         }
         self.drop_cut(ctx, replicas, cut);
         if replicas.knows_backup(link_pins_id(cut)) {
             replicas.unpin(ctx, link_pins_id(cut));
         }
+    }
+
+    /// A change of a partition's leader or members fails a cut, and so can a link that transfers have filled. A new placement
+    /// causes both without a break, so after a failed cut the moves that can wait do so until the next one has ended.
+    fn postpone_moves(&mut self, ctx: &mut Context, hold: Duration) {
+        let is_waiting = ctx.now < ctx.moves_wait_until;
+        if !is_waiting && self.moves_run_until <= ctx.now {
+            self.moves_waiting_since = ctx.now;
+        } else if !is_waiting || ctx.now.since(self.moves_waiting_since) >= MOVES_WAIT_RENEWED_MAX {
+            return;
+        }
+        // The coordinator's pause, a client's pause before it asks again, and both phases.
+        let wait =
+            hold * (PAUSE_FACTOR + 2) + ctx.timeout(Timing::AdminRound) + 2 * ctx.timeout(Timing::Reply);
+        let until = ctx.moves_wait_until.max(ctx.now + wait);
+        ctx.moves_wait_until = until;
+        self.moves_run_until = until + until.since(self.moves_waiting_since);
     }
 
     /// Forgets a current or an open cut, and frees its pins. Those of a link stay if the cut was open (invariant 4).

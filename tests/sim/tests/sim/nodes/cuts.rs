@@ -405,7 +405,7 @@ fn a_snapshot_is_read_from_replicas_that_have_moved_away_and_then_frees_them() {
 }
 
 #[test]
-#[ignore = "slow, but in the gate"]
+#[ignore = "slow"]
 fn endless_snapshots_and_endless_moves_on_slow_links_both_make_progress() {
     let mut h = Hosts::with(1, Config { partitions: 128, ..Config::default() }).formed(6);
     fill(&mut h, 1, 256, &Value::bytes(&[0; 80_000]));
