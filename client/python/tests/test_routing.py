@@ -4,7 +4,7 @@ import json
 import time
 from unittest import mock
 
-from kvnode import Operation, _attempt, _discovery, _nodes, _routes, _transport
+from kvnode import Operation, _attempt, _direct, _discovery, _nodes, _routes, _transport
 from kvnode._blocking.threads import Threads
 from kvnode._credentials import Credentials
 from support import Case, Proxy, Ring, shared_ring, slow, until
@@ -31,9 +31,15 @@ class Routing(Case):
             calls.append((method, str(attempt.node.target)))
             return exchange(attempt, method, *args)
 
-        patch = mock.patch.object(_attempt.Attempt, "exchange", record)
-        self.addCleanup(patch.stop)
-        patch.start()
+        async def record_direct(node, method, *args, call=_direct.call):
+            if isinstance(outcome := await call(node, method, *args), dict):
+                calls.append((method, str(node.target)))
+            return outcome
+
+        for owner, name, recorder in ((_attempt.Attempt, "exchange", record), (_direct, "call", record_direct)):
+            patch = mock.patch.object(owner, name, recorder)
+            self.addCleanup(patch.stop)
+            patch.start()
         return calls
 
     def test_keys_batches_transactions_and_collections_go_to_their_leader(self):

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import kvnode
-from kvnode import _attempt, _wire
-from support import TIMEOUT_S, Case, Ring, shared_ring, slow, until
+from kvnode import _attempt, _direct, _http, _shortcut, _wire
+from support import TIMEOUT_S, Case, Proxy, Ring, shared_ring, slow, until
 from test_proxies import HttpProxy
 
 
@@ -15,13 +15,14 @@ class Shortcuts(Case):
     @contextlib.contextmanager
     def raw_requests(self):
         """Yields a list that gets the HTTP method of each request with a raw body."""
-        methods, exchange = [], _attempt.Attempt.exchange
+        methods, request = [], _http.Connection.request
 
-        def record(attempt, *args):
-            methods.extend(start.split()[0] for start in args[5:])
-            return exchange(attempt, *args)
+        def record(connection, start, *args):
+            if _shortcut.PATH in start:
+                methods.append(start.split()[0])
+            return request(connection, start, *args)
 
-        with mock.patch.object(_attempt.Attempt, "exchange", record):
+        with mock.patch.object(_http.Connection, "request", record):
             yield methods
 
     def outcomes(self, keys, key, lease):
@@ -74,6 +75,23 @@ class Shortcuts(Case):
             with self.fails(kvnode.AccessDeniedError, "KV-ACC-002"):
                 self.client(ring.endpoints).put("shop/a", b"y")
         self.assertEqual((kv.get("shop/a"), methods), (b"x", ["PUT", "PUT", "GET", "PUT", "GET", "PUT"]))
+
+    def test_the_direct_path_answers_small_calls_and_hands_over_the_others_without_repeating_them(self):
+        self.needs_blocking_client()
+        near, far = (self.closing(Proxy(shared_ring().endpoints[0], delay_s)) for delay_s in (0, 0.02))
+        kv, slow_kv = (self.client(proxy.endpoint, route_to_leader=False) for proxy in (near, far))
+        self.assertEqual((kv.incr(self.name), slow_kv.incr(self.name)), (1, 2))
+        with mock.patch.multiple(_direct, SILENCE_TICK_S=TIMEOUT_S, CONFIRMED_FOR_S=TIMEOUT_S), self.calls(kv) as looped:
+            self.assertEqual((kv.incr(self.name), kv.get(self.name), looped), (3, 3, []))
+            self.assertIsNone(kv.get(f"{self.name}/missing"))
+            near.lose_response_to = b"add_on_number"
+            with self.fails(kvnode.OutcomeUnknownError, "KV-CONN-003"):
+                kv.incr(self.name)
+            self.assertEqual(kv.get(self.name), 4)
+            near.lose_response_to = b"GET"
+            self.assertEqual((kv.get(self.name), near.losses), (4, 2))
+        with mock.patch.multiple(_direct, SILENCE_TICK_S=0.001, CONFIRMED_FOR_S=TIMEOUT_S):
+            self.assertEqual([slow_kv.incr(self.name), slow_kv.get(self.name)], [5, 5])
 
     def check_turns(self, change_page, expected):
         """Lets waiters take turns. `expected` is the most keys that one of them reads at once."""

@@ -85,9 +85,9 @@ __all__ = [
     "Stale",
     "Transaction",
     "UnavailableError",
-    "Usage",
     "Undo",
     "UndoChange",
+    "Usage",
     "UsageWarning",
     "Watch",
 ]

@@ -90,6 +90,11 @@ class Attempt:
             if self._give_back_slot is None:
                 raise no_slot(self.node)
 
+    def take_over(self, connection: Connection) -> None:
+        """Continues where the direct path has sent the request."""
+        self.connection: Connection = connection
+        self._has_connection = True
+
     async def prepare(self, plan: Plan) -> None:
         """Gets a connection on which the request may be sent."""
         await self.connect(plan.step_s, not plan.is_write)
@@ -102,8 +107,7 @@ class Attempt:
         if connection is None:
             with _before_sending(node):
                 connection = await self.nodes.connect(node, timeout_s)
-        self.connection: Connection = connection
-        self._has_connection = True
+        self.connection, self._has_connection = connection, True
         if node.expected_id is not None and connection.node_id != node.expected_id:
             await self.identify(node.expected_id)
 
@@ -164,9 +168,11 @@ class Attempt:
             headers += sendings.headers()
         connection.socket.timeout_s = timeout_s + len(body) / BYTES_PER_S_MIN
         connection.socket.on_silence = self._on_silence
-        self._sent_at = time.monotonic()
+        sent_at, connection.sent_at = connection.sent_at, None
+        self._sent_at = time.monotonic() if sent_at is None else sent_at
         try:
-            await connection.request(raw_start or f"POST /kvnode/v1/{method}", headers, body)
+            if sent_at is None:
+                await connection.request(raw_start or f"POST /kvnode/v1/{method}", headers, body)
         except OSError as error:
             with _before_sending(node):
                 if isinstance(error, (ConnectionError, ssl.SSLError)):
@@ -210,12 +216,10 @@ class Attempt:
     async def finish_value(self) -> tuple[Message, float]:
         """The same for a response whose body is the value itself."""
         body, kind = await self.connection.read_body(), self.connection.fields.get(b"content-type")
-        value: object = body
-        if kind != b"application/octet-stream":
-            try:
-                value = _values.parse(body.decode()) if kind == b"application/json" else body.decode()
-            except ValueError:
-                raise ConnectionError("the value in the response is malformed") from None
+        try:
+            value = raw_value(kind, body)
+        except ValueError:
+            raise ConnectionError("the value in the response is malformed") from None
         return self._finish_with({"value": value})
 
     def _finish_with(self, message: Message) -> tuple[Message, float]:
@@ -267,6 +271,12 @@ class Stream:
 
     def close(self) -> None:
         self._connection.close()
+
+
+def raw_value(content_type: bytes | None, body: bytes) -> object:
+    if content_type == b"application/octet-stream":
+        return body
+    return _values.parse(body.decode()) if content_type == b"application/json" else body.decode()
 
 
 def parse(node: Node, body: bytes) -> Message:

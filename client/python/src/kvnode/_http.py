@@ -60,6 +60,8 @@ class Connection:
     def __init__(self, socket: Socket, authority: str) -> None:
         self.socket = socket
         self.answered_at = -math.inf
+        # When the direct path has sent a request, until an attempt takes that over.
+        self.sent_at: float | None = None
         # The ID of the node at its other end, if that was asked.
         self.node_id: str | None = None
         # Whether the node has confirmed that no HTTP proxy is in between, which could repeat a request.
@@ -80,6 +82,10 @@ class Connection:
         """Sends a request with this method and path, and these header lines."""
         length = "" if start[0] == "G" else f"Content-Length: {len(body)}\r\n"
         return self.socket.send(f"{start}{self._head}{self._probe}{headers}{length}\r\n".encode() + body)
+
+    def unread(self, part: bytes) -> None:
+        """Takes back the start of a response that was read from its socket."""
+        self._received.unread += part
 
     async def read_status(self) -> int:
         """Reads a response up to its body."""

@@ -90,7 +90,7 @@ class Node:
         self.checked_at = self.check_due = self.silent_at = self.unready_at = -math.inf
         self.was_ready = False
         self._runtime = runtime
-        self._credentials = credentials
+        self.credentials = credentials
         self._idle: deque[Connection] = deque()
         self.is_open = True
 
@@ -108,7 +108,7 @@ class Node:
 
     async def connect(self, timeout_s: float) -> Connection:
         target = self.target
-        context = await self._runtime.offload(self._credentials.tls_context) if target.is_tls else None
+        context = await self._runtime.offload(self.credentials.tls_context) if target.is_tls else None
         opened = await Socket.open(self._runtime, self.link, target.address, target.port, timeout_s)
         try:
             if context is not None:
@@ -128,6 +128,9 @@ class Node:
     def put_back(self, connection: Connection) -> None:
         connection.answered_at = time.monotonic()
         connection.socket.on_silence = None
+        self.keep(connection)
+
+    def keep(self, connection: Connection) -> None:
         if len(self._idle) < CONNECTIONS_MAX and self.is_open:
             self._idle.append(connection)
         else:
@@ -212,8 +215,10 @@ class Nodes:
         leaders = self._leaders
         return leaders is not None and leaders.spreads_reads
 
-    def _first(self, key: str | None) -> Node:
+    def first(self, key: str | None) -> Node:
         """Returns the leader of a key, or else the preferred node."""
+        if self._names:
+            self._start_lookup(LOOKUP_INTERVAL_S)
         leaders = self._leaders
         leader = None if key is None or leaders is None else self.members.get(leaders.leader_of(key))
         # Every member has a share of at least two.
@@ -227,16 +232,14 @@ class Nodes:
         start = nodes.index(preferred) if preferred in nodes else 0
         nodes = nodes[start:] + nodes[:start]
         if self.members and self._leaders is not None:
-            first = self._first(key)
+            first = self.first(key)
             nodes.sort(key=lambda node: (node.has_failed, node is not first, node not in self._near))
         return nodes
 
-    def for_call(self, key: str | None) -> Iterator[Node]:
+    def for_call(self, key: str | None, begun_at: Node | None) -> Iterator[Node]:
         """Like `in_order`, but it sorts the nodes only if the first one has failed."""
-        if self._names:
-            self._start_lookup(LOOKUP_INTERVAL_S)
-        first = self._first(key)
-        if first.has_failed or not first.is_open:
+        first = begun_at or self.first(key)
+        if begun_at is None and (first.has_failed or not first.is_open):
             yield from self.in_order(key)
         else:
             yield first

@@ -16,10 +16,11 @@ import weakref
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
-from . import _wire
+from . import _direct, _wire
 from ._attempt import CANNOT_CONNECT, CONFIRMED_FOR_S, Attempt, Plan, Stream, is_not_routed, of_read
 from ._cache import Cache
 from ._discovery import Discovery
+from ._http import Connection
 from ._methods import EFFECTS
 from ._nodes import Node, Nodes
 from ._routes import reads_plain_keys, routing_key
@@ -73,7 +74,7 @@ class Closeable(Protocol):
 class _Call(Generic[T]):
     """What each attempt of a call sends. A call with a shortcut is received by `Attempt.finish`."""
 
-    __slots__ = ("_body", "_method", "_raw", "_receive", "_request", "sendings")
+    __slots__ = ("_body", "_method", "_raw", "_receive", "_request", "connection", "sendings")
 
     def __init__(
         self,
@@ -84,6 +85,8 @@ class _Call(Generic[T]):
         shortcut: Shortcut | None,
     ) -> None:
         self._method, self._request, self._receive, self.sendings = method, request, receive, sendings
+        # The one on which the direct path has sent it, for the first attempt.
+        self.connection: Connection | None = None
         self._raw = None if shortcut is None else shortcut.raw
         # A request with a wrong type has no raw form, so it fails here, before any attempt.
         self._body = _wire.dumps(request) if self._raw is None else b""
@@ -151,10 +154,18 @@ class Transport:
         """
         effect = effect or _USUAL_EFFECTS[method]
         key = (routing_key(request) or default_key) if self.nodes.members else None
+        begun = None
+        # The calls of tasks wait for slots, and may be combined.
+        if shortcut is not None and (node := self.nodes.first(key)).slots is None:
+            outcome = await _direct.call(node, method, request, shortcut.raw, effect is Effect.READ, self.timeout_s)
+            if isinstance(outcome, dict):
+                self._note_use()
+                return outcome
+            begun = None if outcome is None else (node, outcome)
         sendings = Sendings(tickets) if effect in (Effect.WRITE, Effect.COMMIT) else None
         try:
             response, _ = await self._run(
-                method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish, sendings, shortcut
+                method, request, key, effect, self.timeout_s, None, False, lane, Attempt.finish, sendings, shortcut, begun
             )
         except NotAppliedError:
             if sendings is not None:
@@ -207,6 +218,7 @@ class Transport:
         receive: Callable[[Attempt], Work[T]],
         sendings: Sendings | None = None,
         shortcut: Shortcut | None = None,
+        begun: tuple[Node, Connection] | None = None,
     ) -> T:
         if is_optional := effect is Effect.OPTIONAL_READ:
             effect = Effect.READ
@@ -218,14 +230,15 @@ class Transport:
         text = None if combiner is None or shortcut is None else combiner.encode(shortcut)
         is_item = shortcut is not None and bool(shortcut.collection)
         self._note_use()
-        deadline = time.monotonic() + timeout_s
+        begun_at, call.connection = begun or (None, None)
+        deadline = ((begun and begun[1].sent_at) or time.monotonic()) + timeout_s
         failures: dict[Node, Error] = {}
         refusal_took_s = 0.0
         rounds = 0
         while True:
             has_others = len(self.nodes.all()) > 1
-            for node in self.nodes.for_call(key):
-                if self._is_closed:
+            for node in self.nodes.for_call(key, None if call.connection is None else begun_at):
+                if self._is_closed and call.connection is None:
                     raise RuntimeError("the client is closed")
                 began = time.monotonic()
                 if failures and began >= deadline:
@@ -303,7 +316,11 @@ class Transport:
                     # A node answers a call in its queue only after seconds, and must not count as silent for that.
                     if plan.lane is not Lane.QUEUE:
                         limit_s = plan.limit(limit_s, deadline - time.monotonic())
-                await attempt.prepare(plan)
+                if call.connection is None:
+                    await attempt.prepare(plan)
+                else:
+                    attempt.take_over(call.connection)
+                    call.connection = None
                 if sendings is None or not sendings.lacks_ticket_for(attempt.connection):
                     return await call.send(attempt, limit_s)
                 attempt.put_back()
