@@ -16,7 +16,7 @@ use std::time::Duration;
 async fn an_export_has_no_write_from_after_its_start() {
     let site = Site::new().await;
     let write = async |round: usize| {
-        let value = Value::string(&format!("round{round} {}", "x".repeat(60_000)));
+        let value = Value::string(&format!("round{round} {}", "x".repeat(300_000)));
         for key in (0..24).map(|n| format!("k{n}")) {
             site.kv.put(&key, value.clone()).await.unwrap();
             site.kv.collection("jobs").put(&key, &value).await.unwrap();
@@ -26,6 +26,8 @@ async fn an_export_has_no_write_from_after_its_start() {
     for (round, (flags, count)) in [(&[][..], 48), (&["--collection", "jobs"], 24)].into_iter().enumerate() {
         let mut command = kvnode();
         command.arg("export").args(flags).env("KVNODE_ENDPOINT", site.node.endpoint());
+        // Without a temporary file, the full pipe keeps the command from reading its next page.
+        command.env("TMPDIR", site.folder.path("missing"));
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap).peekable();
         lines.peek();
