@@ -58,7 +58,7 @@ fn start_transfers(kv: &Client) -> JoinSet<()> {
 async fn transfers_are_applied_once_while_their_leader_is_killed_and_after_all_nodes_are() {
     let start = || {
         launch::new_ring_at(&addresses::<3>())
-            .flags(&["--shared-logs=true"])
+            .flags(&["--shared-logs"])
             .history(None)
             .start_durable(&std::env::temp_dir())
     };
