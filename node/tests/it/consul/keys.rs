@@ -217,9 +217,11 @@ fn the_end_of_a_lock_delay_is_no_change_for_a_blocking_query() {
     let id = session(&node, &json!({ "LockDelay": "1s" }));
     assert!(is_done(&node, &format!("kv/dir/lock?acquire={id}"), ""));
     let has_delay = || {
-        let (code, keys) = node.run_cli(&["ls", "--collection", "consul"]);
-        assert_eq!(code, Some(0));
-        keys.contains("delay")
+        // A listing would hide this record.
+        let range = json!({ "collection": "consul", "span": { "prefix": "dir/lock\0delay" } }).to_string();
+        let headers = [("content-type", "application/json")];
+        let page = parse(&node.http("POST", "/kvnode/v1/collections/range", &headers, &range));
+        page["items"].as_array().is_some_and(|items| !items.is_empty())
     };
     assert!(has_delay());
     assert!(is_done(&node, &format!("session/destroy/{id}"), ""));
