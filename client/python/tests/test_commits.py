@@ -150,7 +150,9 @@ class Commits(Counters):
             waits = []
             with self.sendings(delay):
                 keys.transaction(body)
-            self.assertEqual(waits[1], {**waits[0], "conflicts": 2, "place": 7})
+            # A retry with a place also tells its pace.
+            pace = {"last_run_milliseconds": mock.ANY, "wait_milliseconds": mock.ANY}
+            self.assertEqual(waits[1], {**waits[0], "conflicts": 2, "place": 7, **pace})
             self.assertEqual((len(waits), keys.get(names[0])), (2, 1))
 
     def test_the_cache_is_bounded_and_its_entries_expire(self):
