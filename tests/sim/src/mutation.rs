@@ -527,12 +527,15 @@ pub const RULES: [Mutation; 121] = [
         "joint-ids-recorded",
         "a joint entry neither checks nor records its commit id",
     ),
-    joint_mutation(
-        Scenario::Commits,
-        Rule::JointDeclineLogged,
-        "joint-decline-logged",
-        "a commit takes two phases although it may get a joint entry",
-    ),
+    Mutation {
+        profile: Profile::Messages,
+        ..joint_mutation(
+            Scenario::Commits,
+            Rule::JointDeclineLogged,
+            "joint-decline-logged",
+            "a commit takes two phases although it may get a joint entry",
+        )
+    },
     collection_mutation(Rule::EventsComplete, "events-complete", "a watch batch omits its first revision"),
     collection_mutation(Rule::EventsOnce, "events-once", "a watch delivers a revision twice"),
     collection_mutation(Rule::EventsOrdered, "events-ordered", "a watch batch is reversed"),
