@@ -333,9 +333,21 @@ impl Partition {
         let mut needed = self.records.needed_locks(&request.action);
         needed.any(|(key, mode)| {
             self.lasting_blockers(key, mode).next().is_some()
-                || is_claimed(key, mode)
+                || (is_claimed(key, mode) && !self.passes_claims(ctx, request, key, mode))
                 || is_reserved(key, mode)
         })
+    }
+
+    /// Whether all claims on a key come from requests behind a long turn. Those wait for its end, and a single write or a shared
+    /// lock that waited behind them could fail meanwhile.
+    fn passes_claims(&self, ctx: &Context, request: &LockRequest, key: &Key, mode: LockMode) -> bool {
+        let queue = &self.pending.locks;
+        let Some(turn_us) = self.pending.reservations.long_turn(ctx, key, request.seniority.started_us)
+        else {
+            return false;
+        };
+        !queue.has_older_claim(key, mode, turn_us.saturating_add(1))
+            && !queue.proposed_locks().any(|(other, claimed)| claimed.excludes(mode) && other == key)
     }
 
     /// Whether a request has to wait because an older transaction has reserved an item that it writes.

@@ -172,13 +172,20 @@ impl Queue {
 
     /// Whether a write has to wait for an older transaction in this queue (invariant 2).
     fn delays(&self, ctx: &Context, write: WaitingWrite) -> bool {
-        let mut older = self.by_age.range(..write.started_us).map(|(_, reservation)| reservation);
         if !write.is_overdue {
-            return older.next().is_some();
+            return self.has_at_least_older(1, write.started_us);
         }
         // A commit can conflict and queue up, whereas a single write would fail.
-        let is_long_turn = |own: &Reservation| own.has_turn && own.duration > ctx.config.lock_age_max;
-        write.is_commit && older.take(self.turns_max).any(is_long_turn)
+        write.is_commit && self.long_turns(ctx, write.started_us).next().is_some()
+    }
+
+    /// The starts of the transactions before `before_us` whose running turns last longer than `lock_age_max`.
+    fn long_turns(&self, ctx: &Context, before_us: u64) -> impl Iterator<Item = u64> {
+        let short_max = ctx.config.lock_age_max;
+        let older = self.by_age.range(..before_us).take(self.turns_max);
+        older
+            .filter(move |(_, own)| own.has_turn && own.duration > short_max)
+            .map(|(started_us, _)| *started_us)
     }
 }
 
@@ -190,6 +197,11 @@ impl Reservations {
     /// Whether a reservation of the key delays a write.
     pub(super) fn delays(&self, ctx: &Context, key: &Key, write: WaitingWrite) -> bool {
         self.queues.get(key).is_some_and(|queue| queue.delays(ctx, write))
+    }
+
+    /// The start of the youngest transaction before `before_us` that has a long turn at the key.
+    pub(super) fn long_turn(&self, ctx: &Context, key: &Key, before_us: u64) -> Option<u64> {
+        self.queues.get(key)?.long_turns(ctx, before_us).max()
     }
 
     /// Whether a reservation of any key of a range, by its name or by a prefix, delays a write.

@@ -132,6 +132,19 @@ fn small_commits_wait_for_a_slow_transaction() {
 }
 
 #[test]
+fn a_single_write_passes_the_commits_that_wait_for_a_slow_transaction() {
+    let mut h = ring();
+    slow_turn(&mut h);
+    for host in [1, 2] {
+        submit(&mut h, host, increment(TxLog::default()));
+        h.advance_ms(100);
+    }
+    let began = h.cluster.now();
+    assert!(matches!(h.call(3, sim::hosts::put("a")), Reply::Changed { .. }));
+    assert!(h.cluster.now().since(began) < Duration::from_millis(1300));
+}
+
+#[test]
 fn commits_in_a_collection_wait_for_a_slow_transaction() {
     let mut h = ring();
     let write = |id, point| {
