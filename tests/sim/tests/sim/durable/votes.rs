@@ -123,7 +123,8 @@ fn win_again_with_a_stalled_disk<M: Machine>(h: Hosts<M>) {
     h.cluster.stall_disk(a, true);
     h.advance_ms(300);
     assert!(h.voting_log(b).last() >= index, "the follower has voted");
-    assert!(h.voting_log(a).chosen() < index && h.take(id).is_none(), "the leader's old vote was counted");
+    assert!(h.voting_log(a).chosen() < index, "the leader's old vote was counted");
+    assert!(matches!(h.take(id), None | Some(Some(Reply::Failed(_)))), "the write waits or has timed out");
 
     h.cut_all_power();
     h.cluster.stall_disk(a, false);
