@@ -210,6 +210,10 @@ impl GrpcApi {
             (version, respond(StatusCode::OK, JSON, Body::new(Full::new(Bytes::from(format!("{json}\n"))))))
         };
         response.headers_mut().insert(VERSION_HEADER, HeaderValue::from(version));
+        // Otherwise a foreign page could embed a stored image, or tell from that whether a key exists.
+        response
+            .headers_mut()
+            .insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
         Ok(response)
     }
 }
