@@ -45,11 +45,16 @@ fn scan_of(space: &ScanSpace, (prefix, expression, _, keys_max): Options) -> Sca
 }
 
 fn read(h: &mut Hosts, scan: &Scan) -> ScanPage {
-    match h.call(2, Request::ScanKeys(Box::new(scan.clone()))) {
-        Reply::Found(page) => page.expect("the revision is kept"),
-        Reply::Swept(swept) if swept.missing.is_empty() => swept.page,
-        other => panic!("a scan was answered {other:?}"),
+    for _ in 0..50 {
+        match h.call(2, Request::ScanKeys(Box::new(scan.clone()))) {
+            Reply::Found(page) => return page.expect("the revision is kept"),
+            Reply::Swept(swept) if swept.missing.is_empty() => return swept.page,
+            // A sweep leaves a partition to its caller while its leader changes.
+            Reply::Swept(_) => h.advance_ms(20),
+            other => panic!("a scan was answered {other:?}"),
+        }
     }
+    panic!("a partition has been missing for a second")
 }
 
 fn matches(scan: &Scan, value: &Value) -> bool {
