@@ -1,14 +1,11 @@
-//! Coordinates backups and restores on the node that has received the operator's request. Each request is a series of *phases*,
-//! and a phase runs one operation on each of several partitions and waits for all results. This file dispatches the requests
-//! and collects the results, and the submodules decide what each phase does.
+//! Coordinates backups and restores on the node that has received the operator's request. Each request is a
+//! series of *phases*, and a phase runs one operation on each of several partitions and waits for all
+//! results. This file dispatches the requests and collects the results, and the submodules decide what each
+//! phase does.
 //!
-//! For example, `Begin` runs the phases `Pin` and `Confirm`, and replies with the backup's id. The client then reads the
-//! backup's *stream* of entries with `BackupRequest::Next`, each of which fetches data in a phase `Pages`.
-//!
-//! A backup reads a *cut*: the states that all partitions had at one instant. Each leader keeps its partition's state at the
-//! cut in a *pin*, which is a frozen view. A *chain* consists of *links*: a full backup, the *base*, and incremental ones, the
-//! *deltas*. A *probe* asks whether clients' data has changed since a link. A *standby* is a ring that is closed to clients,
-//! and applies another ring's links.
+//! For example, `Begin` runs the phases `Pin` and `Confirm`, and replies with the backup's id. The client
+//! then reads the backup's *stream* of entries with `BackupRequest::Next`, each of which fetches data in a
+//! phase `Pages`.
 //!
 //! Source: `docs/design/cuts.md`, "Backup and restore" and "Deltas".
 

@@ -1,10 +1,6 @@
-//! The limits and timeouts of the *core*, a node's protocol logic without IO, with their defaults.
+//! The limits and timeouts of the core, with their defaults.
 //!
-//! A *ring* is a cluster, whose keys are sharded into *partitions*, each with its own replicated log. The *gateway* is the node
-//! that has received a client's request. A *durable* node has a write-ahead log (WAL), and a *memory-only* node has none. The
-//! *work* of a command is its cost in CPU time, expressed in bytes. The core runs on one thread, so it does long work in
-//! bounded *slices*. A *collection* is an MVCC key space as in etcd, inside one partition. `docs/design/protocol.md` has the
-//! glossary.
+//! The core runs on one thread, so it does long work in bounded slices.
 
 use core::time::Duration;
 use messages::api::Closure;

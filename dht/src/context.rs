@@ -1,16 +1,13 @@
 //! The state that all components of a node share: identity, settings, clock, membership and output queues.
 //!
-//! The node's core does no IO. It handles one *input* at a time, such as a message, a request or a timeout, and passes the
-//! [`Context`] to each component. Components queue their *effects* in it: messages, replies and events. This file has the
-//! struct, the sending of messages, and small helpers. The submodules add methods by topic.
+//! The node's core does no IO. It handles one *input* at a time, such as a message, a request or a timeout,
+//! and passes the [`Context`] to each component. Components queue their effects in it: messages, replies and
+//! events. This file has the struct, the sending of messages, and small helpers. The submodules add methods
+//! by topic.
 //!
-//! A *durable* node has a write-ahead log (WAL), and keeps its id through a restart, while a *memory-only* node gets a new one.
-//! Each start is a *boot*. A durable node sends a member nothing until they have exchanged a *greeting*, which shows whether
-//! its data directory is outdated. Its `journal` collects changes into numbered *batches*, one for each sync of the WAL, and
-//! holds the effects that depend on a batch until that is synced.
-//!
-//! The *ring* is the cluster. The *gateway* is the component that forwards the requests of this node's clients to the
-//! partitions' leaders.
+//! A durable node sends a member nothing until they have exchanged a greeting, which shows whether its data
+//! directory is outdated. Its `journal` collects changes into numbered batches, one for each sync of the WAL,
+//! and holds the effects that depend on a batch until that is synced.
 
 pub(crate) mod boots;
 mod capabilities;

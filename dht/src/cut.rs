@@ -1,18 +1,17 @@
-//! Consistent snapshots, in which a client reads many keys as they were at one instant. This file routes their requests and
-//! messages to the three roles that every node has:
+//! Consistent snapshots, in which a client reads many keys as they were at one instant. This file routes
+//! their requests and messages to the three roles that every node has:
 //!
 //! - `opening` forwards the requests of this node's clients to the coordinator, and replies to them.
-//! - `coordinator` takes a *cut*, which is the states that all partitions had at one instant. Snapshots that wait together
-//!   share one.
-//! - `participant` freezes the partitions that this node leads, and keeps those views for the snapshot's reads.
+//! - `coordinator` takes a cut. Snapshots that wait together share one.
+//! - `participant` freezes the partitions that this node leads, and keeps those views for the snapshot's
+//!   reads.
 //!
-//! A cut has two phases, with one message to each node in each. On `Pin`, a leader begins a *hold*, during which new writes
-//! wait, and *pins* its partitions, which freezes a copy-on-write view of each. On `Confirm`, it checks that they have not
-//! changed, and ends the hold. A snapshot's messages are thus `Open`, `Pin`, `Pinned`, `Confirm`, `Confirmed`, `Opened` and
-//! finally `Release`.
+//! A cut has two phases, with one message to each node in each. On `Pin`, a leader begins a hold and pins its
+//! partitions. On `Confirm`, it checks that they have not changed, and ends the hold. A snapshot's messages
+//! are thus `Open`, `Pin`, `Pinned`, `Confirm`, `Confirmed`, `Opened` and finally `Release`.
 //!
-//! A *link* is one backup in a chain of a full backup and incremental ones. It gets its cut in the same way, and `backup` then
-//! reads and releases the pins. Other backups use the same two phases with one message to each partition (`backup::cut`).
+//! A link of a backup chain gets its cut in the same way, and `backup` then reads and releases the pins.
+//! Other backups use the same two phases with one message to each partition (`backup::cut`).
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients" and "Deltas".
 

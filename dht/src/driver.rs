@@ -1,8 +1,8 @@
 //! The interface through which the event loop and the simulator drive a core.
 //!
-//! The *core* is a node's protocol logic, which has no IO. A driver passes inputs to the `handle_*` methods, executes the
-//! *effects* (messages, replies and events) from `poll_effect` until none is left, and sets its timer to `next_timeout`. On a
-//! durable node, it also writes each *batch* from `poll_write` to the write-ahead log (WAL), and then calls `handle_synced`.
+//! A driver passes inputs to the `handle_*` methods, executes the effects from `poll_effect` until none is
+//! left, and sets its timer to `next_timeout`. On a durable node, it also writes each batch from `poll_write`
+//! to the write-ahead log (WAL), and then calls `handle_synced`.
 
 use crate::context::memory::{ExternalMemory, MemoryUsage};
 use crate::node::DhtNode;

@@ -1,23 +1,23 @@
 //! Durability: turns a node's state into batches for its write-ahead log (WAL), and back.
 //!
-//! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is served from memory,
-//! and the WAL is read only at start (`replay`).
+//! To the rest of the ring, a node that restarts from its WAL was paused and lost some messages. Data is
+//! served from memory, and the WAL is read only at start (`replay`).
 //!
-//! A *batch* is what one sync adds to the WAL. The *journal* (`context::journal`) collects the records of the next batch, and
-//! the *effects* (messages, replies and events) that must wait for its sync, such as Paxos votes. `WalWriter::poll` takes a
-//! batch from the journal, the IO layer writes and syncs it, and `WalWriter::on_synced` releases its effects, which
-//! `poll_effect` then hands out. One batch is in flight at a time. A *barrier* makes all effects wait for its batch, not only
-//! the votes.
+//! The journal (`context::journal`) collects the records of the next batch, and the effects that must wait
+//! for its sync, such as Paxos votes. `WalWriter::poll` takes a batch from the journal, the IO layer writes
+//! and syncs it, and `WalWriter::on_synced` releases its effects, which `poll_effect` then hands out. One
+//! batch is in flight at a time.
 //!
-//! A batch has changes of replicas, and sometimes the *node's state* (`NodeRecord`), such as its starts and the ring's members.
-//! A replica is *dirty* if a vote waits for its unwritten state. It is *lazy* if only its decided index is unwritten, which is
-//! worth no sync of its own.
+//! A batch has changes of replicas, and sometimes the *node's state* (`NodeRecord`), such as its starts and
+//! the ring's members. A replica is dirty if a vote waits for its unwritten state. It is lazy if only its
+//! decided index is unwritten, which is worth no sync of its own.
 //!
-//! A *checkpoint* is a snapshot of one replica inside the WAL. The replica *pins* the WAL from there on, and so does a snapshot
-//! that is being received. The batches before the oldest pin are *obsolete*, and can be deleted.
+//! A replica pins the WAL from its checkpoint on, and so does a snapshot that is being received. The batches
+//! before the oldest pin are *obsolete*, and can be deleted.
 //!
 //! Invariants:
-//! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be older.
+//! 1. Each batch leaves the WAL with a state that the node really had, except that decided indexes may be
+//!    older.
 //! 2. A batch is declared obsolete only when all that it holds is stored again by a later one.
 //! 3. A node that has stopped for good writes one last batch, which changes no replica.
 //!

@@ -1,4 +1,5 @@
-//! Schedules a node's long-running read work, so that it does not block the event loop, and manages its secondary indexes.
+//! Schedules a node's long-running read work, so that it does not block the event loop, and manages its
+//! secondary indexes.
 //!
 //! There are three kinds of such work:
 //!
@@ -6,12 +7,13 @@
 //! - This node's part of a sweep.
 //! - An index, which has to be built at each replica.
 //!
-//! Each call of `handle_timeout` runs at most one *slice*: a bounded amount of work, measured in bytes, in which the three
-//! kinds take turns. While the node also serves other operations, slices are short and have pauses between them, because each
-//! message of such an operation may have to wait for a slice to end.
+//! Each call of `handle_timeout` runs at most one slice, in which the three kinds take turns. While the node
+//! also serves other operations, slices are short and have pauses between them, because each message of such
+//! an operation may have to wait for a slice to end.
 //!
 //! Invariants:
-//! 1. Data has priority over indexes: an index is dropped before a write is refused, and built again when there is room.
+//! 1. Data has priority over indexes: an index is dropped before a write is refused, and built again when
+//!    there is room.
 //!
 //! Source: `docs/design/documents.md`.
 

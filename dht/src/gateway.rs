@@ -1,12 +1,10 @@
 //! The gateway: tracks each operation from its arrival at this node to its single result.
 //!
-//! Other modules of this node call `begin`, and name themselves as the operation's `Waiter`. The result appears in `completed`.
+//! Other modules of this node call `begin`, and name themselves as the operation's `Waiter`. The result
+//! appears in `completed`.
 //!
-//! An *attempt* is one transmission of an operation to one node. A *client session* is the partition's record of this gateway's
-//! sequence numbers and their results, and a log entry *opens* it. In each partition, the gateway has one session for ordinary
-//! writes, and one for the commit decisions of transactions (`for_decisions`). A *probe* asks a leader whether it has a write,
-//! without sending the write's data. A *hint* is the leader that a node names when it rejects an attempt, and a partition's
-//! *target members* are the nodes that should have its replicas.
+//! In each partition, the gateway has one session for ordinary writes, and one for the commit decisions of
+//! transactions (`for_decisions`). A *hint* is the leader that a node names when it rejects an attempt.
 //!
 //! The gateway sends an operation to the leader of its partition, and retries until it has a definite result
 //! or the deadline passes. Each write has a sequence number in this node's client session in that partition,
@@ -24,8 +22,8 @@
 //! Invariants:
 //! 1. A write is reported as not applied only if every attempt was rejected. If an attempt is unaccounted for
 //!    at the deadline, the outcome is unknown.
-//! 2. A write keeps its sequence number across leaders. It gets a new one only if every attempt was rejected, or
-//!    if its result says that it changed nothing.
+//! 2. A write keeps its sequence number across leaders. It gets a new one only if every attempt was rejected,
+//!    or if its result says that it changed nothing.
 //! 3. The gateway acknowledges a sequence number to the session only when all operations up to it have ended.
 //!    None of them is ever retried.
 //! 4. A large write is sent again only to a leader that a probe has found to lack it.

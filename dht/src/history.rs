@@ -1,13 +1,11 @@
 //! Keeps the histories of a node's replicas in step with the ring's rules, and within their limits.
 //!
-//! An operator's *rule* selects keys by a prefix, and limits the age and the bytes of their *history*: a queue of their changes
-//! (*events*) in each partition, from which watches read. A *trim* is a log entry that discards the oldest events of a queue. A
-//! *step* is an entry that sets the rules or trims.
+//! A *step* is a log entry that sets the rules, or trims a queue of events.
 //!
-//! A timer runs a *pass* over the node's replicas. In it, each leader logs the rules that its node has been given, and the
-//! trims that are due by age. A rule's limit on bytes applies to all its queues at one node together, so any node that exceeds
-//! it asks the leaders for trims, and for compactions of the collections that the rule holds. [`crate::reclaim`] does the same when
-//! memory is short.
+//! A timer runs a *pass* over the node's replicas. In it, each leader logs the rules that its node has been
+//! given, and the trims that are due by age. A rule's limit on bytes applies to all its queues at one node
+//! together, so any node that exceeds it asks the leaders for trims, and for compactions of the collections
+//! that the rule holds. [`crate::reclaim`] does the same when memory is short.
 //!
 //! Invariants:
 //! 1. A node without rules has no timer here.

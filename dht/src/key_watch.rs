@@ -1,11 +1,11 @@
 //! Serves the watches that span many partitions. This file only declares the modules.
 //!
-//! A *plain key*, one outside all collections, is hashed to its partition, so a watch of a prefix has to follow all partitions.
-//! A watch reads one of two *sources*: the replicas' change logs, which only name the changed keys, or a *history*, which keeps
-//! every change under a configured prefix.
+//! A plain key is hashed to its partition, so a watch of a prefix has to follow all partitions. A watch reads
+//! one of two *sources*: the replicas' change logs, which only name the changed keys, or a history, which
+//! keeps every change under a configured prefix.
 //!
-//! The watcher is connected to one node, its *gateway*. There, the `subscriber` has one `feed` for each source. A feed keeps
-//! one long poll open at each node that leads partitions, for all of those partitions and all watchers together. At the polled
+//! At the watcher's gateway, the `subscriber` has one `feed` for each source. A feed keeps one long poll open
+//! at each node that leads partitions, for all of those partitions and all watchers together. At the polled
 //! nodes, the `publisher` answers.
 //!
 //! Source: `docs/design/watches.md`.

@@ -1,19 +1,16 @@
 //! The node: routes each input to the component that handles it, and passes results between components.
 //!
-//! [`DhtNode`] does no IO. Its caller, the server or the simulator, passes inputs to the `handle_*` methods, and then takes the
-//! *effects* from `poll_effect`: the messages, replies and events that it has to carry out. The second half of the file checks
+//! [`DhtNode`] does no IO. Its caller, the server or the simulator, passes inputs to the `handle_*` methods,
+//! and then takes the effects from `poll_effect` and carries them out. The second half of the file checks
 //! each kind of client request against its limits, and starts it in its component.
 //!
-//! A *ring* is a cluster, whose data is divided into *partitions*, each with its own Paxos log. *Plain keys* are hashed over all
-//! partitions. A *collection* is a named set of ordered keys in one partition, and an *edit* is a write to one. The ring's *feature
-//! level* says which logged commands it may use. A *durable* node has a data directory. The fields of [`DhtNode`] introduce the
-//! components, and ARCHITECTURE.md has a map.
+//! The fields of [`DhtNode`] introduce the components, and ARCHITECTURE.md has a map.
 //!
 //! Invariants:
 //! 1. Nothing here blocks. Each input is handled to completion, including messages from this node to itself;
 //!    work beyond a fixed budget continues at an immediate timeout.
-//! 2. The Paxos proposals of a batch of inputs, and the leadership checks by which a quorum confirms its reads, are sent
-//!    together, at the first [`DhtNode::poll_effect`].
+//! 2. The Paxos proposals of a batch of inputs, and the leadership checks by which a quorum confirms its
+//!    reads, are sent together, at the first [`DhtNode::poll_effect`].
 
 mod claims;
 mod configurations;

@@ -2,23 +2,17 @@
 //! leader, the pending requests.
 //!
 //! A request passes through this file as follows:
-//! 1. A *gateway*, the node that received the client's request, sends it to the leader. Each transmission is an *attempt*.
-//! 2. `handle_attempt` dispatches it, mostly to a submodule. A read waits until the leadership is confirmed, and a write is
-//!    *proposed* as a log entry (`propose`).
-//! 3. The entry is *decided* once a quorum has accepted it. `apply_decided` applies it at every replica, and the leader
-//!    replies.
+//! 1. A gateway sends the client's request to the leader.
+//! 2. `handle_attempt` dispatches it, mostly to a submodule. A read waits until the leadership is confirmed,
+//!    and a write is proposed as a log entry (`propose`).
+//! 3. Once the entry is decided, `apply_decided` applies it at every replica, and the leader replies.
 //! 4. If the leader is deposed first, `fail_pending` answers all that waits.
 //!
-//! The records are *plain keys*, which are hashed to their partitions, and *collections*, which are key spaces with revisions
-//! like that of etcd. A gateway numbers its writes within a *session*, so that a repeated attempt is applied only once. A
-//! *hold* keeps new proposals out of the log while a backup or a client's snapshot fixes its view of all partitions (see
-//! `backup`).
+//! A gateway that has a replica of the partition can take a write's result from applying the entry there,
+//! instead of waiting for the leader's reply (`own_entry` at the follower, `learns_result_locally` at the
+//! leader).
 //!
-//! A gateway that has a replica of the partition can take a write's result from applying the entry there, instead of waiting
-//! for the leader's reply (`own_entry` at the follower, `learns_result_locally` at the leader).
-//!
-//! A *durable* node stores its replicas in a write-ahead log (WAL), which it syncs in *batches*. Only such a node has
-//! `ctx.journal`, which collects the next batch. The *work* of an entry is the cost of applying it, counted in bytes.
+//! Only a durable node has `ctx.journal`, which collects the next batch.
 //!
 //! Invariants:
 //! 1. Records change only by applying decided entries in order. A write's result is that of applying its

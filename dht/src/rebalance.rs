@@ -1,35 +1,34 @@
 //! Rebalancing: the leader of a partition moves its replicas to the nodes that should hold them.
 //!
-//! The *placement* computes those nodes, the *targets*, from the ring's members, and has a new version whenever it changes. An
-//! *override* is a list of targets in the partition's log that replaces the computed ones (`overrides`). The *holders* are the
-//! ring's nodes among which the placement chooses, which excludes those that are leaving. `present` always lists the
+//! The placement computes those nodes, the targets, from the ring's members, and has a new version whenever
+//! it changes. An override replaces the computed targets (`overrides`). `present` always lists the
 //! partition's current members.
 //!
-//! The node's timer runs `Rebalancer::handle_timeout`, which takes one step in each queued partition. For example, {A, B, C} is
-//! to become {A, B, D}. The leader first sends D a snapshot, which makes D a *learner*: it has a copy, but no vote. A later
-//! step proposes the new membership, and a last one passes the leadership to the member that should have it.
+//! The node's timer runs `Rebalancer::handle_timeout`, which takes one step in each queued partition. For
+//! example, {A, B, C} is to become {A, B, D}. The leader first sends D a snapshot, which makes D a learner. A
+//! later step proposes the new membership, and a last one passes the leadership to the member that should
+//! have it.
 //!
-//! The ring only proposes a placement, and Paxos decides it. A wrong view of the ring therefore costs a needless move, but
-//! never data. This one mechanism handles joins, leaves, moves, the replacement of dead nodes and the reversal of false
-//! suspicions.
+//! The ring only proposes a placement, and Paxos decides it. A wrong view of the ring therefore costs a
+//! needless move, but never data. This one mechanism handles joins, leaves, moves, the replacement of dead
+//! nodes and the reversal of false suspicions.
 //!
 //! Three things complicate a move:
 //!
-//! - Memory. A target may lack *room* for the replica (`room`), and a nearly full node *sheds* replicas to emptier ones
-//!   (`shedding`).
-//! - Failure domains. The *overlap* of some nodes counts their pairs that share a zone or a process, and so would fail
-//!   together.
-//! - Disputes. A partition is *disputed* if its replicas differ and no majority shows which is right (`disputes`).
-//!
-//! A node can be dead in two senses. It is *declared dead* after a long silence, which may be a mistake. It is *proved dead* if
-//! it can never vote again, for example because it kept its data only in memory and a new process answers at its address.
+//! - Memory. A target may lack *room* for the replica (`room`), and a nearly full node *sheds* replicas to
+//!   emptier ones (`shedding`).
+//! - Failure domains. They are measured by the *overlap* of some nodes, which counts their pairs that share a
+//!   zone or a process, and so would fail together.
+//! - Disputes. A disputed partition has rules of its own (`disputes`).
 //!
 //! Invariants:
 //! 1. A member that is proved dead is removed at once, without waiting for a snapshot transfer.
 //! 2. Each reconfiguration leaves a quorum of the new members with all entries (enforced by the log).
-//! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to lead.
+//! 3. Leadership moves to the preferred leader if that node is caught up, and no other member is fitter to
+//!    lead.
 //! 4. While all members respond, no step makes them share more failure domains than before or after the move.
-//! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy or a fuller node sheds it.
+//! 5. No snapshot is sent to a node that has no room for it, unless it is the last copy or a fuller node
+//!    sheds it.
 //! 6. A disputed partition keeps every replica that it can.
 //!
 //! Source: Glendenning et al. 2011 (Scatter); `docs/design/reconfiguration.md`.

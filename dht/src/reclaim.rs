@@ -1,23 +1,24 @@
 //! Frees old log entries and old versions of data, when a node needs their memory for its current data.
 //!
-//! There are four kinds of such memory. The last two are called *history*:
+//! There are four kinds of such memory. The last two are called history:
 //!
-//! - The *retained log* is the applied Paxos entries, from which a lagging member can catch up without a snapshot.
-//! - A *change log* is a replica's local list of recently changed keys, which serves watches.
-//! - A *collection*, a named set of keys in one partition, keeps its old revisions. A *compaction* discards them.
-//! - An operator's *rule* selects keys whose changes are kept as *events*, in one *queue* for each partition. A *trim* discards
-//!   the oldest events of a queue.
+//! - The *retained log* is the applied Paxos entries, from which a lagging member can catch up without a
+//!   snapshot.
+//! - The change logs serve watches.
+//! - A collection keeps its old revisions. A compaction discards them.
+//! - An operator's rule selects keys whose changes are kept as events, in one queue for each partition. A
+//!   trim discards the oldest events of a queue.
 //!
-//! All four share a *budget*, which is a part of the memory that the current data leaves unused. A timer runs a *pass* while
-//! they exceed it. The pass shortens the change logs, then the retained log, then history.
+//! All four share a *budget*, which is a part of the memory that the current data leaves unused. A timer runs
+//! a *pass* while they exceed it. The pass shortens the change logs, then the retained log, then history.
 //!
-//! Each node enforces its own budget, as leader or follower. It shortens its logs by itself. History is replicated state, so
-//! the node asks the partition's leader for a compaction or a trim, through its *gateway*, which routes requests to leaders.
+//! Each node enforces its own budget, as leader or follower. It shortens its logs by itself. History is
+//! replicated state, so the node asks the partition's leader for a compaction or a trim, through its gateway.
 //!
 //! Invariants:
 //! 1. Nothing is freed while history and retained log are within [`Replicas::reclaimable_bytes_max`], and the
-//!    change logs within their own limit. The exception is a partition that is to move, and fits its new node only with less
-//!    history. The rebalancer then calls `compact`.
+//!    change logs within their own limit. The exception is a partition that is to move, and fits its new node
+//!    only with less history. The rebalancer then calls `compact`.
 //! 2. The largest histories are compacted first, from their oldest revisions: a busy collection does not cost
 //!    a quiet one its history. All events of a rule count as one history.
 //!

@@ -1,24 +1,23 @@
 //! All replicas on this node: routes Paxos messages and clients' operations to them, and runs their timers.
 //!
-//! `Replicas` owns one `Partition` for each replica, with its Paxos `log` and its state machine, the `records`. This file
-//! creates, installs and removes replicas, and has the path that every input takes: the input goes to the log, and
-//! `process_outputs` then sends the log's messages, applies the decided entries and handles its events. New proposals and reads
-//! are only queued. The *flush* at the end of the node's loop iteration sends them together, with one *leadership check* (like
-//! Raft's ReadIndex) for all reads. The submodules add elections, shared logs, admission, memory limits and persistence.
+//! `Replicas` owns one `Partition` for each replica, with its Paxos `log` and its state machine, the
+//! `records`. This file creates, installs and removes replicas, and has the path that every input takes: the
+//! input goes to the log, and `process_outputs` then sends the log's messages, applies the decided entries
+//! and handles its events. New proposals and reads are only queued. The *flush* at the end of the node's loop
+//! iteration sends them together, with one leadership check for all reads. The submodules add elections,
+//! shared logs, admission, memory limits and persistence.
 //!
-//! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. *Target* members are the
-//! nodes that should hold a partition according to the ring's placement. `ctx.journal` collects the next batch for the
-//! write-ahead log, and exists only on a durable node.
+//! `ctx.journal` collects the next batch for the write-ahead log, and exists only on a durable node.
 //!
-//! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one of three sets:
-//! `elections` if it has no leader, `ticking` if a member lags, and `flush_queue.reading` if it has pending reads. A *tick* is
-//! a leader's periodic check of the last two.
+//! Timers belong to the node, so an idle partition costs nothing. A partition that needs attention is in one
+//! of three sets: `elections` if it has no leader, `ticking` if a member lags, and `flush_queue.reading` if
+//! it has pending reads. A *tick* is a leader's periodic check of the last two.
 //!
 //! Invariants:
 //! 1. A removed replica never returns with a state older than its removal ([`Replicas::install`]).
 //! 2. If this node is a member of a partition and knows no leader, an election is scheduled for it.
 //! 3. A replica neither leads nor campaigns while its unsuspected members are no quorum.
-//! 4. A replica that has violated an invariant is *stopped*, and sends nothing more.
+//! 4. A replica that has violated an invariant is stopped, and sends nothing more.
 //!
 //! Source: `docs/design/log.md`.
 

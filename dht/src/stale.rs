@@ -1,22 +1,24 @@
 //! Stale reads at the gateway: finds a replica that may answer, without a quorum.
 //!
-//! The *gateway* is the node that received the client's request. A replica's *age* is the time since it was last known to be
-//! current (`freshness`), and a read may set a limit on it. A read that *prefers a current answer* starts with the linearizable
-//! read alone. *Hedging* means asking the next node before the previous one has answered.
+//! A read may set a limit on a replica's age (`freshness`). A read that *prefers a current answer* starts
+//! with the linearizable read alone. *Hedging* means asking the next node before the previous one has
+//! answered.
 //!
 //! A read tries these sources in order:
 //!
 //! 1. The local replica, which answers at once if it is recent enough.
-//! 2. The *candidates*, one after another with hedging. They are the nodes that should have a replica (the *target placement*),
-//!    and the members that the local replica knows of.
+//! 2. The *candidates*, one after another with hedging. They are the target members, and the members that the
+//!    local replica knows of.
 //! 3. If no candidate has a replica, some other members, all at once.
 //!
-//! A linearizable read at the leader starts in parallel once a replica has turned out too old or the candidates are used up.
-//! Its answer has the age zero. For example, a read allows an age of 1 s, and the local replica is 5 s old. The gateway then
-//! asks the nearest candidate and the leader together, and the first answer with data wins.
+//! A linearizable read at the leader starts in parallel once a replica has turned out too old or the
+//! candidates are used up. Its answer has the age zero. For example, a read allows an age of 1 s, and the
+//! local replica is 5 s old. The gateway then asks the nearest candidate and the leader together, and the
+//! first answer with data wins.
 //!
 //! Invariants:
-//! 1. Every answer, "not found" included, comes from a replica or from a linearizable read. Otherwise the read fails.
+//! 1. Every answer, "not found" included, comes from a replica or from a linearizable read. Otherwise the
+//!    read fails.
 //! 2. A read gets one reply, within the operation deadline, and its linearizable read ends with it.
 //!
 //! Source: `docs/design/reads.md`, "Stale reads".

@@ -1,12 +1,13 @@
 //! Reads one page of a scan from all partitions, at the gateway.
 //!
-//! Plain keys are hashed to their partitions, so the keys of one page can be in any of them. A sweep reads such a page
-//! with one request to each node, instead of one to each partition, and merges the replies. The current state is read
-//! at the leaders, and a snapshot at the nodes that have its pins. A stale sweep asks only the gateway itself.
+//! Plain keys are hashed to their partitions, so the keys of one page can be in any of them. A sweep reads
+//! such a page with one request to each node, instead of one to each partition, and merges the replies. The
+//! current state is read at the leaders, and a snapshot at the nodes that have its pins. A stale sweep asks
+//! only the gateway itself.
 //!
-//! For example, the gateway asks A, B and C for all partitions. A and B each reply with the first keys of the partitions that
-//! they lead, and those partitions are no longer missing. C stays silent and is given up. The caller gets the merged page,
-//! and C's partitions as missing.
+//! For example, the gateway asks A, B and C for all partitions. A and B each reply with the first keys of the
+//! partitions that they lead, and those partitions are no longer missing. C stays silent and is given up. The
+//! caller gets the merged page, and C's partitions as missing.
 //!
 //! Invariants:
 //! 1. A page covers every match up to its `next` bound, in all partitions that it does not report as missing.

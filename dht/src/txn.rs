@@ -1,26 +1,30 @@
-//! Runs the multi-key transactions of this node's clients. The node passes in requests (`begin`), the results of operations
-//! (`on_result`) and timeouts. The submodule `recovery` cleans up after slow or failed coordinators.
+//! Runs the multi-key transactions of this node's clients. The node passes in requests (`begin`), the results
+//! of operations (`on_result`) and timeouts. The submodule `recovery` cleans up after slow or failed
+//! coordinators.
 //!
-//! A *call* is one request of a transaction, and a *run* is one attempt at it. A *job* is a run in progress. Its `Coordinator`
-//! is the state machine of the two-phase commit, and says which operations to send. One log entry in one of the transaction's
-//! partitions, the *decider*, commits it. This module keeps the timers, and hands the operations to the `Gateway`, which
-//! delivers each to its partition's leader, in a *session* that keeps a retried write from being applied twice. All jobs share a
-//! *quota* of memory and pending operations, and a run's *charge* is its part.
+//! A *job* is a run in progress. Its `Coordinator` is the state machine of the two-phase commit, and says
+//! which operations to send. One log entry in one of the transaction's partitions, the *decider*, commits it.
+//! This module keeps the timers, and hands the operations to the `Gateway`, which delivers each to its
+//! partition's leader. All jobs share a *quota* of memory and pending operations, and a run's *charge* is its
+//! part.
 //!
-//! For example, a call is admitted by the quota, and its first run meets a conflict. After a random backoff, a second run
-//! starts as a new job, while the first job may still be releasing its locks. The second run commits, and the client gets its
-//! reply.
+//! For example, a call is admitted by the quota, and its first run meets a conflict. After a random backoff,
+//! a second run starts as a new job, while the first job may still be releasing its locks. The second run
+//! commits, and the client gets its reply.
 //!
-//! A client that gets no reply sends its commit to another node, with the same *commit id*. The id keeps the commit from being
-//! applied twice, but partitions forget ids after a minute or two (`docs/design/commits.md`). That matters after a *stall*, a
-//! time in which this process did not run. For example, a commit waits in a socket while this node is frozen for five minutes.
-//! Its client commits through another node, and the id is forgotten. This node must not apply the commit again when it wakes.
+//! A client that gets no reply sends its commit to another node, with the same *commit id*. The id keeps the
+//! commit from being applied twice, but partitions forget ids after a minute or two
+//! (`docs/design/commits.md`). That matters after a *stall*, a time in which this process did not run. For
+//! example, a commit waits in a socket while this node is frozen for five minutes. Its client commits through
+//! another node, and the id is forgotten. This node must not apply the commit again when it wakes.
 //!
 //! Invariants:
 //! 1. Each call of a transaction gets exactly one reply.
-//! 2. All runs of a call have the age of its first one. Older transactions win conflicts over locks, so each eventually wins.
-//! 3. A commit with an id is not applied if it may have waited here during a long stall, unless it carries an earlier position of
-//!    the partition's log. From that position, the partition itself sees whether it may have forgotten the id.
+//! 2. All runs of a call have the age of its first one. Older transactions win conflicts over locks, so each
+//!    eventually wins.
+//! 3. A commit with an id is not applied if it may have waited here during a long stall, unless it carries an
+//!    earlier position of the partition's log. From that position, the partition itself sees whether it may
+//!    have forgotten the id.
 
 mod admission;
 mod coordinator;

@@ -1,21 +1,23 @@
-//! Compares the replicas of each partition, in the background and for `kvnode verify`, and repairs those that differ.
+//! Compares the replicas of each partition, in the background and for `kvnode verify`, and repairs those that
+//! differ.
 //!
-//! Bad memory or a bug can change one replica without any error. To find that, the partition's leader has all members hash
-//! their state, one bounded *slice* at a time. That needs no log entry and no copy of the state. If hashes differ, the members
-//! list the slice's items. The leader then sends a *verdict*, which orders the replicas outside the majority to be discarded
-//! and copied again.
+//! Bad memory or a bug can change one replica without any error. To find that, the partition's leader has all
+//! members hash their state, one bounded slice at a time. That needs no log entry and no copy of the state.
+//! If hashes differ, the members list the slice's items. The leader then sends a *verdict*, which orders the
+//! replicas outside the majority to be discarded and copied again.
 //!
-//! A replica that was copied from another one may have inherited its damage, so the two count as one *witness*. For example, A
-//! and B agree, and C differs. If all three are independent, C is repaired. If B is a copy of A, one witness stands against
-//! one. That is a *dispute*, which lasts until an operator chooses a replica.
+//! A replica that was copied from another one may have inherited its damage, so the two count as one witness.
+//! For example, A and B agree, and C differs. If all three are independent, C is repaired. If B is a copy of
+//! A, one witness stands against one. That is a *dispute*, which lasts until an operator chooses a replica.
 //!
 //! This file only passes requests, messages and timeouts to the submodules that do the work.
 //!
 //! Invariants:
 //! 1. Only hashes of the same slice at the same log index are compared.
-//! 2. A replica is discarded only if a majority of the members agrees in every slice, is still alive, and has more
-//!    witnesses than any other group. A copy and its source are one witness.
-//! 3. Without such a majority, a difference is reported and nothing changes until an operator chooses a replica.
+//! 2. A replica is discarded only if a majority of the members agrees in every slice, is still alive, and has
+//!    more witnesses than any other group. A copy and its source are one witness.
+//! 3. Without such a majority, a difference is reported and nothing changes until an operator chooses a
+//!    replica.
 //! 4. The items that differ are reported to all nodes before a replica is discarded.
 //!
 //! Source: `docs/design/comparison.md`.

@@ -1,22 +1,21 @@
-//! Forced recovery (`kvnode salvage`): an operator's command that restarts the partitions which have lost their quorum.
+//! Forced recovery (`kvnode salvage`): an operator's command that restarts the partitions which have lost
+//! their quorum.
 //!
-//! The node that receives the command *surveys* all members of the ring (the cluster) for their replicas. For each partition
-//! whose latest known membership has no quorum left, it sends `ForceRecovery` to the most up-to-date replica. That replica
-//! continues as the only member (`recover_partition`), and rebalancing then replicates it. A partition without any replica
-//! restarts empty.
+//! The node that receives the command *surveys* all members of the ring for their replicas. For each
+//! partition whose latest known membership has no quorum left, it sends `ForceRecovery` to the most
+//! up-to-date replica. That replica continues as the only member (`recover_partition`), and rebalancing then
+//! replicates it. A partition without any replica restarts empty.
 //!
-//! Acknowledged writes may be lost, so log indexes and versions must jump above all that the lost replicas may have used. From its
-//! highest bits down, a log index consists of the *recovery epoch*, which counts the recoveries, some random bits, and the entry's
-//! number. A key's *version* is the index of its log entry plus an offset, which a recovery sets again (`versions`).
-//!
-//! A *durable* member has a data directory, so it can return with its replicas, unless it is *retired*, which means removed for
-//! good. An operator's removal of a node stays *pending*, and has no effect, while too few nodes are reachable to make it final.
+//! Acknowledged writes may be lost, so log indexes and versions must jump above all that the lost replicas
+//! may have used. From its highest bits down, a log index consists of the recovery epoch, some random bits,
+//! and the entry's number. A key's version is the index of its log entry plus an offset, which a recovery
+//! sets again (`versions`).
 //!
 //! Invariants:
 //! 1. A partition that has a quorum is never touched.
-//! 2. The log continues at an index whose upper bits are the ring's next recovery epoch and some random bits, so no
-//!    earlier index or membership recurs. Of two concurrent recoveries, the higher index wins. The versions continue
-//!    from the clock, so they rise even if no replica remembers an earlier recovery.
+//! 2. The log continues at an index whose upper bits are the ring's next recovery epoch and some random bits,
+//!    so no earlier index or membership recurs. Of two concurrent recoveries, the higher index wins. The
+//!    versions continue from the clock, so they rise even if no replica remembers an earlier recovery.
 //! 3. Nothing is recovered while a silent durable member could return to a partition that lacks a quorum. A
 //!    member whose removal is pending is retired first, so it cannot.
 //!

@@ -1,8 +1,9 @@
-//! Reads and writes the record that holds the ring's *layout*: the number of replicas, and the rule by which they are placed.
+//! Reads and writes the record that holds the ring's layout.
 //!
-//! The record is one key in a hidden collection with the ring's settings. To change the layout, `node::layout` runs the
-//! operation from `read`, decodes its result into a `LayoutRecord`, and runs the operation from `LayoutRecord::replace`. That
-//! is a compare-and-swap, so concurrent changes cannot overwrite each other.
+//! The record is one key in a hidden collection with the ring's settings. To change the layout,
+//! `node::layout` runs the operation from `read`, decodes its result into a `LayoutRecord`, and runs the
+//! operation from `LayoutRecord::replace`. That is a compare-and-swap, so concurrent changes cannot overwrite
+//! each other.
 
 use crate::context::Context;
 use crate::gateway::GatewayOp;

@@ -1,9 +1,9 @@
-//! Answers a request to list all collections of the cluster (the *ring*).
+//! Answers a request to list all collections of the ring.
 //!
-//! A *collection* is a named set of ordered keys in one partition, so no single node knows all of them. The node that gets the
-//! request asks every member (`Listings::begin`). Each member reports the collections in the partitions that it leads or has
-//! just led, and in its partitions that have no live leader (`local_listing`). The first node merges the replies into one
-//! *listing*.
+//! A collection lives in one partition, so no single node knows all of them. The node that gets the request
+//! asks every member (`Listings::begin`). Each member reports the collections in the partitions that it leads
+//! or has just led, and in its partitions that have no live leader (`local_listing`). The first node merges
+//! the replies into one *listing*.
 //!
 //! Invariants:
 //! 1. A listing is answered within its timeout, with the replies so far, and says whether it is complete.

@@ -1,5 +1,5 @@
-//! Measures how many operations per second this node's clients run on each collection (a named key space). The list of
-//! collections that operators see adds up these rates from all nodes (`admin::listing`).
+//! Measures how many operations per second this node's clients run on each collection (a named key space).
+//! The list of collections that operators see adds up these rates from all nodes (`admin::listing`).
 //!
 //! Invariant: its memory is bounded, whichever names clients use.
 

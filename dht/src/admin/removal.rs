@@ -1,29 +1,29 @@
 //! `kvnode remove`: retires a node that will not return. Its partitions then treat it as proved dead.
 //!
-//! A node is *retired* when the ring (the cluster) has removed it for good, and *proved dead* when it is certain never to vote
-//! again. A member is *unreachable* (`is_missing`) if it is neither live nor proved dead, so that it may be voting behind a
-//! network split. A member that is down is *replaced* if the leaders' gossiped lists of members, their *claims*, show every
-//! partition without it. A *survey* asks the live nodes which members their partitions have (`admin::survey`).
+//! A member is *unreachable* (`is_missing`) if it is neither live nor proved dead, so that it may be voting
+//! behind a network split.
 //!
-//! The command needs no quorum, because disaster recovery starts with it. But the node that runs it may be the one that
-//! is cut off. Unless it reaches a strict majority of every partition, the removal is only *pending*. Otherwise two halves
-//! could remove each other, and both accept writes.
+//! The command needs no quorum, because disaster recovery starts with it. But the node that runs it may be
+//! the one that is cut off. Unless it reaches a strict majority of every partition, the removal is only
+//! *pending*. Otherwise two halves could remove each other, and both accept writes.
 //!
-//! For example, A, B and C hold every partition. If only C is down, removing it at A takes effect at once. If A reaches neither B
-//! nor C, the removal is pending. It is cancelled if C returns, and becomes final ten seconds after B alone has returned.
+//! For example, A, B and C hold every partition. If only C is down, removing it at A takes effect at once. If
+//! A reaches neither B nor C, the removal is pending. It is cancelled if C returns, and becomes final ten
+//! seconds after B alone has returned.
 //!
-//! This node *lacks a majority* unless it can show that it reaches one in every partition. It has two sources for that. Its own
-//! replicas and member table give a cautious answer at once (`may_lack_majority`). If that answer is in doubt only for lack of
-//! information (`needs_survey`), a survey gives a better one (`may_lack_majority_after`). `remove` then carries out the
-//! command, and `check_pending` revisits the pending removals.
-//!
-//! A *forced recovery* is the operator's command to restart partitions that have lost their quorum.
+//! This node *lacks a majority* unless it can show that it reaches one in every partition. It has two sources
+//! for that. Its own replicas and member table give a cautious answer at once (`may_lack_majority`). If that
+//! answer is in doubt only for lack of information (`needs_survey`), a survey (`admin::survey`) gives a
+//! better one (`may_lack_majority_after`). `remove` then carries out the command, and `check_pending`
+//! revisits the pending removals.
 //!
 //! Invariants:
 //! 1. A pending removal is told to no other node, and is no proof of death.
 //! 2. Contact with the member cancels it.
-//! 3. It becomes final by a forced recovery, or when enough other members are reachable that the command would succeed.
-//! 4. Claims lag, so replaced members are left out of the count only after a survey has found a quorum of every partition.
+//! 3. It becomes final by a forced recovery, or when enough other members are reachable that the command
+//!    would succeed.
+//! 4. Claims lag, so replaced members are left out of the count only after a survey has found a quorum of
+//!    every partition.
 
 use crate::admin::survey::{Survey, SurveyReply};
 use crate::context::Context;

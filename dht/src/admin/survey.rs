@@ -1,9 +1,10 @@
-//! A *survey* asks every live node of the cluster which replicas it has, and which members each of them believes its partition
-//! has.
+//! A *survey* asks every live node of the cluster which replicas it has, and which members each of them
+//! believes its partition has.
 //!
-//! The removal of a node and a forced recovery use it to learn which partitions still have a quorum. Gossip has the same
-//! information, but may be outdated, while a reply is newer than the question. [`Survey`] is the asking side, and [`answer`]
-//! the replying one. A membership is identified by the `index` of the log entry that decided it, so a higher index is newer.
+//! The removal of a node and a forced recovery use it to learn which partitions still have a quorum. Gossip
+//! has the same information, but may be outdated, while a reply is newer than the question. [`Survey`] is the
+//! asking side, and [`answer`] the replying one. A membership is identified by the `index` of the log entry
+//! that decided it, so a higher index is newer.
 
 use crate::context::Context;
 use crate::context::timing::Timing;

@@ -1,10 +1,7 @@
 //! `kvnode upgrade finish`: raises the ring's feature level, once every member supports the new one.
 //!
-//! The *feature level* decides which logged commands the ring may use. A *greeting* is the message in which two nodes exchange
-//! their releases and feature levels (`membership::greetings`).
-//!
-//! The node first greets all members to learn what they support. It then raises its own level, and greets them
-//! again. Members pass a higher level on, so the upgrade completes even if this node fails.
+//! The node first greets all members to learn what they support. It then raises its own level, and greets
+//! them again. Members pass a higher level on, so the upgrade completes even if this node fails.
 
 use crate::context::Context;
 use crate::context::timing::Timing;

@@ -1,17 +1,18 @@
-//! Incremental backups: opens the stream of the next backup in a chain, and *probes* whether there is anything new to back up.
+//! Incremental backups: opens the stream of the next backup in a chain, and *probes* whether there is
+//! anything new to back up.
 //!
-//! A *cut* is the states that all partitions had at one instant, which their leaders keep in frozen views called *pins*. A *chain*
-//! consists of *links*: first a *base*, which is a full backup of a cut, and then *deltas*, each with the changes since the
-//! previous cut. A *position* says where each partition's log stood at a cut, in one *mark* per partition. The client gets it with
-//! each link, and passes it back as `since` for the next one.
+//! The client gets a position with each link, which says where each partition's log stood at the cut, in one
+//! *mark* per partition. It passes the position back as `since` for the next one.
 //!
-//! One position *leads to* another if the ring got there by its logs alone. A restore, the forced recovery of a lost quorum, and
-//! the *repair* of a replica that differed from the others change data without new versions, so a delta would miss that.
+//! One position *leads to* another if the ring got there by its logs alone. A restore, the forced recovery of
+//! a lost quorum, and the *repair* of a replica that differed from the others change data without new
+//! versions, so a delta would miss that.
 //!
-//! For example, the base has the marks 10 and 20 for two partitions, and a client then writes in the second. The delta skips the
-//! first partition, and reads from the second what has changed after entry 20.
+//! For example, the base has the marks 10 and 20 for two partitions, and a client then writes in the second.
+//! The delta skips the first partition, and reads from the second what has changed after entry 20.
 //!
-//! Invariant: a delta begins, and a probe answers "unchanged", only if the earlier position leads to the present one.
+//! Invariant: a delta begins, and a probe answers "unchanged", only if the earlier position leads to the
+//! present one.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 

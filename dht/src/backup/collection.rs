@@ -1,11 +1,13 @@
-//! Handles an operator's request to delete a collection, to set its quotas, or to take one step of its restore.
+//! Handles an operator's request to delete a collection, to set its quotas, or to take one step of its
+//! restore.
 //!
-//! A *collection* is a named set of keys that lives in one partition. `begin` turns the request into commands for that
-//! partition's log. The parent module runs them, and passes their results to `end`, which makes the reply. This node keeps
-//! nothing between requests, so each step may go to another node.
+//! `begin` turns the request into commands for the log of the collection's partition. The parent module runs
+//! them, and passes their results to `end`, which makes the reply. This node keeps nothing between requests,
+//! so each step may go to another node.
 //!
-//! A restore is `BeginRestore`, any number of `Load`s into a hidden copy, and `FinishRestore`, which replaces the collection
-//! with that copy. The partition discards the copy if the restore makes no progress for a minute.
+//! A restore is `BeginRestore`, any number of `Load`s into a hidden copy, and `FinishRestore`, which replaces
+//! the collection with that copy. The partition discards the copy if the restore makes no progress for a
+//! minute.
 
 use super::restore::{check_entries, split_by_size};
 use super::{Next, Phase, Results, answer};

@@ -1,20 +1,21 @@
-//! Takes the *cut* with which a backup begins: a frozen view of every partition, such that all views were current at one
-//! instant.
+//! Takes the cut with which a backup begins.
 //!
-//! The node that coordinates the backup tries in rounds of two phases. The parent module sends the operations of each phase:
+//! The node that coordinates the backup tries in rounds of two phases. The parent module sends the operations
+//! of each phase:
 //!
-//! 1. `pin`: by a linearizable read, each leader makes a *pin*, which is the frozen view. It also begins a short *hold*, during
-//!    which new writes wait.
-//! 2. `on_pinned`: when all have answered, a second read asks each leader to confirm that it is still at the pinned log index.
-//! 3. `on_confirmed`: if all are, no partition has changed between the phases, and the pins can be streamed to the client.
-//!    Otherwise the next round begins, usually with a longer hold.
+//! 1. `pin`: by a linearizable read, each leader makes a pin. It also begins a short hold.
+//! 2. `on_pinned`: when all have answered, a second read asks each leader to confirm that it is still at the
+//!    pinned log index.
+//! 3. `on_confirmed`: if all are, no partition has changed between the phases, and the pins can be streamed
+//!    to the client. Otherwise the next round begins, usually with a longer hold.
 //!
-//! A cut may fall into the middle of a two-phase commit. Such a transaction has its new values in *locks* on its keys, and they
-//! count only if its *commit decision* is recorded, which may be in another partition. A *partial* backup leaves out the
-//! partitions that have no quorum.
+//! A cut may fall into the middle of a two-phase commit. Such a transaction has its new values in locks on
+//! its keys, and they count only if its *commit decision* is recorded, which may be in another partition. A
+//! *partial* backup leaves out the partitions that have no quorum.
 //!
-//! Invariant: a commit decision stays until all of its locks are released, so the cut has the decision of every
-//! committed transaction that still has a lock in it. A partial cut lacks the decisions of the partitions that it leaves out.
+//! Invariant: a commit decision stays until all of its locks are released, so the cut has the decision of
+//! every committed transaction that still has a lock in it. A partial cut lacks the decisions of the
+//! partitions that it leaves out.
 
 use super::stream::{Pinned, Streams};
 use super::{Holders, Next, Operations, Phase, Results, backup_answer, on_all_leaders};

@@ -1,17 +1,20 @@
-//! Coordinates the restore of a backup into an empty ring. `begin`, `load` and `finish` each turn a request into operations on
-//! the partitions, and `RestorePhase::end` turns their results into the reply or the next phase. All state is in the
-//! partitions' logs, so any node can coordinate any step.
+//! Coordinates the restore of a backup into an empty ring. `begin`, `load` and `finish` each turn a request
+//! into operations on the partitions, and `RestorePhase::end` turns their results into the reply or the next
+//! phase. All state is in the partitions' logs, so any node can coordinate any step.
 //!
-//! A restore has three steps. `Begin` *closes* every partition to clients, `Load` adds the backup's entries, and `Finish`
-//! *opens* the partitions again. Before that, an inspection checks that no partition is *in use* (has a client's key, lease or
-//! lock), and looks for an interrupted restore. If a client writes before all partitions are closed, `Cancel` opens them empty.
+//! A restore has three steps. `Begin` *closes* every partition to clients, `Load` adds the backup's entries,
+//! and `Finish` *opens* the partitions again. Before that, an inspection checks that no partition is *in use*
+//! (has a client's key, lease or lock), and looks for an interrupted restore. If a client writes before all
+//! partitions are closed, `Cancel` opens them empty.
 //!
-//! `raise_revision` is a separate request, which moves one collection (an etcd-style key space) to a later revision.
+//! `raise_revision` is a separate request, which moves one collection (an etcd-style key space) to a later
+//! revision.
 //!
 //! Invariants:
-//! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the rest.
-//! 2. A closed partition is opened empty only if no restore can have opened a loaded one. Clients would otherwise see a ring
-//!    with only a part of the backup.
+//! 1. No partition is opened before all are loaded. So a restore that has opened one needs only to open the
+//!    rest.
+//! 2. A closed partition is opened empty only if no restore can have opened a loaded one. Clients would
+//!    otherwise see a ring with only a part of the backup.
 
 use super::{Next, Operations, Phase, Results, answer, backup_answer, on_all_leaders};
 use crate::context::Context;

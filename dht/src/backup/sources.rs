@@ -1,12 +1,12 @@
 //! Tracks how far a backup has been read, at the node that streams it to the client.
 //!
-//! The data comes from *pins*: frozen views of the partitions, kept by the nodes that led them when the backup began. For each
-//! request of the client, `stream` sends the reads from [`Sources::next_pages`], passes their results to [`Sources::on_page`],
-//! and answers with [`Sources::take_reply`].
+//! The data comes from pins, kept by the nodes that led the partitions when the backup began. For each
+//! request of the client, `stream` sends the reads from [`Sources::next_pages`], passes their results to
+//! [`Sources::on_page`], and answers with [`Sources::take_reply`].
 //!
-//! A full backup consists of *entries*, which are keys, leases and quotas, and is read partition by partition. An incremental
-//! backup, or *delta*, consists of the *changes* since an earlier one. Most partitions have few changes, so one read covers
-//! many partitions of a node.
+//! A full backup consists of *entries*, which are keys, leases and quotas, and is read partition by
+//! partition. A delta consists of the *changes* since an earlier one. Most partitions have few changes, so
+//! one read covers many partitions of a node.
 
 use super::Operations;
 use crate::gateway::GatewayOp;

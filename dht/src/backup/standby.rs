@@ -1,12 +1,14 @@
-//! Carries out a `StandbyRequest`: `begin` turns it into operations on the partitions, and `StandbyPhase::end` turns their
-//! results into the reply or another round. All state is in the partitions' logs, so any node can coordinate any step.
+//! Carries out a `StandbyRequest`: `begin` turns it into operations on the partitions, and
+//! `StandbyPhase::end` turns their results into the reply or another round. All state is in the partitions'
+//! logs, so any node can coordinate any step.
 //!
-//! A *standby* is a ring that is closed to clients, and applies each new backup of another ring. One attempt to apply a backup
-//! is a *stage*, which has a number. A partition refuses the steps of an earlier stage.
+//! One attempt to apply a backup is a *stage*, which has a number. A partition refuses the steps of an
+//! earlier stage.
 //!
-//! The caller decides on the order of the steps. To apply an incremental backup, it sends `Begin`, then the changes in several
-//! `StandbyStep::Stage` steps, which store them apart from the data, and then `Apply`. One `Apply` installs only a bounded
-//! number of the stored changes, so this module repeats it until no partition has any left.
+//! The caller decides on the order of the steps. To apply an incremental backup, it sends `Begin`, then the
+//! changes in several `StandbyStep::Stage` steps, which store them apart from the data, and then `Apply`. One
+//! `Apply` installs only a bounded number of the stored changes, so this module repeats it until no partition
+//! has any left.
 //!
 //! Source: `docs/design/standby.md`.
 

@@ -1,15 +1,15 @@
-//! Streams a backup to a client through this node: each of the client's requests reads a few pages from the partitions.
+//! Streams a backup to a client through this node: each of the client's requests reads a few pages from the
+//! partitions.
 //!
-//! A backup reads a *cut*: the states that all partitions had at one instant. Each is kept in a *pin*, a frozen view on the node
-//! that led the partition. Those nodes are the *holders*, and drop the pins unless they are kept alive. A stream's *sources* track
-//! which page of which partition comes next.
+//! The nodes that have the backup's pins, here called its holders, drop them unless they are kept alive. A
+//! stream's *sources* track which page of which partition comes next.
 //!
-//! The parent module calls `open` once the cut is pinned. For each request it calls `read`, runs the page reads that this returns,
-//! and passes their results to `on_pages`, which builds the reply. A page is *late* if its read has missed its deadline or met a
-//! busy node.
+//! The parent module calls `open` once the cut is pinned. For each request it calls `read`, runs the page
+//! reads that this returns, and passes their results to `on_pages`, which builds the reply. A page is *late*
+//! if its read has missed its deadline or met a busy node.
 //!
-//! Invariant: a backup reads a late page again, and fails if it cannot read one, so a reply marked as the last one follows only a
-//! complete sequence.
+//! Invariant: a backup reads a late page again, and fails if it cannot read one, so a reply marked as the
+//! last one follows only a complete sequence.
 
 use super::sources::{EntrySources, Sources};
 use super::{Holders, Next, Phase, Results, backup_answer};

@@ -1,12 +1,13 @@
-//! The list of a node's starts, which it keeps in its data directory to recognise that the directory is an old copy.
+//! The list of a node's starts, which it keeps in its data directory to recognise that the directory is an
+//! old copy.
 //!
-//! A *boot* is one start of the node. Its *mark* has the boot's number, a random token, and the number of the last batch that
-//! it has synced to the write-ahead log. Peers remember the latest mark that the node has reported. If the directory's list
+//! A boot mark has the boot's number, a random token, and the number of the last batch that it has synced to
+//! the write-ahead log. Peers remember the latest mark that the node has reported. If the directory's list
 //! lacks that mark, the directory may also lack votes that the node has sent.
 //!
-//! For example, a node reports batch 90 of boot 3, and is then started from a copy that ends at batch 40 of boot 3. A peer
-//! returns the mark with batch 90, and `includes` is false. The token tells apart two boots with the same number, from
-//! different copies.
+//! For example, a node reports batch 90 of boot 3, and is then started from a copy that ends at batch 40 of
+//! boot 3. A peer returns the mark with batch 90, and `includes` is false. The token tells apart two boots
+//! with the same number, from different copies.
 
 use messages::greeting::BootMark;
 

@@ -1,8 +1,9 @@
-//! Tells whether this node may use a newer message or command, in a cluster (*ring*) whose nodes may run different releases.
+//! Tells whether this node may use a newer message or command, in a ring whose nodes may run different
+//! releases.
 //!
-//! A *capability* is something that a release has added (`messages::compat`). Some only need both nodes to have it, which the
-//! protocol version of their handshake shows. Others, such as commands in the replicated logs, need every member. Those wait
-//! until the upgrade is finished, which raises the ring's *feature level*.
+//! Some capabilities (`messages::compat`) only need both nodes to have them, which the protocol version of
+//! their handshake shows. Others, such as commands in the replicated logs, need every member. Those wait
+//! until the upgrade is finished, which raises the ring's feature level.
 
 use super::Context;
 use messages::compat::Capability;

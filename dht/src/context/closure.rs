@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. A closed node begins no read or write of a client's data. What it has begun before goes on.
 //! 2. It still votes, takes backups and serves the ring's own collection, so logins and administration work.
-//! 3. A node that has yielded takes only a partial backup, so that its keys never pass for those of the older ring.
+//! 3. A node that has yielded takes only a partial backup, so that its keys never pass for those of the older
+//!    ring.
 
 use super::Context;
 use messages::api::backup::{BackupError, BackupRequest};

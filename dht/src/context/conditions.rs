@@ -1,17 +1,16 @@
 //! Rates the health of each member, and decides from it who can vote in a partition and who should lead it.
 //!
-//! [`Context::member`] derives a [`MemberCondition`] from the failure detector, from gossip, and from *greetings*, in which two
-//! nodes exchange their state directly. The parts that compare members with each other are cached in [`Ranking`].
+//! [`Context::member`] derives a [`MemberCondition`] from the failure detector, from gossip, and from
+//! greetings. The parts that compare members with each other are cached in [`Ranking`].
 //!
-//! A *durable* member has a data directory and keeps its id through a restart, while a *memory-only* one gets a new id. A
-//! member that has restarted does not lead for `restart_delay`, which doubles with each further restart.
+//! A member that has restarted does not lead for `restart_delay`, which doubles with each further restart.
 //!
-//! The *condition* is this node's rating of a member's health (`docs/design/health.md`). Each member gossips a *report*
-//! (`fitness`) with its *standing*: whether it is slow, outside the zone that should lead, or far from the others. A member is:
+//! The *condition* is this node's rating of a member's health (`docs/design/health.md`). Each member gossips
+//! a *report* (`fitness`) with its *standing*: whether it is slow, outside the zone that should lead, or far
+//! from the others. A member is:
 //!
-//! - *outranked* if a live *holder*, a node that the placement gives replicas, has a better standing.
+//! - *outranked* if a live holder has a better standing.
 //! - *degraded* if it gets too little CPU time, or only small packets reach it.
-//! - *impaired* if its disk is stalled, full or gone.
 //!
 //! Invariants:
 //! 1. Who is outranked depends only on the reports, so nodes agree on it as soon as their member tables do.

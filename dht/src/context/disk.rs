@@ -1,12 +1,10 @@
 //! The state of this node's disk: how long its syncs take, and whether it is stalled, full or gone.
 //!
-//! The *driver*, which does the IO for this crate, reports these facts. Elections, admission and failure handling ask for them
-//! through the methods of `Context` below.
+//! The driver reports these facts. Elections, admission and failure handling ask for them through the methods
+//! of `Context` below.
 //!
-//! A *batch* is what one sync adds to the write-ahead log, and at most one is in flight. The *journal*, which only a durable
-//! node has, collects the next batch. It also *holds* the *effects*, such as outgoing messages, that must wait for a sync. The
-//! disk is *stalled* while the sync in flight has taken at least `disk_stall_after`, and *gone* if files of the log have
-//! vanished.
+//! At most one batch is in flight. The disk is *stalled* while the sync in flight has taken at least
+//! `disk_stall_after`, and *gone* if files of the log have vanished.
 
 pub(crate) mod space;
 

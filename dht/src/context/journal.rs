@@ -1,22 +1,24 @@
-//! The journal: what a node with a data directory is about to write to its write-ahead log (WAL), and the outputs that must
-//! wait until that is on disk. The protocols add to it, and `crate::durability` turns it into writes. It does no IO itself.
+//! The journal: what a node with a data directory is about to write to its write-ahead log (WAL), and the
+//! outputs that must wait until that is on disk. The protocols add to it, and `crate::durability` turns it
+//! into writes. It does no IO itself.
 //!
-//! A *batch* is what one sync adds to the WAL. One batch is being collected while the one before it is being synced. An
-//! *effect* is an output of the node, such as a message. For example, a replica accepts an entry while batch 7 is being synced.
-//! The entry goes into batch 8, and the vote waits in `next.held`. That moves to `in_flight` when batch 8 is issued, and to
-//! `released` when it is synced.
+//! One batch is being collected while the one before it is being synced. For example, a replica accepts an
+//! entry while batch 7 is being synced. The entry goes into batch 8, and the vote waits in `next.held`. That
+//! moves to `in_flight` when batch 8 is issued, and to `released` when it is synced.
 //!
-//! All replicas share the WAL. So that its old part can be deleted, each replica is written again from time to time. A *stream*
-//! is such a snapshot, written in chunks. A *checkpoint* completes it with the state of the replica's Paxos log, after which
-//! the replica needs nothing from before the first chunk. Its *pin* keeps the WAL from being deleted from that position on.
+//! All replicas share the WAL. So that its old part can be deleted, each replica is written again from time
+//! to time. Such a snapshot is written as a stream of chunks. A checkpoint completes it with the state of the
+//! replica's Paxos log, after which the replica needs nothing from before the first chunk. Its pin keeps the
+//! WAL from being deleted from that position on.
 //!
 //! Invariants:
 //! 1. A promise or vote is released only when the batch with its replica's state at that time is synced.
-//! 2. A *barrier* holds back every effect until its batch is synced. It is for rare changes on which anything
+//! 2. A barrier holds back every effect until its batch is synced. It is for rare changes on which anything
 //!    may depend: the boot count, the ring, the feature level, proofs of death and forced recovery.
-//! 3. Each replica *pins* the WAL from the first chunk of its latest checkpoint.
-//! 4. The parts that follow a replica's checkpoint can be read only from an earlier checkpoint of their shared log. So the WAL
-//!    is also kept from the last *base* before each pin: a batch that has all shared logs before any replica's checkpoint.
+//! 3. Each replica pins the WAL from the first chunk of its latest checkpoint.
+//! 4. The parts that follow a replica's checkpoint can be read only from an earlier checkpoint of their
+//!    shared log. So the WAL is also kept from the last base before each pin: a batch that has all shared
+//!    logs before any replica's checkpoint.
 
 use core::time::Duration;
 use messages::Effect;

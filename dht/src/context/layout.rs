@@ -1,19 +1,18 @@
 //! The ring's layout, as this node knows it.
 //!
-//! The *layout* is the number of replicas of each partition and the rule by which they are placed, with a version that rises at
-//! each change. The *founding* layout is the one with which the ring was created. The *placement* assigns replicas to nodes by
-//! the layout, and a *holder* is a node that it gives replicas.
+//! The layout has a version that rises at each change. The *founding* layout is the one with which the ring
+//! was created.
 //!
-//! A change is decided by a write to the ring's replicated settings (`admin::layout_record`), and spreads by gossip: each
-//! member publishes the layout that it follows, and adopts any higher one in the member table. For example, an operator goes
-//! from 3 to 5 replicas at node A. A follows the new version once that write is decided, and B does when gossip brings it A's
-//! entry.
+//! A change is decided by a write to the ring's replicated settings (`admin::layout_record`), and spreads by
+//! gossip: each member publishes the layout that it follows, and adopts any higher one in the member table.
+//! For example, an operator goes from 3 to 5 replicas at node A. A follows the new version once that write is
+//! decided, and B does when gossip brings it A's entry.
 //!
 //! Invariants:
-//! 1. Within one ring, a node's layout only rises, and a durable node (one with a data directory) syncs it to disk before it
-//!    has any effect.
-//! 2. A partition's first members follow the founding layout. That never changes, so all nodes that create the partition agree
-//!    on them.
+//! 1. Within one ring, a node's layout only rises, and a durable node (one with a data directory) syncs it to
+//!    disk before it has any effect.
+//! 2. A partition's first members follow the founding layout. That never changes, so all nodes that create
+//!    the partition agree on them.
 
 use super::Context;
 use core::ops::RangeInclusive;

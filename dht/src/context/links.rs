@@ -1,15 +1,17 @@
-//! Flow control: tracks how full the connection to each peer is, so that the node produces no more than it can send.
+//! Flow control: tracks how full the connection to each peer is, so that the node produces no more than it
+//! can send.
 //!
-//! The node does no IO itself. The *transport* does, and reports each connection's send queue and the large messages that are
-//! arriving. Between two reports, the node adds what it sends. Replication, snapshot transfers and clients' operations ask here
+//! The transport reports each connection's send queue and the large messages that are arriving. Between two
+//! reports, the node adds what it sends. Replication, snapshot transfers and clients' operations ask here
 //! whether there is room.
 //!
-//! A *link* is the connection to one peer, and its *backlog* is the bytes in its send queue. A *lane* is a sequence of messages
-//! that stay in order, such as those of one partition's log. A *class* is a group of messages that gets a share of the link:
-//! control, small, medium, large or snapshot (`messages::link`).
+//! A *link* is the connection to one peer, and its *backlog* is the bytes in its send queue. A *class* is a
+//! group of messages that gets a share of the link: control, small, medium, large or snapshot
+//! (`messages::link`).
 //!
-//! For example, a link sends 1 MB/s, so each class may have a backlog of 200 kB. A leader whose next log entry does not fit
-//! *defers* it (`defer`). After a report shows room, `pop_resumable` returns the partition, and it sends again.
+//! For example, a link sends 1 MB/s, so each class may have a backlog of 200 kB. A leader whose next log
+//! entry does not fit *defers* it (`defer`). After a report shows room, `pop_resumable` returns the
+//! partition, and it sends again.
 //!
 //! Invariants:
 //! 1. Entries and snapshot chunks are produced only while their class has room, so a slow link holds about

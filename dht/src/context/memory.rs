@@ -1,14 +1,12 @@
-//! Divides this node's memory limit between data and clients' calls, and counts the writes that were refused for lack of memory.
+//! Divides this node's memory limit between data and clients' calls, and counts the writes that were refused
+//! for lack of memory.
 //!
-//! The *core* is the node's state machine, which holds the data. It reports its use to the server process as [`MemoryUsage`], and
-//! gets back what the rest of the process needs as [`ExternalMemory`]. The limits at the end of the file follow from both.
+//! The core reports its use to the server process as [`MemoryUsage`], and gets back what the rest of the
+//! process needs as [`ExternalMemory`]. The limits at the end of the file follow from both.
 //!
-//! The memory limit consists of the *memory for data* and a *reserve*, which data never gets, so that a full node still serves
-//! reads and deletes. For example, with a limit of 1,000 MiB and a reserve of 100, data may take 900. While it takes 600, calls may
-//! use 400, of which 300 are *borrowed* from the memory for data.
-//!
-//! *History* is old versions and events of keys. A *change log* names the keys that a replica has changed lately, for watches and
-//! incremental backups. A *pin* is a frozen view of a replica.
+//! The memory limit consists of the memory for data and a *reserve*, which data never gets, so that a full
+//! node still serves reads and deletes. For example, with a limit of 1,000 MiB and a reserve of 100, data may
+//! take 900. While it takes 600, calls may use 400, of which 300 are *borrowed* from the memory for data.
 
 use super::Context;
 use crate::config::{CHANGE_LOG_BYTES_MAX, CHANGE_LOG_BYTES_MIN};

@@ -1,11 +1,8 @@
 //! This node's knowledge of the placement overrides of all partitions.
 //!
-//! The members of a partition are normally computed from the list of nodes. An *override* names other members for one
-//! partition, so that the load balancer can move its replicas.
-//!
-//! An override is decided in its partition's log, so only that partition's replicas have it. Leaders announce theirs
-//! periodically, so that every node finds and reports the right members. The copy here is only a hint: a leader refreshes it
-//! from its replica before acting on it.
+//! An override is decided in its partition's log, so only that partition's replicas have it. Leaders announce
+//! theirs periodically, so that every node finds and reports the right members. The copy here is only a hint:
+//! a leader refreshes it from its replica before acting on it.
 
 use messages::balance::PlacementOverride;
 use ring::{NodeId, PartitionId, Time};

@@ -1,11 +1,11 @@
-//! What this node knows about other members from their greetings, and what it has to tell them. This file has only that state,
-//! and the wire protocol that each peer speaks. `membership::greetings` sends and handles the messages.
+//! What this node knows about other members from their greetings, and what it has to tell them. This file has
+//! only that state, and the wire protocol that each peer speaks. `membership::greetings` sends and handles
+//! the messages.
 //!
-//! A *greeting* is the message in which two nodes exchange their state. A node's *revision* counts the changes of that state,
-//! and the node greets a member until the member has acknowledged the latest one. A *boot* is one start of a node, and has a
-//! random *token*. A *mark* names a boot and a batch of the write-ahead log, and each member remembers the latest mark of the
-//! others. A *durable* node, one with a data directory, thereby detects that the directory is an old copy: a member remembers a
-//! mark that the directory does not have.
+//! A node's revision counts the changes of the state that its greetings carry, and the node greets a member
+//! until the member has acknowledged the latest one. Each member remembers the latest boot mark of the
+//! others. A durable node thereby detects that the directory is an old copy: a member remembers a mark that
+//! the directory does not have.
 
 use messages::compat::{Level, Protocol};
 use messages::greeting::{BootMark, Willingness};

@@ -1,11 +1,8 @@
-//! Which nodes should hold each partition, as far as this node knows. Leaders move replicas towards this placement, and a node
-//! that has a client's request (a *gateway*) uses it to find the partition.
+//! Which nodes should hold each partition, as far as this node knows. Leaders move replicas towards this
+//! placement, and a gateway uses it to find the partition.
 //!
-//! Each node computes the *placement* from its gossiped table of members and from the *layout*, which is the number of replicas
-//! and the placement rule. A *holder* is a node that gets replicas, and the *hash ring* is the holders in the order of their
-//! hashes. A *profile* is a node's failure domain (zone), process and memory limit, which the rule takes into account. An
-//! *override* replaces the computed members of one partition to balance the load, and the result is that partition's *target
-//! members*.
+//! Each node computes the placement from its gossiped table of members and from the layout. The placement
+//! rule takes the nodes' profiles into account.
 
 use super::Context;
 use super::overrides::Overrides;

@@ -1,12 +1,13 @@
 //! Keeps the placement unchanged while the nodes of a rebooted machine return one by one.
 //!
-//! A *zone* is a failure domain, over which the placement spreads a partition's replicas. Unless the operator names one, a
-//! node's zone is its machine. A member publishes its zone in its *profile*.
+//! Unless the operator names one, a node's zone is its machine. A member publishes its zone in its profile.
 //!
-//! The zone of a machine gets a new name at each boot. For example, the durable nodes A and B are in the zone Z, and A returns
-//! first, in the zone Y. The two would then seem to be on different machines, so B counts as being in Y until it is back.
+//! The zone of a machine gets a new name at each boot. For example, the durable nodes A and B are in the zone
+//! Z, and A returns first, in the zone Y. The two would then seem to be on different machines, so B counts as
+//! being in Y until it is back.
 //!
-//! Invariant: a member that is in contact has the zone that it publishes. So a data directory can move to another machine.
+//! Invariant: a member that is in contact has the zone that it publishes. So a data directory can move to
+//! another machine.
 
 use super::Context;
 use ring::{NodeId, Profile, Time, Zone};

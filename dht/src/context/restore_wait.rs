@@ -1,15 +1,17 @@
-//! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`, or backups in `--backup-to`).
+//! Keeps a new ring closed to clients until a backup has been restored into it (`--await-restore`, or backups
+//! in `--backup-to`).
 //!
-//! The node that creates the ring marks the ring's id. So every member knows from its first moment, and nothing has to be
-//! written. Each node keeps a `RestoreWait`, and updates it from the partitions that it sees. While that is `Closed`, `closure`
-//! filters its requests. A restore closes all partitions, loads them, and opens them again. A *standby* is a ring that keeps
-//! applying another ring's backups, and stays closed until it is promoted.
+//! The node that creates the ring marks the ring's id. So every member knows from its first moment, and
+//! nothing has to be written. Each node keeps a `RestoreWait`, and updates it from the partitions that it
+//! sees. While that is `Closed`, `closure` filters its requests. A restore closes all partitions, loads them,
+//! and opens them again. A standby stays closed until it is promoted.
 //!
 //! Invariants:
-//! 1. A waiting ring has no data before a restore begins, so its nodes can still switch to another ring that has data.
+//! 1. A waiting ring has no data before a restore begins, so its nodes can still switch to another ring that
+//!    has data.
 //! 2. A node that enters a ring with data refuses nothing, unless it finds a restore unfinished.
-//! 3. A node that has seen the ring open closes it again only for a later stage, which a demotion begins. So a replica that
-//!    lags behind changes nothing.
+//! 3. A node that has seen the ring open closes it again only for a later stage, which a demotion begins. So
+//!    a replica that lags behind changes nothing.
 
 use ring::RingId;
 use store::restore::RestoreState;

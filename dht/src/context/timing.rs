@@ -1,9 +1,9 @@
-//! The protocols' timeouts, in one table. A caller names what it waits for with a [`Timing`], and gets the duration from
-//! `Context::timeout`.
+//! The protocols' timeouts, in one table. A caller names what it waits for with a [`Timing`], and gets the
+//! duration from `Context::timeout`.
 //!
-//! Most timeouts are a base that is enough on a local network, plus the measured round trips that the exchange needs. So the
-//! same settings work on slow links. A variant with a `NodeId` uses the round trip to that node, and most others use that to
-//! the farthest member of the cluster (the *ring*).
+//! Most timeouts are a base that is enough on a local network, plus the measured round trips that the
+//! exchange needs. So the same settings work on slow links. A variant with a `NodeId` uses the round trip to
+//! that node, and most others use that to the farthest member of the ring.
 
 use super::Context;
 use core::time::Duration;

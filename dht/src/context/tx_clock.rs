@@ -1,10 +1,11 @@
 //! The clock that gives transactions their ages.
 //!
-//! When transactions contend for a key, the older one has priority. A *head start* makes a transaction count as older than it
-//! is.
+//! When transactions contend for a key, the older one has priority. A *head start* makes a transaction count
+//! as older than it is.
 //!
-//! The clock runs with the node's own clock, and jumps ahead when a partition reports a later time or a local replica applies one.
-//! Coordinators that contend for keys therefore agree on it, whatever their system clocks say. It affects only fairness.
+//! The clock runs with the node's own clock, and jumps ahead when a partition reports a later time or a local
+//! replica applies one. Coordinators that contend for keys therefore agree on it, whatever their system
+//! clocks say. It affects only fairness.
 //!
 //! Source: Lamport 1978, Time, clocks, and the ordering of events in a distributed system.
 

@@ -1,9 +1,9 @@
 //! Tells from the wall clock at which version a partition continues, when its earlier versions are unknown.
 //!
-//! A key's *version* is the index of the log entry that wrote it, plus an offset of its partition. Clients keep versions, and
-//! use them as fencing tokens, so none may be issued twice. But a new cluster (a *ring*) does not know the versions of its
-//! predecessor, and a recovered log may have lost its last entries. Such a partition continues at the version of the
-//! current time, which rises faster than any partition writes.
+//! A key's version is the index of the log entry that wrote it, plus an offset of its partition. Clients keep
+//! versions, and use them as fencing tokens, so none may be issued twice. But a new ring does not know the
+//! versions of its predecessor, and a recovered log may have lost its last entries. Such a partition
+//! continues at the version of the current time, which rises faster than any partition writes.
 //!
 //! Source: `docs/design/cuts.md`, "Versions".
 

@@ -1,24 +1,24 @@
-//! Coordinates the cuts that give clients' snapshots and backups a consistent view of all partitions. It takes one cut at a time,
-//! which serves all waiting snapshots and the backup that has waited longest.
+//! Coordinates the cuts that give clients' snapshots and backups a consistent view of all partitions. It
+//! takes one cut at a time, which serves all waiting snapshots and the backup that has waited longest.
 //!
-//! A *cut* is the states that all partitions had at one instant. In its first phase, each leader begins a *hold*, during which
-//! new writes wait, and *pins* its partitions, which freezes a view of each. In the second phase, the leaders confirm that
-//! those partitions have not changed. A *reader* is one client's request for a snapshot. A *link* is a full or an incremental
-//! backup in a chain of backups. A *gateway* is the node that has received such a request, and repeats it here until it is
-//! answered.
+//! In a cut's first phase, each leader begins a hold and pins its partitions. In the second phase, the
+//! leaders confirm that those partitions have not changed. A *reader* is one client's request for a snapshot.
+//! A gateway repeats each request here until it is answered.
 //!
-//! The messages of one cut are `Pin`, `Pinned`, `Confirm`, `Confirmed`, and then `Opened` to each gateway. After a hold, a node
-//! *pauses*: it refuses cuts for `PAUSE_FACTOR` times as long, so that writes do not starve.
+//! The messages of one cut are `Pin`, `Pinned`, `Confirm`, `Confirmed`, and then `Opened` to each gateway.
+//! After a hold, a node *pauses*: it refuses cuts for `PAUSE_FACTOR` times as long, so that writes do not
+//! starve.
 //!
-//! A cut can fall into a transaction, whose new values are then still in its *locks*. They belong to the cut only if its commit
-//! decision does, which may be in another partition. So the nodes report their locks and decisions in the first phase, and learn
-//! in the second which of those transactions have committed.
+//! A cut can fall into a transaction, whose new values are then still in its locks. They belong to the cut
+//! only if its commit decision does, which may be in another partition. So the nodes report their locks and
+//! decisions in the first phase, and learn in the second which of those transactions have committed.
 //!
 //! Invariants:
 //! 1. A snapshot or a link gets only a cut whose second phase began after its request had arrived.
-//! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every partition. All of them
-//!    had their pinned state when that phase began.
-//! 3. A node confirms only the pins that it has reported in the first phase, since other pins may have other locks and decisions.
+//! 2. The second phase begins after every partition is pinned, and the cut succeeds only if it confirms every
+//!    partition. All of them had their pinned state when that phase began.
+//! 3. A node confirms only the pins that it has reported in the first phase, since other pins may have other
+//!    locks and decisions.
 
 use super::opening::{LINKS_MAX, REPEAT_INTERVAL};
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, ring_members, send};

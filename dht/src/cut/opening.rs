@@ -1,12 +1,12 @@
-//! Holds clients' requests for a snapshot or a backup at the node that received them (the *gateway*), and repeats each to the
-//! coordinator until it has taken a cut or the deadline has come.
+//! Holds clients' requests for a snapshot or a backup at the gateway, and repeats each to the coordinator
+//! until it has taken a cut or the deadline has come.
 //!
-//! A *cut* is the states that all partitions had at one instant. One node, the *coordinator*, takes the cuts, so that many
-//! requests can share one. A *snapshot* is a client's view of a cut. A *link* is a full or an incremental backup in a chain of
-//! backups. Each request gets a random number, which for a snapshot is called its *reader*.
+//! One node, the coordinator, takes the cuts, so that many requests can share one. Each request gets a random
+//! number, which for a snapshot is called its *reader*.
 //!
-//! For example, `begin` sends `Open`, and the coordinator answers that a partition has no leader (`on_waiting`). `Open` is sent
-//! again every 250 ms. Either a cut succeeds (`on_opened`), or the client gets that last obstacle as its reply at the deadline.
+//! For example, `begin` sends `Open`, and the coordinator answers that a partition has no leader
+//! (`on_waiting`). `Open` is sent again every 250 ms. Either a cut succeeds (`on_opened`), or the client gets
+//! that last obstacle as its reply at the deadline.
 
 use super::{READERS_MAX, send};
 use crate::context::Context;

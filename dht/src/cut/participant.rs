@@ -1,13 +1,12 @@
-//! A leader's part in taking a consistent view of all partitions, for clients' snapshots and for backups. It answers the messages
-//! of the node that coordinates this, and keeps the view until its snapshots have ended.
+//! A leader's part in taking a consistent view of all partitions, for clients' snapshots and for backups. It
+//! answers the messages of the node that coordinates this, and keeps the view until its snapshots have ended.
 //!
-//! A *cut* is the states that all partitions had at one instant, and the argument `cut` is its id. In its first phase, this
-//! node begins a *hold*, during which new writes wait in the partitions that it leads, and *pins* them, which freezes a
-//! copy-on-write view of each. In the second phase, it confirms the pins and ends the hold. The cut is then *open*: clients'
-//! snapshots, its *readers*, can read its pins.
+//! The argument `cut` is a cut's id. In the cut's first phase, this node begins a hold in the partitions that
+//! it leads, and pins them. In the second phase, it confirms the pins and ends the hold. The cut is then
+//! *open*: clients' snapshots, its *readers*, can read its pins.
 //!
-//! A cut can also be taken for a *link*, which is one backup in a chain of a full backup and incremental ones. Each partition
-//! is then pinned twice: once for any snapshots that share the cut, and once for the backup, which may outlive them.
+//! A cut can also be taken for a link of a backup chain. Each partition is then pinned twice: once for any
+//! snapshots that share the cut, and once for the backup, which may outlive them.
 //!
 //! | input | stage afterwards | reply |
 //! |---|---|---|
@@ -16,15 +15,19 @@
 //! | `on_confirm` ends the hold | `Confirming` | |
 //! | quorums have confirmed that this node leads (the *leadership checks*) | open | `Confirmed` or `LinkConfirmed` |
 //!
-//! A transaction's writes wait in its locks until it commits. So the first reply lists the pinned locks and commit decisions,
-//! and the coordinator's confirmation says which of those locks belong to committed transactions.
+//! A transaction's writes wait in its locks until it commits. So the first reply lists the pinned locks and
+//! commit decisions, and the coordinator's confirmation says which of those locks belong to committed
+//! transactions.
 //!
 //! Invariants:
-//! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and this node has
-//!    proved that it led then. The first phase therefore needs no leadership check.
-//! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any coordinator.
-//! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory is short.
-//! 4. If a cut fails before it is open, a link's pins are dropped too. Once it is open, only the backup releases them.
+//! 1. A pin is read only if its partition's log ended at the pinned entry when the second phase arrived, and
+//!    this node has proved that it led then. The first phase therefore needs no leadership check.
+//! 2. A hold that has delayed a write is followed by a pause of [`PAUSE_FACTOR`] times its length, for any
+//!    coordinator.
+//! 3. Data has priority over pins: no write is refused for their memory, and the oldest cut ends when memory
+//!    is short.
+//! 4. If a cut fails before it is open, a link's pins are dropped too. Once it is open, only the backup
+//!    releases them.
 //! 5. Failed cuts postpone moves for at most half of the time.
 
 use super::{PAUSE_FACTOR, PAUSE_MIN, READERS_MAX, send};

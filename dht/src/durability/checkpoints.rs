@@ -1,19 +1,19 @@
 //! Bounds the WAL by writing the replica with the oldest checkpoint again, a few chunks per batch.
 //!
-//! The WAL is the write-ahead log of all replicas, and a *batch* is what one sync adds to it. A *checkpoint* is a snapshot of
-//! one replica inside the WAL, written as a *stream* of chunks. The WAL before the oldest checkpoint can be deleted.
+//! The WAL before the oldest checkpoint can be deleted.
 //!
-//! `WalWriter::poll` calls `rewrite_oldest` for each batch. A checkpoint is produced like the snapshot for a new member, while
-//! the replica keeps changing, so it needs no frozen copy and pauses nothing. The *journal* (`ctx.journal`, which only a node
-//! with a disk has) collects the records of the next batch, and its field `rewrite` is the stream of the unfinished checkpoint.
+//! `WalWriter::poll` calls `rewrite_oldest` for each batch. A checkpoint is produced like the snapshot for a
+//! new member, while the replica keeps changing, so it needs no frozen copy and pauses nothing.
+//! `ctx.journal.rewrite` is the stream of the unfinished checkpoint.
 //!
-//! Rewriting starts when the WAL exceeds 1.5 times the live data, plus `wal_slack_bytes`. A batch then gets a fixed amount of
-//! checkpoint data, and two more bytes for each byte of log. So the log grows by at most half the live data while all replicas
-//! are written once. For example, with 100 MB of live data, rewriting starts at 150 MB, and adds 100 MB of checkpoints and at
-//! most 50 MB of log. So even if nothing is freed before it ends, the WAL stays below 3 times the live data, plus the slack.
+//! Rewriting starts when the WAL exceeds 1.5 times the live data, plus `wal_slack_bytes`. A batch then gets a
+//! fixed amount of checkpoint data, and two more bytes for each byte of log. So the log grows by at most half
+//! the live data while all replicas are written once. For example, with 100 MB of live data, rewriting starts
+//! at 150 MB, and adds 100 MB of checkpoints and at most 50 MB of log. So even if nothing is freed before it
+//! ends, the WAL stays below 3 times the live data, plus the slack.
 //!
-//! A replica is also written again when its logged commands were expensive, so that a restart need not repeat them, and when
-//! its checkpoint is in or before a damaged part of the WAL.
+//! A replica is also written again when its logged commands were expensive, so that a restart need not repeat
+//! them, and when its checkpoint is in or before a damaged part of the WAL.
 
 use crate::context::Context;
 use crate::context::journal::{Journal, Stream, StreamKind, snapshot_id};

@@ -1,23 +1,25 @@
-//! Rebuilds a node's state from its write-ahead log (WAL), at a start or for the offline commands that inspect and recover a
-//! data directory. The caller reads the files, and passes each *batch* (what one sync has added) to `Replay::apply`.
+//! Rebuilds a node's state from its write-ahead log (WAL), at a start or for the offline commands that
+//! inspect and recover a data directory. The caller reads the files, and passes each batch to
+//! `Replay::apply`.
 //!
-//! One WAL holds the records of all replicas. A *stream* is a replica's snapshot in the WAL, in chunks. A *checkpoint* record
-//! completes it with the state of the replica's Paxos log, and log records then continue from there. The start of the WAL is
+//! One WAL holds the records of all replicas. A checkpoint record completes a replica's stream of chunks with
+//! the state of the replica's Paxos log, and log records then continue from there. The start of the WAL is
 //! deleted over time, so a partition's records before its first checkpoint are ignored.
 //!
-//! A replica whose checkpoint lacks chunks is *damaged*: it has its log, and with it its votes, but no data. The caller skips
-//! the chunks of all but each partition's last checkpoint (`storage::NeededStreams`), because a stream is built in memory
-//! beside the replica that it replaces. So every replica counts as damaged until its last checkpoint.
+//! A replica whose checkpoint lacks chunks is *damaged*: it has its log, and with it its votes, but no data.
+//! The caller skips the chunks of all but each partition's last checkpoint (`storage::NeededStreams`),
+//! because a stream is built in memory beside the replica that it replaces. So every replica counts as
+//! damaged until its last checkpoint.
 //!
-//! Puts of plain keys (those outside etcd-style collections) are *deferred*: they stay unapplied in their replicas' logs, and
-//! `apply_deferred` later applies them one partition at a time. In the order of the WAL they alternate between all partitions,
-//! and most of their time would go to cache misses.
+//! Puts of plain keys are *deferred*: they stay unapplied in their replicas' logs, and `apply_deferred` later
+//! applies them one partition at a time. In the order of the WAL they alternate between all partitions, and
+//! most of their time would go to cache misses.
 //!
-//! The records of a shared log are passed on to its partitions as they are read. A partition skips the parts that its checkpoint
-//! has, so the checkpoints can be of any age.
+//! The records of a shared log are passed on to its partitions as they are read. A partition skips the parts
+//! that its checkpoint has, so the checkpoints can be of any age.
 //!
-//! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot. The replay limits
-//! their size.
+//! A replica *retains* applied entries in memory, so that lagging members can catch up without a snapshot.
+//! The replay limits their size.
 
 use crate::config::{Config, SURPLUS_LOG_BYTES_MAX};
 use crate::context::boots::RECOVERY_BOOTS;

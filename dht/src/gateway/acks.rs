@@ -1,15 +1,14 @@
 //! Bounds and acknowledges the results that replicas cache in this gateway's client sessions.
 //!
-//! A gateway is the node that received a client's request. It numbers its writes in a *client session* with each partition,
-//! whose replicas cache the results, so that a repeated write is applied only once. Each write also *acknowledges* a sequence
-//! number, which lets the replicas drop the results up to it.
+//! A partition's replicas cache the results of a client session's writes. Each write also acknowledges a
+//! sequence number, which lets the replicas drop the results up to it.
 //!
-//! A session caches each result until a later write of the gateway to that partition is applied. That may be never,
-//! or the writes may be refused because memory is full. Once its results are large, the gateway therefore sends an
-//! empty commit, which a full node accepts, until one has been applied.
+//! A session caches each result until a later write of the gateway to that partition is applied. That may be
+//! never, or the writes may be refused because memory is full. Once its results are large, the gateway
+//! therefore sends an empty commit, which a full node accepts, until one has been applied.
 //!
-//! Acknowledgements are cumulative, so one operation that waits holds back those of all later ones. When too much is
-//! held back, new operations in that partition wait as well.
+//! Acknowledgements are cumulative, so one operation that waits holds back those of all later ones. When too
+//! much is held back, new operations in that partition wait as well.
 //!
 //! For example, the writes 5, 6 and 7 are in flight, and 6 and 7 return 1 MiB each while 5 waits for a lock.
 //! The gateway can acknowledge only up to 4, so every replica keeps both results. When 5 has ended and no

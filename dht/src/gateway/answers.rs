@@ -1,8 +1,9 @@
-//! Remembers which partitions have just shown that they have a quorum, by answering an operation of this node.
+//! Remembers which partitions have just shown that they have a quorum, by answering an operation of this
+//! node.
 //!
-//! The *gateway* is the part of a node that takes operations to the partitions' leaders. A transaction locks its keys, and then
-//! logs its decision to commit in one partition. If that partition has no quorum, the locks stay for the whole outage, so the
-//! transaction first tests the partition with a read. A recent answer only saves that read. No result depends on it.
+//! A transaction locks its keys, and then logs its decision to commit in one partition. If that partition has
+//! no quorum, the locks stay for the whole outage, so the transaction first tests the partition with a read.
+//! A recent answer only saves that read. No result depends on it.
 
 use super::{Gateway, OperationResult};
 use crate::context::Context;

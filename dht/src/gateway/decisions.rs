@@ -1,19 +1,20 @@
-//! Allocates the ids of the transactions that this node coordinates, and lets partitions forget their outcomes afterwards.
+//! Allocates the ids of the transactions that this node coordinates, and lets partitions forget their
+//! outcomes afterwards.
 //!
-//! In a two-phase commit, one partition records the *decision*: whether the transaction has committed. The other partitions in
-//! which it has locks may have to ask for that record, so it must stay until all locks are gone.
+//! In a two-phase commit, one partition records the decision. The other partitions in which it has locks may
+//! have to ask for that record, so it must stay until all locks are gone.
 //!
-//! Decisions reuse the mechanism that deduplicates writes. A *session* numbers this node's writes to one partition, which keeps
-//! each result until a later write of the session *acknowledges* its number. A transaction's id is such a number, in a session
-//! that is used only for decisions. For example:
+//! Decisions reuse the mechanism that deduplicates writes. A partition keeps each result until a later write
+//! of the client session acknowledges its number. A transaction's id is such a number, in a session that is
+//! used only for decisions. For example:
 //!
 //! 1. `allocate_tx_id` reserves number 7, and the decision is logged under it.
 //! 2. When the transaction has no lock left, `release_decision` marks 7 as complete at this node.
-//! 3. The session's next entry acknowledges 7, and the partition drops the decision. If the session stays idle,
-//!    `acknowledge_decisions` sends an empty commit for that purpose.
+//! 3. The session's next entry acknowledges 7, and the partition drops the decision. If the session stays
+//!    idle, `acknowledge_decisions` sends an empty commit for that purpose.
 //!
-//! Numbers are acknowledged in order, so a transaction that cannot release a lock blocks the later decisions of its session. If
-//! too many are blocked, new transactions move to another session.
+//! Numbers are acknowledged in order, so a transaction that cannot release a lock blocks the later decisions
+//! of its session. If too many are blocked, new transactions move to another session.
 
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};
 use crate::context::Context;

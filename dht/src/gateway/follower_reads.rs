@@ -1,6 +1,8 @@
-//! Completes a follower read whose leader has sent a checksum in place of the result (`partition::checksums`).
+//! Completes a follower read whose leader has sent a checksum in place of the result
+//! (`partition::checksums`).
 //!
-//! If the local replica lacks that result, because it lags or is damaged, the read is sent to the leader as an ordinary one.
+//! If the local replica lacks that result, because it lags or is damaged, the read is sent to the leader as
+//! an ordinary one.
 
 use super::{Gateway, GatewayOp, OperationResult};
 use crate::context::Context;

@@ -1,12 +1,11 @@
 //! Redirects a gateway's pending writes when a partition's leader hands over to another member.
 //!
-//! The *gateway* is the part of a node that sends its clients' operations to the partitions' leaders, and each transmission is
-//! an *attempt*. Between distant nodes, a write would lose much time if it waited for the old leader's rejection. With this
-//! redirection, a handover costs it at most one more round trip. Sending it twice is safe, because the partition applies each
-//! write only once.
+//! Between distant nodes, a write would lose much time if it waited for the old leader's rejection. With this
+//! redirection, a handover costs it at most one more round trip. Sending it twice is safe, because the
+//! partition applies each write only once.
 //!
-//! The *successor* is the member to which a partition's leader hands over. It queues the writes that reach it before it is
-//! elected (`replication::handover`).
+//! The *successor* is the member to which a partition's leader hands over. It queues the writes that reach it
+//! before it is elected (`replication::handover`).
 
 use super::{Gateway, PendingOperation};
 use crate::context::Context;

@@ -1,11 +1,8 @@
 //! Validates a client's request at the gateway, before any message is sent.
 //!
-//! The `check*` and `*_too_long` functions return the failure for the client. For those that return an `Option`, `None` means
-//! that the request is accepted, and a `?` accepts it early because there is nothing more to check.
-//!
-//! The gateway is the node that received the request. A *plain key* is hashed to its partition, while a *collection* is a named
-//! set of ordered keys in one partition, as in etcd. A *find* queries documents by a filter, and a *sweep* reads all
-//! partitions. The ring's *feature level* says which commands all its nodes can apply.
+//! The `check*` and `*_too_long` functions return the failure for the client. For those that return an
+//! `Option`, `None` means that the request is accepted, and a `?` accepts it early because there is nothing
+//! more to check.
 
 use crate::config::Config;
 use crate::context::Context;

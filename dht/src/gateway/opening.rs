@@ -1,24 +1,26 @@
-//! Opens the sessions through which a *gateway*, the node that has received a client's request, sends writes to partitions.
+//! Opens the sessions through which a gateway sends writes to partitions.
 //!
-//! In a *client session*, a gateway numbers its writes to one partition, so that each is applied at most once however many
-//! *attempts* it takes to send it. A log entry, the *opening*, creates the session, which is *confirmed* once the gateway has
-//! that entry's result. A write that finds no session *names* one, that is, chooses its ID at random, and travels right behind
-//! its opening. A transaction opens its sessions ahead of its writes, and lets the partitions choose their IDs, which are
-//! shorter. If the partition may have closed a session, the gateway *doubts* it, and repeats its opening before the next write.
-//! A session is *usable* if it is confirmed and not doubted.
+//! A log entry, the *opening*, creates a client session, which is *confirmed* once the gateway has that
+//! entry's result. A write that finds no session *names* one, that is, chooses its ID at random, and travels
+//! right behind its opening. A transaction opens its sessions ahead of its writes, and lets the partitions
+//! choose their IDs, which are shorter. If the partition may have closed a session, the gateway *doubts* it,
+//! and repeats its opening before the next write. A session is *usable* if it is confirmed and not doubted.
 //!
 //! For example, a gateway's first write to a partition sends `OpenNamedSession` and the write together, which
 //! saves a round trip. Such an attempt is *early*. If it arrives first, the partition answers `Closed`, as it
-//! does for a session that has ended. So the gateway counts a write's attempts, and remembers which of them were early.
+//! does for a session that has ended. So the gateway counts a write's attempts, and remembers which of them
+//! were early.
 //!
 //! Invariants:
 //! 1. A write that has overtaken the opening of its session keeps its sequence number, and is sent again
 //!    after the opening.
-//! 2. A commit that has an id, because its client may send it again through another node, is sent only in a confirmed session.
+//! 2. A commit that has an id, because its client may send it again through another node, is sent only in a
+//!    confirmed session.
 //!
-//! The reason for 2 is that partitions forget ids. Suppose that this node is paused for minutes just before it sends commit X,
-//! and the client commits X through another node. The partition closes this node's session before it forgets X, and so refuses
-//! the late copy. If that copy came with its own opening, X would be applied twice.
+//! The reason for 2 is that partitions forget ids. Suppose that this node is paused for minutes just before
+//! it sends commit X, and the client commits X through another node. The partition closes this node's session
+//! before it forgets X, and so refuses the late copy. If that copy came with its own opening, X would be
+//! applied twice.
 
 use super::sessions::Opening;
 use super::{Gateway, GatewayOp, OperationResult, SessionKey, Waiter};

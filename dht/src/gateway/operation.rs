@@ -1,16 +1,9 @@
 //! The operations that a gateway executes, their waiters and their results.
 //!
-//! A *gateway* is the node that received a request. It sends each operation ([`GatewayOp`]) to its partition's leader, and hands
-//! the [`OperationResult`] to the [`Waiter`]: a client, or a component of this node. It numbers its writes in a *session* with each
-//! partition, whose replicas cache the results until the gateway *acknowledges* them, so that a repeated write is applied once.
-//! *Plain keys* are hashed over all partitions, and a *collection* is a named set of ordered keys in one partition.
+//! The gateway sends each operation ([`GatewayOp`]) to its partition's leader, and hands the
+//! [`OperationResult`] to the [`Waiter`]: a client, or a component of this node.
 //!
-//! Several operations serve transactions (`docs/design/transactions.md`, `docs/design/commits.md`):
-//!
-//! - A *write intent* is the write that a locked key gets if its transaction commits. One partition logs that *decision*.
-//! - A *point* is a position in that partition's log from before a commit was first sent. It tells the partition whether it may
-//!   have forgotten the commit's id, so that the commit is applied at most once.
-//! - After a conflict, a transaction *reserves* its keys: it queues for them by its start time, and waits for its *turn*.
+//! Several operations serve transactions (`docs/design/transactions.md`, `docs/design/commits.md`).
 
 use super::SessionKey;
 use super::sessions::Opening;

@@ -1,15 +1,14 @@
-//! The gateway's state of an operation that has no result yet: what its next attempt carries, and how long that may take.
+//! The gateway's state of an operation that has no result yet: what its next attempt carries, and how long
+//! that may take.
 //!
-//! The *gateway* is the part of a node that takes operations to the partitions' leaders. An *attempt* is one transmission of the
-//! operation to the presumed leader. The gateway repeats attempts until it has a result or the deadline passes. It numbers its
-//! writes in a *session* with each partition, so that a repeated write is applied once.
+//! The gateway repeats attempts until it has a result or the deadline passes.
 //!
-//! A session has to be *opened* by a request of its own. To save a round trip, an *early* attempt is sent right behind that
-//! request, without waiting for its reply (see `opening`).
+//! A session has to be *opened* by a request of its own. To save a round trip, an *early* attempt is sent
+//! right behind that request, without waiting for its reply (see `opening`).
 //!
-//! A *probe* asks the leader whether it already has a write of some size, so that the write need not be sent again. For
-//! example, attempt 1 carries a write of 1 MiB, and is not answered. Attempt 2 is a probe. If the leader lacks the write, it
-//! asks for it, and attempt 3 carries it again.
+//! A probe saves sending a large write again. For example, attempt 1 carries a write of 1 MiB, and is not
+//! answered. Attempt 2 is a probe. If the leader lacks the write, it asks for it, and attempt 3 carries it
+//! again.
 
 use super::{GatewayOp, LARGE_BYTES, OperationResult, Waiter};
 use crate::context::Context;

@@ -1,8 +1,8 @@
 //! The reads that wait at a leader for their transactions' turns (`partition::reservations`).
 //!
-//! Such a read ends before its client gives up, and the client returns with its place. Those returns take the CPU time of
-//! a client that is already too slow, so a read stays for as long as the client allows. The gateway then repeats it, which
-//! renews its reservation.
+//! Such a read ends before its client gives up, and the client returns with its place. Those returns take the
+//! CPU time of a client that is already too slow, so a read stays for as long as the client allows. The
+//! gateway then repeats it, which renews its reservation.
 
 use super::Gateway;
 use crate::context::Context;

@@ -1,23 +1,24 @@
-//! A gateway's state for each partition: its client sessions and the cached leader. This file only keeps the state, and
-//! `gateway::opening` sends the requests that open sessions.
+//! A gateway's state for each partition: its client sessions and the cached leader. This file only keeps the
+//! state, and `gateway::opening` sends the requests that open sessions.
 //!
-//! A gateway is the node that received a client's request. It numbers its writes in a *client session* with each partition,
-//! whose replicas cache the results, so that a repeated write is applied only once. The gateway *acknowledges* the numbers
-//! whose results can be dropped. The *decision* of a transaction to commit or abort is such a write, and is kept until it is
-//! acknowledged.
+//! The gateway acknowledges the sequence numbers of the writes whose results can be dropped. The decision of
+//! a transaction to commit or abort is a write of a session too, and is kept until it is acknowledged.
 //!
-//! A log entry opens a session. Its *nonce*, the serial number of that request, lets the partition recognise a repeated
-//! opening. The session's ID is chosen in one of two ways:
+//! A log entry opens a session. Its *nonce*, the serial number of that request, lets the partition recognise
+//! a repeated opening. The session's ID is chosen in one of two ways:
 //!
 //! - *Numbered*: the partition chooses it, and the gateway's writes wait for the answer.
-//! - *Named*: the gateway chooses it, and sends writes at once. The session is *unconfirmed* until the answer arrives.
+//! - *Named*: the gateway chooses it, and sends writes at once. The session is *unconfirmed* until the answer
+//!   arrives.
 //!
-//! A *name* consists of that ID, the nonce and a *generation*. A late duplicate of an opening must not reopen a closed session,
-//! so a partition remembers the nonce of each gateway's last closed session, and refuses names up to it. When it clears that
-//! list, it refuses all generations so far instead. A live gateway then tries a new name with a higher generation.
+//! A *name* consists of that ID, the nonce and a *generation*. A late duplicate of an opening must not reopen
+//! a closed session, so a partition remembers the nonce of each gateway's last closed session, and refuses
+//! names up to it. When it clears that list, it refuses all generations so far instead. A live gateway then
+//! tries a new name with a higher generation.
 //!
-//! Leaders close the sessions of a gateway that seems to be gone. When that may have happened, the gateway *doubts* its
-//! sessions, and repeats each opening before the next write. See `docs/design/log.md`, "Client sessions".
+//! Leaders close the sessions of a gateway that seems to be gone. When that may have happened, the gateway
+//! *doubts* its sessions, and repeats each opening before the next write. See `docs/design/log.md`, "Client
+//! sessions".
 
 use paxos::Index;
 use ring::{NodeId, NodeRef, PartitionId, to_u64};

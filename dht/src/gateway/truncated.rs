@@ -1,13 +1,13 @@
-//! Handles the result of a write at the gateway, the node that sent it to the leader. The result may be *truncated*: it lacks its
-//! keys and values, because they were too large to cache or to send.
+//! Handles the result of a write at the gateway. The result may be *truncated*: it lacks its keys and values,
+//! because they were too large to cache or to send.
 //!
-//! A partition caches each write's result under the write's sequence number in the gateway's session, and answers a repeated
-//! write from that cache. A write that is to run again therefore needs a new number.
+//! A partition caches each write's result under the write's sequence number in the gateway's session, and
+//! answers a repeated write from that cache. A write that is to run again therefore needs a new number.
 //!
-//! For example, a test-and-set is refused, and the reply with the key's large value is lost. The repetition gets the cached
-//! refusal, without the value. Nothing was changed, so the gateway runs the test-and-set again.
-//! Invariant: a client never gets a truncated result. An operation that changed nothing runs again, and any other
-//! has an unknown outcome.
+//! For example, a test-and-set is refused, and the reply with the key's large value is lost. The repetition
+//! gets the cached refusal, without the value. Nothing was changed, so the gateway runs the test-and-set
+//! again. Invariant: a client never gets a truncated result. An operation that changed nothing runs again,
+//! and any other has an unknown outcome.
 
 use super::{Gateway, OperationResult, SLOT_BITS, SessionKey};
 use crate::context::Context;

@@ -1,11 +1,12 @@
-//! Limits the large writes that a *gateway*, the node that forwards its clients' requests to the leaders, has in flight in each
-//! partition.
+//! Limits the large writes that a gateway has in flight in each partition.
 //!
-//! A leader turns away what exceeds its limit on undecided entries. Sending megabytes only to have them rejected would crowd
-//! out the entries that it waits for, so large writes queue here instead, in the order of their arrival.
+//! A leader turns away what exceeds its limit on undecided entries. Sending megabytes only to have them
+//! rejected would crowd out the entries that it waits for, so large writes queue here instead, in the order
+//! of their arrival.
 //!
-//! The *window* is the first `window_bytes` of a partition's queue, and the writes that start within it are sent. For example,
-//! three writes of 3 MiB enter a window of 4 MiB. The first two are sent at once, and the third when one of those has ended.
+//! The *window* is the first `window_bytes` of a partition's queue, and the writes that start within it are
+//! sent. For example, three writes of 3 MiB enter a window of 4 MiB. The first two are sent at once, and the
+//! third when one of those has ended.
 
 use ring::PartitionId;
 use std::collections::{BTreeMap, VecDeque};

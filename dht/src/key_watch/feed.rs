@@ -1,36 +1,41 @@
-//! A *feed*: the one subscription through which a gateway (a node that serves clients) gets key changes for all its watchers.
+//! A feed: the one subscription through which a gateway gets key changes for all its watchers.
 //!
-//! `subscriber` keeps one feed for each *source*, and passes it the watchers' requests and the nodes' replies. A source is
-//! either the replicas' *change logs* (`WatchSource::Latest`), which only name the changed keys, or the *history* that a
-//! configured *rule* keeps of every change under a prefix.
+//! `subscriber` keeps one feed for each *source*, and passes it the watchers' requests and the nodes'
+//! replies. A source is either the change logs (`WatchSource::Latest`) or a rule's history.
 //!
-//! A watcher sends one *request* after another, each with its *position*: one log index for each partition. The feed has a
-//! position too, the *shared position*, and *polls* each leading node for the changes after it. The node answers with
-//! *reports*, each on one part of a partition's log. In a partition, a request is *current* if it is at the shared position,
-//! and then gets its events from these *shared polls*. Otherwise it is *behind*, and sends polls of its own, called *reads*, so
-//! that it holds up no other request. The cost of an event is independent of the idle watchers.
+//! A watcher sends one *request* after another, each with its position. The feed has a position too, the
+//! *shared position*, and *polls* each leading node for the changes after it. The node answers with
+//! *reports*, each on one part of a partition's log. In a partition, a request is *current* if it is at the
+//! shared position, and then gets its events from these *shared polls*. Otherwise it is *behind*, and sends
+//! polls of its own, called *reads*, so that it holds up no other request. The cost of an event is
+//! independent of the idle watchers.
 //!
-//! For example, the shared position of a partition is 100, and the feed has *kept* its latest events, those after 90:
+//! For example, the shared position of a partition is 100, and the feed has *kept* its latest events, those
+//! after 90:
 //!
 //! - A request at 100 is current, and waits for the next shared poll.
 //! - A request at 95 gets the kept events up to 100, and is then current.
 //! - A request at 40 is behind. It reads from the leader, page by page, until it reaches the kept events.
 //!
-//! Two things interrupt a plain sequence of changes. A *listing* sends a watcher the existing keys, for example after a
-//! collection was restored. A position's `progress` says how far a listing, or an entry with many events, has been delivered. A
-//! *loss* is a node's answer that it cannot continue from a position. The request records it as a *doubt*, asks the other
-//! replicas, and fails only if the doubt lasts.
+//! Two things interrupt a plain sequence of changes. A *listing* sends a watcher the existing keys, for
+//! example after a collection was restored. A position's `progress` says how far a listing, or an entry with
+//! many events, has been delivered. A *loss* is a node's answer that it cannot continue from a position. The
+//! request records it as a *doubt*, asks the other replicas, and fails only if the doubt lasts.
 //!
-//! The index `CURSOR_NOW` stands for "the end of the log, wherever that is". See `docs/design/watches.md`, "Feeds".
+//! The index `CURSOR_NOW` stands for "the end of the log, wherever that is". See `docs/design/watches.md`,
+//! "Feeds".
 //!
 //! Invariants:
-//! 1. A position passes an entry only with a report that starts at or before the position, and covers the watcher's prefixes.
-//! 2. A node has at most one poll of a feed. A long poll may be replaced, but only by a poll that the node answers at once.
-//! 3. Between two reads, a node gets a shared poll, so that requests which are behind cannot starve the current ones.
-//! 4. The shared position moves only past whole entries, whose events are the same for every watcher. It jumps over anything
-//!    else, such as a listing or a loss, and its requests fall behind.
-//! 5. A position in a change log is lost only if the leader has forgotten the changes after it, and no other replica has supplied
-//!    them in time.
+//! 1. A position passes an entry only with a report that starts at or before the position, and covers the
+//!    watcher's prefixes.
+//! 2. A node has at most one poll of a feed. A long poll may be replaced, but only by a poll that the node
+//!    answers at once.
+//! 3. Between two reads, a node gets a shared poll, so that requests which are behind cannot starve the
+//!    current ones.
+//! 4. The shared position moves only past whole entries, whose events are the same for every watcher. It
+//!    jumps over anything else, such as a listing or a loss, and its requests fall behind.
+//! 5. A position in a change log is lost only if the leader has forgotten the changes after it, and no other
+//!    replica has supplied them in time.
 
 use super::interests::Interests;
 use super::lanes::Lanes;

@@ -1,25 +1,31 @@
-//! Produces the next events of one watch from one partition. `publisher` creates a `HistoryReader` for each such read.
+//! Produces the next events of one watch from one partition. `publisher` creates a `HistoryReader` for each
+//! such read.
 //!
-//! A watch covers prefixes of either *plain* keys or the names of *collections*, which are MVCC key spaces as in etcd. The
-//! partition's *history* keeps their changes in a `Queue`, in log order. Old changes are *trimmed*, so the queue is complete
-//! only after a log index, its *floor*. A *listing* gives the watcher the current values as events: at the start of a watch,
-//! and again for a collection whose changes are no longer available.
+//! A watch covers prefixes of either plain keys or the names of collections. The partition's history keeps
+//! their changes in a `Queue`, in log order. Old changes are trimmed, so the queue is complete only after its
+//! floor. A *listing* gives the watcher the current values as events: at the start of a watch, and again for
+//! a collection whose changes are no longer available.
 //!
-//! Below, a *change* is an item of the queue, and an *event* is what the watcher gets. The client keeps the watch's *position*: a
-//! log index, and a `Progress` for work that a full reply has interrupted:
+//! Below, a *change* is an item of the queue, and an event is what the watcher gets. The client keeps the
+//! watch's position: a log index, and a `Progress` for work that a full reply has interrupted:
 //!
 //! - `passed`: how many changes of the entry after that index have been read.
 //! - `unlisted_from`: the first name that the initial listing has not reached.
-//! - `unfinished`: a collection of which one revision's changed keys (with a `sub_revision`) or a listing (without) is partly sent.
-//! - `relisted`: the collections that were listed again, each with the last log index that its listing includes.
+//! - `unfinished`: a collection of which one revision's changed keys (with a `sub_revision`) or a listing
+//!   (without) is partly sent.
+//! - `relisted`: the collections that were listed again, each with the last log index that its listing
+//!   includes.
 //!
-//! For example, a first read at index 100 lists `a` and `b`, and stops with `unlisted_from` at `c`. Entry 101 writes `a` and
-//! `d`. The next read reports the change of `a`, skips that of `d`, and then lists `c` and the new value of `d`.
+//! For example, a first read at index 100 lists `a` and `b`, and stops with `unlisted_from` at `c`. Entry 101
+//! writes `a` and `d`. The next read reports the change of `a`, skips that of `d`, and then lists `c` and the
+//! new value of `d`.
 //!
 //! Invariants:
-//! 1. The events, and the position after them, depend only on replicated state. So any replica can continue from that position.
-//! 2. The initial listing continues only when all changes up to the end of the log are read. The changes of names that it has not
-//!    reached are skipped, so a change is either included in the listing or reported, and never both.
+//! 1. The events, and the position after them, depend only on replicated state. So any replica can continue
+//!    from that position.
+//! 2. The initial listing continues only when all changes up to the end of the log are read. The changes of
+//!    names that it has not reached are skipped, so a change is either included in the listing or reported,
+//!    and never both.
 //! 3. A collection is listed at one revision, and the position moves no further until that listing has ended.
 //! 4. A read ends within an entry only if the entry fits no message, or if a collection is unfinished.
 

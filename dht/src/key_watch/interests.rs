@@ -1,11 +1,12 @@
-//! The prefixes of a feed's watchers: an index from a key to the requests that want it, and the few prefixes that polls name.
+//! The prefixes of a feed's watchers: an index from a key to the requests that want it, and the few prefixes
+//! that polls name.
 //!
-//! A *feed* is a gateway's one subscription for many watchers. It polls the leaders with prefixes that cover those of all its
-//! watchers, and passes each event only to the requests that want it. Requests are identified by their numbers in the feed.
-//! A *gateway* is the node to which the watchers are connected.
+//! A feed polls the leaders with prefixes that cover those of all its watchers, and passes each event only to
+//! the requests that want it. Requests are identified by their numbers in the feed.
 //!
-//! A poll has room for few prefixes, so they are shortened until enough of them coincide. For example, the 100 prefixes
-//! `work/00/` to `work/99/` are polled as the ten prefixes `work/0` to `work/9`. The polls then also return unwanted keys.
+//! A poll has room for few prefixes, so they are shortened until enough of them coincide. For example, the
+//! 100 prefixes `work/00/` to `work/99/` are polled as the ten prefixes `work/0` to `work/9`. The polls then
+//! also return unwanted keys.
 
 use core::time::Duration;
 use messages::key_watch::has_prefix;

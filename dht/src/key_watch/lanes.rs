@@ -1,16 +1,15 @@
 //! The state for each partition that lets a node serve many watchers of keys from one subscription.
 //!
-//! A *watcher* is a client that asks for changes (*events*) in one request after another. Each request has the watcher's
-//! *position*, an index in each partition's log. A *feed* polls the partitions' leaders once for all watchers at this node,
-//! from one *shared position*, and a *lane* is its state for one partition.
+//! A feed polls the partitions' leaders once for all watchers at this node, from one *shared position*, and a
+//! lane is its state for one partition.
 //!
-//! The shared position may move between two requests of a watcher, so a lane keeps the latest events. For example, a watcher
-//! returns with position 40 when the lane has reached 43. If the lane has kept the events after 38, it supplies those of 41 to
-//! 43, and the watcher is at the shared position again.
+//! The shared position may move between two requests of a watcher, so a lane keeps the latest events. For
+//! example, a watcher returns with position 40 when the lane has reached 43. If the lane has kept the events
+//! after 38, it supplies those of 41 to 43, and the watcher is at the shared position again.
 //!
 //! Invariants:
-//! 1. A lane has every event with one of the polled prefixes after `kept_after` and up to `reached`. A watcher whose position
-//!    is between the two can therefore join the others.
+//! 1. A lane has every event with one of the polled prefixes after `kept_after` and up to `reached`. A
+//!    watcher whose position is between the two can therefore join the others.
 //! 2. A partition that was reported as unreachable stays so until a leader of it replies.
 //! 3. The [`Overview`] describes the lanes as they are, because any mutable access to a lane discards it.
 

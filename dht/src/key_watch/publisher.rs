@@ -1,27 +1,26 @@
 //! Answers the gateways' polls for changes, from the replicas' change logs and histories.
 //!
-//! A *gateway* is a node to which watching clients are connected. It long-polls the partitions' leaders for the changes under
-//! some key prefixes, from one of two sources.
+//! A gateway long-polls the partitions' leaders for the changes under some key prefixes, from one of two
+//! sources: the change logs (`WatchSource::Latest`) or a history.
 //!
-//! A *change log* only names the recently changed keys of a partition (`WatchSource::Latest`). A *history* keeps every change, as
-//! an *event*, under the prefix of a configured *rule*. A poll has a *cursor*, a log index, for each partition, and is *parked*
-//! here until it has news or its time is up. The reply has *reports*, each on one part of a partition's log. *Freshness checks*
-//! are periodic messages by which a leader learns that a quorum still follows it.
+//! A poll has a *cursor*, a log index, for each partition, and is *parked* here until it has news or its time
+//! is up. The reply has *reports*, each on one part of a partition's log.
 //!
-//! For example, a poll for `a/` has the cursor 10. Entry 11 writes `b/1`, so the poll stays parked and its cursor moves on.
-//! Entry 12 writes `a/1`, so the reply reports that key for the part after 10 and up to 12. The gateway's next poll has the
-//! cursor 12.
+//! For example, a poll for `a/` has the cursor 10. Entry 11 writes `b/1`, so the poll stays parked and its
+//! cursor moves on. Entry 12 writes `a/1`, so the reply reports that key for the part after 10 and up to 12.
+//! The gateway's next poll has the cursor 12.
 //!
-//! Two cursors are not indexes. `CURSOR_NOW` starts at the current end of the log. `CURSOR_UNLISTED` starts a watch of a history
-//! with a *listing* of the existing keys. A watcher's *position* is its cursors with any unfinished work, such as a listing. It
-//! is *lost* if the history cannot continue from it.
+//! Two cursors are not indexes. `CURSOR_NOW` starts at the current end of the log. `CURSOR_UNLISTED` starts a
+//! watch of a history with a *listing* of the existing keys. A watcher's position is its cursors with any
+//! unfinished work, such as a listing. It is *lost* if the history cannot continue from it.
 //!
 //! Invariants:
 //! 1. A report has every key with one of the prefixes that changed in its part of the log.
 //! 2. A parked poll follows the logs, so the changes of other keys do not leave it behind.
 //! 3. A gateway has at most one parked poll for each source, and the work and size of a reply are bounded.
 //! 4. While a poll is parked, it looks only at the replicas that have had an input.
-//! 5. Only a leader that a quorum has recently confirmed starts a position in a history, or declares one lost.
+//! 5. Only a leader that a quorum has recently confirmed starts a position in a history, or declares one
+//!    lost.
 
 use super::history_reader::{Budget, HistoryReader, SKIPPED_BYTES};
 use crate::context::Context;

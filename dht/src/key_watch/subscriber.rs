@@ -1,11 +1,10 @@
-//! Receives clients' watch requests at the node that they are connected to (their *gateway*), and routes each to a `Feed`.
+//! Receives clients' watch requests at their gateway, and routes each to a `Feed`.
 //!
-//! A watcher long-polls: each request brings its *position*, which has one log index for each partition, and is answered with
-//! the changes after it. A `Feed` polls the partitions' leaders for all watchers of one *source*. The source `Latest` only
-//! names the keys that have changed. A source `History` has every change under the prefix of a *rule*, which is a setting that
-//! makes the partitions keep those changes.
+//! A watcher long-polls: each request brings its position, and is answered with the changes after it. A
+//! `Feed` polls the partitions' leaders for all watchers of one *source*.
 //!
-//! Nothing is kept for a watcher between its requests, so a slow one costs no memory, and any node can take it over.
+//! Nothing is kept for a watcher between its requests, so a slow one costs no memory, and any node can take
+//! it over.
 
 use super::feed::Feed;
 use super::waiting::Waiting;

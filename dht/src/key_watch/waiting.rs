@@ -1,21 +1,21 @@
-//! The state of one long poll for changed keys, at the node that serves the watcher, from its arrival to its reply.
+//! The state of one long poll for changed keys, at the node that serves the watcher, from its arrival to its
+//! reply.
 //!
-//! A watcher sends one request after another, each with the *position* from the last reply: one log index for each partition.
-//! The node has one subscription for all its watchers, the *feed*, which polls the leaders from a position of its own and
-//! drives the methods here. A leader answers with *reports*, each with the events in one stretch of a partition's log.
+//! A watcher sends one request after another, each with the position from the last reply. The feed polls the
+//! leaders from a position of its own and drives the methods here.
 //!
-//! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of its feed, and
-//! the feed gives it the events. Where it is behind, it has a position of its own, and sends its own *reads* from there. For
-//! example, a request arrives at `[7, 3]` while the feed is at `[7, 9]`. It is current in partition 0, and reads partition 1
-//! after entry 3.
+//! In each partition, a request is either *current* or *behind*. Where it is current, its position is that of
+//! its feed, and the feed gives it the events. Where it is behind, it has a position of its own, and sends
+//! its own *reads* from there. For example, a request arrives at `[7, 3]` while the feed is at `[7, 9]`. It
+//! is current in partition 0, and reads partition 1 after entry 3.
 //!
-//! A watch can begin with a *listing*, which sends the keys that exist already as events. A log index cannot say how far a
-//! listing has come, or that only some events of a large entry were sent. So a position also has a `progress` for each
-//! partition with such unfinished work. Two special indexes are no log positions: `CURSOR_NOW` asks the leader for its current
-//! index, and `CURSOR_UNLISTED` means that the partition's listing has yet to begin.
+//! A log index cannot say how far a listing has come, or that only some events of a large entry were sent. So
+//! a position also has a `progress` for each partition with such unfinished work. Two special indexes are no
+//! log positions: `CURSOR_NOW` asks the leader for its current index, and `CURSOR_UNLISTED` means that the
+//! partition's listing has yet to begin.
 //!
-//! Invariant: a request's `events` are exactly those between the position with which it has arrived and the one that it has
-//! now.
+//! Invariant: a request's `events` are exactly those between the position with which it has arrived and the
+//! one that it has now.
 
 use super::interests::disjoint;
 use core::ops::Range;

@@ -1,21 +1,20 @@
-//! Creates (*bootstraps*) a ring, which is a cluster, and remembers who created it. `joining` decides when to call this module.
+//! Creates (bootstraps) a ring, and remembers who created it. `joining` decides when to call this module.
 //!
-//! The bootstrapping node makes a *founder* of itself and of every node that is waiting to join. Each founder creates its
-//! initial replicas locally. They are empty, so no snapshot is needed and any minority of the founders may fail right away.
+//! The bootstrapping node makes a founder of itself and of every node that is waiting to join. Each founder
+//! creates its initial replicas locally. They are empty, so no snapshot is needed and any minority of the
+//! founders may fail right away.
 //!
-//! A ring that has no data yet may be replaced by a new one, with a new id. Such a *rebootstrap* has two causes:
+//! A ring that has no data yet may be replaced by a new one, with a new id. Such a *rebootstrap* has two
+//! causes:
 //!
-//! - Nodes ask to join a founder that is still alone. For example, A has created a ring, and B and C ask to join 20 ms apart. A
-//!   waits for `GATHER_WINDOW` (`schedule_rebootstrap`), and then creates a ring with the founders A, B and C.
+//! - Nodes ask to join a founder that is still alone. For example, A has created a ring, and B and C ask to
+//!   join 20 ms apart. A waits for `GATHER_WINDOW` (`schedule_rebootstrap`), and then creates a ring with the
+//!   founders A, B and C.
 //! - So many nodes have died that the empty ring has no quorum (`should_rebootstrap`).
 //!
-//! A node is *proved dead* if it can never vote again, which a timeout cannot show (`death_proof`). A member that is only
-//! *declared* dead has been silent for too long, and may be alive. If it is *durable*, which means that it keeps its replicas
-//! on disk, it is called *absent*, and may return with its data.
-//!
 //! Invariants:
-//! 1. A process creates the initial replicas of a ring at most once. Having discarded its Paxos promises there, it
-//!    never returns to that ring under the same id.
+//! 1. A process creates the initial replicas of a ring at most once. Having discarded its Paxos promises
+//!    there, it never returns to that ring under the same id.
 //! 2. A ring is bootstrapped again only if no live node has any of its data, and the nodes that had replicas
 //!    are proved dead or could not have decided anything without this node. A ring with an absent
 //!    durable member is never bootstrapped again.

@@ -1,9 +1,10 @@
 //! Proofs of death. A timeout cannot prove that a member is dead, but a new process at its address does.
 //!
-//! A member that is *proved dead* will never vote again, so its partitions may drop it even if the survivors are no majority.
-//! That holds only for a *memory-only* member, whose state ends with its process. A *durable* member has its state on disk.
+//! A member that is proved dead will never vote again, so its partitions may drop it even if the survivors
+//! are no majority. That holds only for a memory-only member, whose state ends with its process.
 //!
-//! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there. Member A finds out:
+//! For example, the memory-only member B at 10.0.0.2 goes silent, and a new process C starts there. Member A
+//! finds out:
 //!
 //! 1. A sends one probe to 10.0.0.2 and one to its own address, each with a new nonce.
 //! 2. C answers the first with its own id. B no longer listens there, so B and its memory are gone.

@@ -1,11 +1,8 @@
-//! Sends and handles *greetings*, the messages by which members learn each other's release and state, and by which a node finds
-//! out that it was removed or has restarted from an outdated disk.
+//! Sends and handles greetings, the messages by which members learn each other's release and state, and by
+//! which a node finds out that it was removed or has restarted from an outdated disk.
 //!
-//! A *durable* node has a data directory with a write-ahead log (WAL), in which each sync adds a numbered *batch*. A *boot* is
-//! one start of a node, and has a number and a random *token*. A *mark* names a boot and a batch, and so says how far a
-//! directory has got. A *retired* node was removed or has left, and never votes again. The *feature level* says which commands
-//! the whole ring may use. A greeting carries the sender's mark, feature level and set of retired nodes, and a *revision*,
-//! which counts the changes to what the sender announces.
+//! A greeting carries the sender's boot mark, feature level and set of retired nodes, and a *revision*, which
+//! counts the changes to what the sender announces.
 //!
 //! A node greets a member until that member has acknowledged its latest revision. A greeting that asks for a
 //! reply gets one, which also says what the replier remembers of the sender's data directory.
@@ -16,15 +13,17 @@
 //! 2. B's reply echoes that token, and says that A has once reported batch 90 of boot 3.
 //! 3. A's directory lacks that batch, so A may have forgotten votes. It stops before it has cast any.
 //!
-//! With a current directory, A would pass this check and flag its next greeting as *verified*. B would then record A's state,
-//! which is called A's *report*.
+//! With a current directory, A would pass this check and flag its next greeting as *verified*. B would then
+//! record A's state, which is called A's *report*.
 //!
 //! Invariants:
-//! 1. A durable node exchanges nothing else with a member before that member has replied in this boot. By then it
-//!    knows whether it was removed, and whether its directory is older than what it once told that member.
+//! 1. A durable node exchanges nothing else with a member before that member has replied in this boot. By
+//!    then it knows whether it was removed, and whether its directory is older than what it once told that
+//!    member.
 //! 2. The state that a durable node reports counts only after it has made that check.
 //! 3. The feature level and the set of retired nodes only grow, and are synced before they have any effect.
-//! 4. Of two processes with one id, a member listens only to the later boot, and tells the other that it is an old copy.
+//! 4. Of two processes with one id, a member listens only to the later boot, and tells the other that it is
+//!    an old copy.
 
 use crate::context::Context;
 use crate::context::peers::{Acknowledgement, PeerReport, PeerState};

@@ -1,22 +1,28 @@
-//! Keeps an upgraded node from serving in a ring below [`Level::OLDEST`], until it knows that the members support that level.
+//! Keeps an upgraded node from serving in a ring below [`Level::OLDEST`], until it knows that the members
+//! support that level.
 //!
-//! This release proposes commands that a lower level lacks. It must not simply assume the level either: members adopt a
-//! higher one from any greeting, and those that do not support it stop. A held node (`Phase::Held`) therefore greets with
-//! the ring's level, gossips, and finds out what the other members run.
+//! This release proposes commands that a lower level lacks. It must not simply assume the level either:
+//! members adopt a higher one from any greeting, and those that do not support it stop. A held node
+//! (`Phase::Held`) therefore greets with the ring's level, gossips, and finds out what the other members run.
 //!
-//! For example, A, B and C are at level 6. A restarts with this release, B runs the previous one, and C is down:
+//! For example, A, B and C are at level 6. A restarts with this release, B runs the previous one, and C is
+//! down:
 //!
 //! 1. B's greeting says that it supports the level. C is silent, and is declared dead.
-//! 2. After one round of waiting, A and B are a majority. A serves and then raises the level, and B adopts it.
-//! 3. C adopts it when it returns. If C had answered with a release that is too old, A would have stopped instead.
+//! 2. After one round of waiting, A and B are a majority. A serves and then raises the level, and B adopts
+//!    it.
+//! 3. C adopts it when it returns. If C had answered with a release that is too old, A would have stopped
+//!    instead.
 //!
 //! Invariants:
-//! 1. A held node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the release that wrote its
-//!    data directory can still open it.
-//! 2. The hold ends only if a majority and every live member support the level. That of a node that is cut off never does.
-//! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the others.
-//! 4. The hold raises the level only to 6. Level 7 changes what users' grants mean, so the server raises it after converting
-//!    them, which needs a node that serves.
+//! 1. A held node neither votes nor campaigns, and writes no checkpoint of a replica to disk. So the release
+//!    that wrote its data directory can still open it.
+//! 2. The hold ends only if a majority and every live member support the level. That of a node that is cut
+//!    off never does.
+//! 3. It stops only for a member that is too old. A node that kept restarting would block the upgrade of the
+//!    others.
+//! 4. The hold raises the level only to 6. Level 7 changes what users' grants mean, so the server raises it
+//!    after converting them, which needs a node that serves.
 //!
 //! Source: `docs/design/compatibility.md`, "Lower levels".
 

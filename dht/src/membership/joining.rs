@@ -1,17 +1,14 @@
 //! Joining or bootstrapping a ring, and bringing restarted nodes back into it.
 //!
-//! A *ring* is a cluster. This file has a node's way into one: from `start` through the phase `Joining` or `Probation` to `Member`.
-//! The submodules admit other nodes (`admission`), send and answer probes (`rejoin`), and track the join addresses (`seeds`).
-//! `former_members` prevents most second rings, and `yielding` closes the others.
+//! This file has a node's way into a ring: from `start` through the phase `Joining` or `Probation` to
+//! `Member`. The submodules admit other nodes (`admission`), send and answer probes (`rejoin`), and track the
+//! join addresses (`seeds`). `former_members` prevents most second rings, and `yielding` closes the others.
 //!
-//! To *bootstrap* is to create a ring, and the nodes with which it is created are its *founders*. The *join addresses*, or
-//! seeds, come from `--join`. *Probation* is a short wait in which a node has an empty ring but serves no client. A *rejoin
-//! probe* invites the node at an address to join the sender's ring. The ring's *feature level* says which commands it may log.
-//!
-//! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation, until its other
-//! join addresses have answered, and so that a ring which has lost it can reclaim it: members send rejoin probes to
-//! the addresses of lost members and to the join addresses. A probed founder that is alone and has no data asks to join,
-//! and abandons its own ring. Two rings with data never merge automatically.
+//! A node may bootstrap if its join addresses are empty or include its own. It first waits on probation,
+//! until its other join addresses have answered, and so that a ring which has lost it can reclaim it: members
+//! send rejoin probes to the addresses of lost members and to the join addresses. A probed founder that is
+//! alone and has no data asks to join, and abandons its own ring. Two rings with data never merge
+//! automatically.
 //!
 //! For example, A, B and C form a ring with data, and all have A's address as their join address:
 //!
@@ -22,9 +19,9 @@
 //!
 //! If no probe had arrived, A would have ended its probation as the first member of a new ring.
 //!
-//! A node that is alone in an empty ring does not simply admit the next nodes. It schedules a *rebootstrap*, which shortly
-//! afterwards replaces its ring with a new one. They are founders of that, and so get their replicas without a transfer. An
-//! empty ring that has lost its quorum is replaced in the same way.
+//! A node that is alone in an empty ring does not simply admit the next nodes. It schedules a *rebootstrap*,
+//! which shortly afterwards replaces its ring with a new one. They are founders of that, and so get their
+//! replicas without a transfer. An empty ring that has lost its quorum is replaced in the same way.
 //!
 //! Invariants:
 //! 1. A ring ends only while no other node can hold any of it: its single member has all replicas, and no

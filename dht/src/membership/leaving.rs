@@ -1,22 +1,26 @@
-//! Two ways in which a node stops being a member of its ring (the cluster): it leaves gracefully, or the ring is dissolved.
+//! Two ways in which a node stops being a member of its ring (the cluster): it leaves gracefully, or the ring
+//! is dissolved.
 //!
-//! A leave begins with a request, or when the process of a memory-only node is stopping (`stopping`). The node gossips that it
-//! is leaving, so it is no longer chosen to hold partitions, and their leaders move its replicas to other nodes. That is the
-//! *handover*. The node is *drained* when it has no replica, or when no node remains that could take one. It then waits briefly
-//! for operations that are under way, and announces that it has left. If the remaining nodes have no room, it becomes a member
-//! again instead, unless its process is stopping.
+//! A leave begins with a request, or when the process of a memory-only node is stopping (`stopping`). The
+//! node gossips that it is leaving, so it is no longer chosen to hold partitions, and their leaders move its
+//! replicas to other nodes. That is the handover. The node is *drained* when it has no replica, or when no
+//! node remains that could take one. It then waits briefly for operations that are under way, and announces
+//! that it has left. If the remaining nodes have no room, it becomes a member again instead, unless its
+//! process is stopping.
 //!
-//! A handover can end early in two ways. `give_up` makes a stopping node leave with the replicas that it still has. `abort` only
-//! answers the waiting requests with a failure, and does not by itself end the leave.
+//! A handover can end early in two ways. `give_up` makes a stopping node leave with the replicas that it
+//! still has. `abort` only answers the waiting requests with a failure, and does not by itself end the leave.
 //!
-//! Dissolving ends a split brain. If two rings both have data, an operator names the one to discard, and all its members halt.
+//! Dissolving ends a split brain. If two rings both have data, an operator names the one to discard, and all
+//! its members halt.
 //!
 //! Invariants:
-//! 1. A node that has left holds no data that is still needed, unless no node remained to take it, or `stopping` has given up.
-//! 2. Writes that clients started at a leaving node get time to finish before it announces that it has left, because that
-//!    announcement closes its client sessions.
-//! 3. The node stops voting in the same step as that announcement, and never resumes. So the announcement is a *proof of death*,
-//!    with which the other members can drop the node without its vote.
+//! 1. A node that has left holds no data that is still needed, unless no node remained to take it, or
+//!    `stopping` has given up.
+//! 2. Writes that clients started at a leaving node get time to finish before it announces that it has left,
+//!    because that announcement closes its client sessions.
+//! 3. The node stops voting in the same step as that announcement, and never resumes. So the announcement is
+//!    a *proof of death*, with which the other members can drop the node without its vote.
 //! 4. Of two rings with data, one is dissolved only by a command that names it, while the other is in
 //!    contact.
 

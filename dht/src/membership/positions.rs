@@ -1,7 +1,7 @@
 //! Chooses the position of a new node, when a member admits it or creates a ring with it.
 //!
-//! A position is a node's place on the hash ring, which determines the replicas that it gets. `holders` are the nodes that are
-//! already placed there. A node's *profile* has its settings, among them its *zone*: a group of nodes that may fail together.
+//! A position is a node's place on the hash ring, which determines the replicas that it gets. `holders` are
+//! the nodes that are already placed there.
 
 use crate::context::Context;
 use ring::members::MemberInfo;

@@ -1,15 +1,16 @@
-//! Routes messages around a broken link, through a *relay*: a member that reaches both ends.
+//! Routes messages around a broken link, through a relay.
 //!
-//! If A cannot reach C, A's failure detector looks for a relay, say B. At A, `route` wraps each message for C in a
-//! `Message::Relay` to B. At B, `forward` passes it on, and C handles the content as if it came from A. The protocols above
-//! therefore see a cluster that is fully connected.
+//! If A cannot reach C, A's failure detector looks for a relay, say B. At A, `route` wraps each message for C
+//! in a `Message::Relay` to B. At B, `forward` passes it on, and C handles the content as if it came from A.
+//! The protocols above therefore see a cluster that is fully connected.
 //!
 //! Invariants:
 //! 1. A message takes at most one relay hop.
-//! 2. Gossip is never relayed, since it tests the direct link. Neither is a message that may go to a node outside the cluster
-//!    (`is_cross_ring`), such as an identity probe, which asks who listens at an address.
+//! 2. Gossip is never relayed, since it tests the direct link. Neither is a message that may go to a node
+//!    outside the cluster (`is_cross_ring`), such as an identity probe, which asks who listens at an address.
 //!
-//! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
+//! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network
+//! partitioning.
 
 use crate::context::Context;
 use messages::{Effect, Message};

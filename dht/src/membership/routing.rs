@@ -1,12 +1,13 @@
-//! Runs this node's instance of the Chord protocol (`ring::chord`): feeds it messages and timeouts, and carries out its
-//! outputs.
+//! Runs this node's instance of the Chord protocol (`ring::chord`): feeds it messages and timeouts, and
+//! carries out its outputs.
 //!
-//! A node usually knows all members from gossip, and computes where a partition is. Chord is the fallback. If the computed
-//! nodes are down or do not serve the partition, a request asks for a lookup in `ctx.placement`. [`Routing::sync`] starts it,
-//! and the nodes at the partition's position are then cached there. Chord's neighbours also relay messages around a broken
-//! link.
+//! A node usually knows all members from gossip, and computes where a partition is. Chord is the fallback. If
+//! the computed nodes are down or do not serve the partition, a request asks for a lookup in `ctx.placement`.
+//! [`Routing::sync`] starts it, and the nodes at the partition's position are then cached there. Chord's
+//! neighbours also relay messages around a broken link.
 //!
-//! To *introduce* a member is to tell Chord that it exists, which merges two Chord rings that have formed apart.
+//! To *introduce* a member is to tell Chord that it exists, which merges two Chord rings that have formed
+//! apart.
 //!
 //! Invariants:
 //! 1. A lookup result is only a proposal. A partition's actual membership is recorded in its log.

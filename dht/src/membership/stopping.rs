@@ -1,27 +1,31 @@
-//! Decides when a node that has had its stop signal may exit. The signal arrives as a request (`begin`), a timer checks the
-//! conditions, and the reply to the request lets the process end. Meanwhile, the node *hands over* its work to the others.
+//! Decides when a node that has had its stop signal may exit. The signal arrives as a request (`begin`), a
+//! timer checks the conditions, and the reply to the request lets the process end. Meanwhile, the node hands
+//! over its work to the others.
 //!
-//! A partition *needs* this node if the members that go on voting are too few for a quorum. Other nodes *relieve* it by taking
-//! over its part in that quorum. The `Outlook` computes both, from gossip and from a `Survey` that asks the other members
-//! which replicas they really have. A partition also needs the only relay between the members of its quorum (`gaps`). A node
-//! *gives up* when it exits before its handover is complete (`turns`).
+//! A partition *needs* this node if the members that go on voting are too few for a quorum. Other nodes
+//! *relieve* it by taking over its part in that quorum. The `Outlook` computes both, from gossip and from a
+//! `Survey` that asks the other members which replicas they really have. A partition also needs the only
+//! relay between the members of its quorum (`gaps`). A node *gives up* when it exits before its handover is
+//! complete (`turns`).
 //!
-//! A *memory-only* node has no disk, so it hands over all its replicas and leaves the cluster (the *ring*), which `Leaving`
-//! carries out. A *durable* node stays a member, and hands over only its leadership. But if a partition needs it, it gossips
-//! that it is leaving, so that the durable members that are down (*absent*) and then this node are replaced. A ring can
+//! A memory-only node has no disk, so it hands over all its replicas and leaves the ring, which `Leaving`
+//! carries out. A durable node stays a member, and hands over only its leadership. But if a partition needs
+//! it, it gossips that it is leaving, so that the absent members and then this node are replaced. A ring can
 //! therefore be scaled down by stopping nodes.
 //!
-//! For example, A and B of the partition {A, B, C} get their signals while C is paused, and D has no replica of it. C and D
-//! have announced no stop, so both nodes wait. When C resumes, the partition replaces A with D. Then C and D are a quorum,
-//! and A and B exit. Had C and D announced their own stops instead, A and B would have exited at once.
+//! For example, A and B of the partition {A, B, C} get their signals while C is paused, and D has no replica
+//! of it. C and D have announced no stop, so both nodes wait. When C resumes, the partition replaces A with
+//! D. Then C and D are a quorum, and A and B exit. Had C and D announced their own stops instead, A and B
+//! would have exited at once.
 //!
 //! Invariants:
-//! 1. A node that a partition needs stays for as long as the other members could relieve it. A durable one exits at
-//!    `stop_timeout`. A memory-only one exits only if that costs no quorum and no last copy, however long it has to wait.
+//! 1. A node that a partition needs stays for as long as the other members could relieve it. A durable one
+//!    exits at `stop_timeout`. A memory-only one exits only if that costs no quorum and no last copy, however
+//!    long it has to wait.
 //! 2. Any other stop ends within [`PATIENCE`], and a stop that is requested a second time ends at once.
 //! 3. A memory-only node that gives up announces that it has left. A durable node never does.
-//! 4. Memory-only members of a partition give up one after another, so that it can drop each of them and keep its quorum.
-//!    They do so when their time runs out, or after [`PATIENCE`] if no other node has room.
+//! 4. Memory-only members of a partition give up one after another, so that it can drop each of them and keep
+//!    its quorum. They do so when their time runs out, or after [`PATIENCE`] if no other node has room.
 //!
 //! Source: `docs/design/stopping.md`.
 

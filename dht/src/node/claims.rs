@@ -1,9 +1,9 @@
-//! Tells the cluster which partitions this node leads, so that any node can judge whether all have a leader and enough
-//! replicas.
+//! Tells the cluster which partitions this node leads, so that any node can judge whether all have a leader
+//! and enough replicas.
 //!
-//! A *claim* is a node's gossiped statement that it leads a partition, with that partition's members. The claims are in the
-//! `leadership` record of the node's entry in the member table. Two flags travel with them: whether the node is restoring lost
-//! replicas after an empty start, and whether it has dropped a secondary index for lack of memory.
+//! The claims are in the `leadership` record of the node's entry in the member table. Two flags travel with
+//! them: whether the node is restoring lost replicas after an empty start, and whether it has dropped a
+//! secondary index for lack of memory.
 
 use super::DhtNode;
 use crate::rebalance::room::FillStage;

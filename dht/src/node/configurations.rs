@@ -1,17 +1,18 @@
-//! What this node knows about the members and the leader of every partition, from its replicas and the leaders' claims.
+//! What this node knows about the members and the leader of every partition, from its replicas and the
+//! leaders' claims.
 //!
-//! A node has replicas of only some partitions, but its status and its checks of quorums concern all of them. For the others it
-//! relies on *claims*: a claim is a node's gossiped statement that it leads a partition, with that partition's members.
-//! `DhtNode::configurations` combines the sources, and `ClaimHistory` remembers the last claim while a partition has no leader.
+//! A node has replicas of only some partitions, but its status and its checks of quorums concern all of them.
+//! For the others it relies on claims. `DhtNode::configurations` combines the sources, and `ClaimHistory`
+//! remembers the last claim while a partition has no leader.
 //!
-//! The *target placement* says which nodes should hold a partition, which may differ from those that do. It is computed from
-//! the nodes on the *hash ring*. An *absent* member is a node with a disk that is down. It stays on the hash ring for a *grace
-//! period*, in case it returns. Times here are *running time*, which leaves out this node's stalls.
+//! The target placement is computed from the nodes on the hash ring. An absent member stays on the hash ring
+//! for a *grace period*, in case it returns. Times here are running time.
 //!
 //! Invariants:
-//! 1. The target placement stands in for a partition's members only if nothing else is known, and is then marked as presumed.
-//! 2. A partition counts as unclaimed only while this node has the claims of all members. After a restart it lacks them,
-//!    because claims are not stored on disk.
+//! 1. The target placement stands in for a partition's members only if nothing else is known, and is then
+//!    marked as presumed.
+//! 2. A partition counts as unclaimed only while this node has the claims of all members. After a restart it
+//!    lacks them, because claims are not stored on disk.
 
 use super::DhtNode;
 use crate::context::Context;

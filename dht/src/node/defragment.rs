@@ -1,8 +1,9 @@
-//! Defragments the memory of all replicas of a node, one partition after the other (see [`store::defragment`]).
+//! Defragments the memory of all replicas of a node, one partition after the other (see
+//! [`store::defragment`]).
 //!
-//! Deletions leave the allocator's pages half empty. A *pass* shows the allocation of every key and value to a `Heap`, which
-//! says whether to move it so that its page can be freed. The event loop runs a pass in short steps, and keeps a cursor between
-//! them.
+//! Deletions leave the allocator's pages half empty. A *pass* shows the allocation of every key and value to
+//! a `Heap`, which says whether to move it so that its page can be freed. The event loop runs a pass in short
+//! steps, and keeps a cursor between them.
 
 use super::DhtNode;
 use ring::PartitionId;

@@ -1,15 +1,14 @@
 //! Connects the components of a node, which are the fields of `DhtNode`. It has four parts:
 //!
 //! 1. `dispatch` passes each message from a peer to the component that handles it.
-//! 2. `drain_queues` runs after each input, and delivers the results and notices that components have queued for each other.
-//! 3. `on_member_event` and `on_death_verdict` tell the components that another node has come up, failed or left.
+//! 2. `drain_queues` runs after each input, and delivers the results and notices that components have queued
+//!    for each other.
+//! 3. `on_member_event` and `on_death_verdict` tell the components that another node has come up, failed or
+//!    left.
 //! 4. `periodic_maintenance` does the work that is due once a second.
 //!
-//! The *ring* is the cluster, and the *member table* is the gossiped list of its nodes. `replicas` are this node's copies of
-//! partitions. `gateway` sends the operations of this node's clients to the partitions' leaders, and each transmission is an
-//! *attempt*. A *durable* node keeps its id and its data on disk, while a *memory-only* node returns from a restart with a new
-//! id. A node is *proved dead* if it can never vote again, which a timeout alone never shows, but another process at its
-//! address can. The glossary in `docs/design/protocol.md` has the other terms.
+//! `replicas` are this node's copies of partitions. `gateway` sends the operations of this node's clients to
+//! the partitions' leaders. A timeout alone never proves a node dead, but another process at its address can.
 
 use super::DhtNode;
 use super::monitor::Figures;

@@ -1,13 +1,12 @@
 //! The interface of a durable node: starting from a WAL, and writing to it.
 //!
-//! A durable node keeps its id and its replicas in a write-ahead log (WAL). The core does no IO: its *driver*, the server or
-//! the simulator, takes each batch from `poll_write`, syncs it, and calls `handle_synced`. The *journal* has the records that
-//! are not synced yet, and the effects that wait for them. A *checkpoint* writes a whole replica to the WAL. Until its next
-//! one, the replica *pins* the oldest batch that it needs for a replay.
+//! A durable node keeps its id and its replicas in a write-ahead log (WAL). The core does no IO: its driver
+//! takes each batch from `poll_write`, syncs it, and calls `handle_synced`. Until its next checkpoint, a
+//! replica pins the oldest batch that it needs for a replay.
 //!
-//! Besides the replicas, the WAL has the `NodeRecord`: this node's id, its ring and the members that it knows. `node_record`
-//! builds it, and `durable` and `rejoin` restore it. The remaining methods let the driver report on the disk. An *effect* is an
-//! output of the core, such as a message. A *feature level* says which features all members of the ring support.
+//! Besides the replicas, the WAL has the `NodeRecord`: this node's id, its ring and the members that it
+//! knows. `node_record` builds it, and `durable` and `rejoin` restore it. The remaining methods let the
+//! driver report on the disk.
 
 use super::DhtNode;
 use crate::config::Config;

@@ -1,20 +1,22 @@
-//! Counts the replicas that a node still waits for after its start. It reports itself as ready only when there are none, so
-//! that a rolling restart does not stop the next node while data has too few copies. Also decides when the node may use its
-//! *reserve*, the part of its memory that it normally keeps free of new replicas.
+//! Counts the replicas that a node still waits for after its start. It reports itself as ready only when
+//! there are none, so that a rolling restart does not stop the next node while data has too few copies. Also
+//! decides when the node may use its *reserve*, the part of its memory that it normally keeps free of new
+//! replicas.
 //!
-//! A node is *filling* from an empty start until it first has no replica to wait for, and is *filled* from then on. The
-//! *target placement* names the nodes that should hold each partition. It is computed by hashing, unless the load balancer has
-//! set an *override*. A *claim* is a leader's gossiped list of the members that a partition really has. Without a claim or a
-//! local replica, the members are only *presumed* to be the targets (see `configurations`).
+//! A node is *filling* from an empty start until it first has no replica to wait for, and is *filled* from
+//! then on. Without a claim or a local replica, the members are only *presumed* to be the targets (see
+//! `configurations`).
 //!
-//! Every node waits for the replicas that the target placement gives it, unless it has refused them for lack of room. A filling
-//! node also waits for the *endangered* partitions: all that are under-replicated or may be, even if it is not their target.
-//! The reason is that it cannot tell which replicas were lost with its predecessor. A node without a disk (*memory-only*)
-//! returns with a new id, and so with another placement, and some of its former replicas go to other members. A *durable* node,
-//! one with a disk, may have taken the place of any member that is down if it starts with an empty directory.
+//! Every node waits for the replicas that the target placement gives it, unless it has refused them for lack
+//! of room. A filling node also waits for the *endangered* partitions: all that are under-replicated or may
+//! be, even if it is not their target. The reason is that it cannot tell which replicas were lost with its
+//! predecessor. A memory-only node returns with a new id, and so with another placement, and some of its
+//! former replicas go to other members. A durable node may have taken the place of any member that is down if
+//! it starts with an empty directory.
 //!
 //! Invariants:
-//! 1. A filling node waits for an under-replicated partition even if it has refused the replica for lack of room.
+//! 1. A filling node waits for an under-replicated partition even if it has refused the replica for lack of
+//!    room.
 //! 2. A partition counts as under-replicated unless there is evidence that it is not.
 
 use super::configurations::{Configuration, has_all_claims, live_claims};

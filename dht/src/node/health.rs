@@ -1,10 +1,8 @@
-//! Combines the faults that the members gossip into the ring's status, and starts elections where a leader's replica has
-//! stopped.
+//! Combines the faults that the members gossip into the ring's status, and starts elections where a leader's
+//! replica has stopped.
 //!
-//! Each member's `monitor` publishes its own lasting faults as a `Health`. A partition is *stuck* if its leader has decided
-//! none of its entries for an operation's deadline. A replica is *stopped* if it has violated an invariant. A link is *relayed*
-//! if its two nodes reach each other only through a third. Apart from that, each leader gossips the partitions that it leads,
-//! which are its *claims*.
+//! Each member's `monitor` publishes its own lasting faults as a `Health`. Those include stuck partitions,
+//! stopped replicas and relayed links. Apart from that, each leader gossips its claims.
 
 use super::DhtNode;
 use super::configurations::{claimants, claimed_out_of_reach, has_all_claims};

@@ -1,20 +1,21 @@
-//! Serves the commands `kvnode replicas` and `kvnode placement`, which change the cluster's *layout*: the number of copies of
-//! each partition, and the rule that places them on nodes. The partitions' leaders then move the replicas by themselves.
+//! Serves the commands `kvnode replicas` and `kvnode placement`, which change the ring's layout. The
+//! partitions' leaders then move the replicas by themselves.
 //!
-//! The layout is stored as one record in the cluster's internal key space, and is changed by compare-and-swap:
+//! The layout is stored as one record in the cluster's internal key space, and is changed by
+//! compare-and-swap:
 //!
 //! 1. `change_layout` starts a linearizable read of the record.
-//! 2. `on_layout_read` estimates what would move (`plan`), and checks that it fits (`lack_of_room`). A dry run ends here, and
-//!    so does an empty `LayoutChange`, which only asks for the progress of the moves.
+//! 2. `on_layout_read` estimates what would move (`plan`), and checks that it fits (`lack_of_room`). A dry
+//!    run ends here, and so does an empty `LayoutChange`, which only asks for the progress of the moves.
 //! 3. The record is replaced if it is unchanged, and `on_layout_written` replies.
 //!
-//! A *placement* is the assignment of partitions to nodes that a layout yields, and a *holder* is a node that it gives
-//! replicas. A `Configuration` has the present members of one partition, as far as this node knows them.
+//! A `Configuration` has the present members of one partition, as far as this node knows them.
 //!
 //! Invariants:
 //! 1. A node follows a new layout only after it is decided.
-//! 2. A write whose outcome was unknown cannot take effect after a later request has succeeded. The later request replaces the
-//!    record even if it asks for the present settings, so the earlier compare-and-swap fails, and that is never retried.
+//! 2. A write whose outcome was unknown cannot take effect after a later request has succeeded. The later
+//!    request replaces the record even if it asks for the present settings, so the earlier compare-and-swap
+//!    fails, and that is never retried.
 
 use super::configurations::Configuration;
 use super::{DhtNode, zones};

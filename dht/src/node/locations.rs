@@ -1,12 +1,13 @@
-//! Answers three requests that inspect the ring: `Ring` (`partition_views`) lists the members of all partitions, `Locate` says
-//! where one key is, and `Scan` lists the keys of this node's replicas by position.
+//! Answers three requests that inspect the ring: `Ring` (`partition_views`) lists the members of all
+//! partitions, `Locate` says where one key is, and `Scan` lists the keys of this node's replicas by position.
 //!
-//! The ring's key space has R *slots*, where R is the number of copies with which the ring was created. Each slot is a copy of the
-//! same range of *offsets*. A key hashes to an offset, and so has one *position* in each slot (`ring::space`). A partition is a
-//! range of offsets, its *extent*. The reports assign each member of a partition to a slot.
+//! The ring's key space has R *slots*, where R is the number of copies with which the ring was created. Each
+//! slot is a copy of the same range of *offsets*. A key hashes to an offset, and so has one *position* in
+//! each slot (`ring::space`). A partition is a range of offsets, its *extent*. The reports assign each member
+//! of a partition to a slot.
 //!
-//! A partition's *targets* are the nodes that should hold it, in the order of the slots. Its members differ from them while
-//! replicas move. A node *claims* a partition by gossiping that it leads it, and with which members.
+//! A partition's target members are listed in the order of the slots. Its members differ from them while
+//! replicas move.
 
 use super::DhtNode;
 use super::configurations::claimants;

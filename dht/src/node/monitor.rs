@@ -1,18 +1,20 @@
-//! Measures this node's disk, CPU, links and replicas, and publishes the results in its gossiped entry of the member table.
+//! Measures this node's disk, CPU, links and replicas, and publishes the results in its gossiped entry of the
+//! member table.
 //!
 //! The node's periodic tasks call this file for four kinds of report:
 //!
-//! - *Fitness* says how well the node would lead, and steers leadership away from it. The node compares its own measurements
-//!   with those that the others have gossiped, and gives itself two *verdicts*: *far*, by its round trips to the others, and
-//!   *slow*, by its syncs or a *full* link, which is one with a lasting backlog. It also says whether it has *caught up*, which
-//!   means that it has its replicas and has measured its distance.
+//! - *Fitness* says how well the node would lead, and steers leadership away from it. The node compares its
+//!   own measurements with those that the others have gossiped, and gives itself two *verdicts*: *far*, by
+//!   its round trips to the others, and *slow*, by its syncs or a *full* link, which is one with a lasting
+//!   backlog. It also says whether it has *caught up*, which means that it has its replicas and has measured
+//!   its distance.
 //! - *Health* lists lasting faults, such as a failing disk or a partition that decides nothing.
 //! - *Figures* are its keys, bytes and load.
 //! - The *scheduling delay* says how late its timers fire, which shows a lack of CPU.
 //!
-//! A verdict is a `HoldDown`: it begins when its cause has lasted for `ONSET`, and outlasts the cause. For example, a slow node
-//! loses its leaderships, and looks fast as soon as it is idle. It stays slow for 15 s, and for twice as long after each
-//! relapse.
+//! A verdict is a `HoldDown`: it begins when its cause has lasted for `ONSET`, and outlasts the cause. For
+//! example, a slow node loses its leaderships, and looks fast as soon as it is idle. It stays slow for 15 s,
+//! and for twice as long after each relapse.
 //!
 //! Invariants:
 //! 1. Verdicts are relative: members that are equally far apart or equally slow all lead.

@@ -1,15 +1,17 @@
 //! Decides how much of the time between two inputs counts towards TTLs and leases.
 //!
-//! The node has no clock of its own: each input, or *call*, brings the current time, and `DhtNode::advance_clock` passes the
-//! elapsed interval to `Stalls::credit`. The sum of the time that counts is the node's *running time*.
+//! The node has no clock of its own: each input, or call, brings the current time, and
+//! `DhtNode::advance_clock` passes the elapsed interval to `Stalls::credit`. The sum of the time that counts
+//! is the node's running time.
 //!
-//! A call is *late* if it comes long after the node's timer was due. The node has then either been stalled, or its clock has
-//! jumped. It cannot tell which, and after a jump no real time need have passed.
+//! A call is *late* if it comes long after the node's timer was due. The node has then either been stalled,
+//! or its clock has jumped. It cannot tell which, and after a jump no real time need have passed.
 //!
 //! Invariants:
 //! 1. An interval that ends with a late call counts for nothing, so a jump never shortens a TTL.
-//! 2. The exception is a node that misses even a 1 ms timer several times in a row. That is overload, not a jump, and each
-//!    further interval counts for `OVERLOAD_CREDIT`, because otherwise nothing would ever expire there.
+//! 2. The exception is a node that misses even a 1 ms timer several times in a row. That is overload, not a
+//!    jump, and each further interval counts for `OVERLOAD_CREDIT`, because otherwise nothing would ever
+//!    expire there.
 
 use core::time::Duration;
 use ring::Time;

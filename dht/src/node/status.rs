@@ -1,13 +1,13 @@
-//! Builds a node's reports for operators: its status, its statistics and its view of the members. The first half of the file
-//! estimates how many node failures the ring tolerates, from what this node knows and without asking any other.
+//! Builds a node's reports for operators: its status, its statistics and its view of the members. The first
+//! half of the file estimates how many node failures the ring tolerates, from what this node knows and
+//! without asking any other.
 //!
-//! A partition's members are its *configuration*. A node knows them from its own replica, or from the *claim* that the leader
-//! gossips. Failing both, it *presumes* that they are the *target placement*, the nodes that should hold the partition (see
+//! A partition's members are its *configuration*. A node knows them from its own replica, or from the claim
+//! that the leader gossips. Failing both, it *presumes* that they are the target placement (see
 //! `configurations`). A partition is *unclaimed* if it has had no leader for longer than a failover takes.
 //!
-//! A *durable* member has a data directory, and a *memory-only* one does not. An *absent* member is a durable one that is
-//! declared dead. It keeps its replicas for a *grace period*, after which its partitions choose other members. It is *missed* as
-//! long as some partition may still wait for it, and *replaced* from then on.
+//! An absent member keeps its replicas for a *grace period*, after which its partitions choose other members.
+//! It is *missed* as long as some partition may still wait for it, and *replaced* from then on.
 
 use crate::admin::{listing, removal};
 use crate::context::Context;

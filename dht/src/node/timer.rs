@@ -1,14 +1,14 @@
 //! The timers of a node: when each is due, and what it does.
 //!
-//! A node (`DhtNode`) consists of components. Each keeps its own deadlines and reports the earliest, so no copy here can become
-//! stale. `DhtNode::next_timeout` gives the earliest of all to the *driver*, the event loop that runs the node, and
+//! A node (`DhtNode`) consists of components. Each keeps its own deadlines and reports the earliest, so no
+//! copy here can become stale. `DhtNode::next_timeout` gives the earliest of all to the driver, and
 //! `DhtNode::handle_timeout` calls `fire_timers`.
 //!
 //! To add a timer, add it to the table below. The compiler then asks for its deadline and its handler.
 //!
 //! Invariants:
-//! 1. Every timeout calls all handlers, in the order of the table. Each one checks what is due, because an earlier
-//!    handler may have given it work.
+//! 1. Every timeout calls all handlers, in the order of the table. Each one checks what is due, because an
+//!    earlier handler may have given it work.
 //!
 //! Source: the `Timer` enum of quinn.
 

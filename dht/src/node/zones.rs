@@ -1,12 +1,10 @@
 //! How many zones the ring can lose, as this node sees it.
 //!
-//! A *zone* is a group of nodes that one fault is likely to stop at once, such as a rack. A node without a named zone may have
-//! its machine as its zone. A *holder* is a node that the placement gives replicas, and a *configuration* lists the members of
-//! one partition.
+//! A node without a named zone may have its machine as its zone.
 //!
-//! A partition *tolerates* the loss of n zones if a majority of its members is left, whichever n zones fail. For example, five
-//! members in the zones A, A, B, B and C tolerate one: three are left without A, but only one without A and B. The ring
-//! tolerates as many as its weakest partition does.
+//! A partition *tolerates* the loss of n zones if a majority of its members is left, whichever n zones fail.
+//! For example, five members in the zones A, A, B, B and C tolerate one: three are left without A, but only
+//! one without A and B. The ring tolerates as many as its weakest partition does.
 
 use super::DhtNode;
 use super::configurations::Configuration;

@@ -1,13 +1,12 @@
-//! A partition leader's part in taking a *cut*: the states that all partitions had at one instant, which a backup or a client's
-//! snapshot reads.
+//! A partition leader's part in taking a cut, which a backup or a client's snapshot reads.
 //!
-//! The node that coordinates a cut makes two linearizable reads of each partition. The first (`begin_pin`, `pin`) *pins* the
-//! state, which makes a copy-on-write view of it. The second (`confirm_pin`) begins when all partitions are pinned, and
-//! confirms that the log has not grown since. If one has grown, the cut has failed, and is tried again in another *round*. See
-//! `docs/design/cuts.md`.
+//! The node that coordinates a cut makes two linearizable reads of each partition. The first (`begin_pin`,
+//! `pin`) pins the state. The second (`confirm_pin`) begins when all partitions are pinned, and confirms that
+//! the log has not grown since. If one has grown, the cut has failed, and is tried again in another *round*.
+//! See `docs/design/cuts.md`.
 //!
-//! Between the two reads, a *hold* keeps new proposals out of the log, so that the second finds the partition unchanged. It
-//! only helps the cut to succeed: safety rests on the two reads, and a hold expires by itself.
+//! Between the two reads, a hold keeps new proposals out of the log, so that the second finds the partition
+//! unchanged. It only helps the cut to succeed: safety rests on the two reads, and a hold expires by itself.
 
 use super::{AttemptCaller, AttemptEffect, Partition, ReadTarget};
 use crate::context::Context;

@@ -1,18 +1,17 @@
 //! Reads of a plain key, which a transaction's write intent may block.
 //!
-//! This runs at a partition's leader, after the read's *leadership check*, in which a quorum confirms that it still leads. A
-//! *plain key* is one outside any collection.
+//! This runs at a partition's leader, after the read's leadership check.
 //!
-//! A *write intent* is the new value that a transaction stores in its lock on a key. Whether that value counts is recorded in
-//! the log of the transaction's *decision partition*, `tx.partition`. If that is another partition, the read waits here while
-//! `txn::recovery` asks for the transaction's status.
+//! Whether a write intent counts is recorded in the log of the transaction's decision partition,
+//! `tx.partition`. If that is another partition, the read waits here while `txn::recovery` asks for the
+//! transaction's status.
 //!
-//! For example, `a` is 1, and T has locked it with the intent 2. A read of `a` waits, and `on_tx_status` gets T's status. If T has
-//! committed, the read returns 2. If T is pending, it returns 1, unless its caller has asked to wait for the outcome. If T has
-//! aborted, it returns 1 once the lock is released.
+//! For example, `a` is 1, and T has locked it with the intent 2. A read of `a` waits, and `on_tx_status` gets
+//! T's status. If T has committed, the read returns 2. If T is pending, it returns 1, unless its caller has
+//! asked to wait for the outcome. If T has aborted, it returns 1 once the lock is released.
 //!
-//! Invariant: a read that meets a write intent returns the old value only if the transaction was still undecided after the
-//! read arrived, or once the log has dropped the intent.
+//! Invariant: a read that meets a write intent returns the old value only if the transaction was still
+//! undecided after the read arrived, or once the log has dropped the intent.
 
 use super::{AttemptCaller, Partition};
 use crate::context::Context;

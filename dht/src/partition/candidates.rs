@@ -1,8 +1,8 @@
 //! Chooses the index that serves a scan's filter best, and takes the scan's candidates from it.
 //!
-//! Invariant: an index only supplies candidates, which are then filtered like any key. They include the keys that
-//! it may not list under their value: the locked ones, those that wait to be indexed, and those that have changed
-//! since the revision or the cut being read.
+//! Invariant: an index only supplies candidates, which are then filtered like any key. They include the keys
+//! that it may not list under their value: the locked ones, those that wait to be indexed, and those that
+//! have changed since the revision or the cut being read.
 
 use super::Partition;
 use super::index::{Candidates, FieldIndex};

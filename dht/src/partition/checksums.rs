@@ -1,10 +1,10 @@
 //! The replicas' part in a *follower read*, which keeps a large result off the network.
 //!
-//! The leader reads as usual, but replies with the checksum of a large result. The gateway reads the same version from its own
-//! replica, and uses that if the checksums are equal (`gateway::follower_reads`).
+//! The leader reads as usual, but replies with the checksum of a large result. The gateway reads the same
+//! version from its own replica, and uses that if the checksums are equal (`gateway::follower_reads`).
 //!
-//! Invariant: a follower supplies data only if it has applied all that the leader had applied, and its data has the leader's
-//! version and checksum. So a damaged follower changes no result.
+//! Invariant: a follower supplies data only if it has applied all that the leader had applied, and its data
+//! has the leader's version and checksum. So a damaged follower changes no result.
 //!
 //! Source: `docs/design/reads.md`, "Follower reads".
 

@@ -1,27 +1,25 @@
-//! A partition leader's timers for the TTLs of keys, for leases, and for the compaction of history. When one fires, the leader
-//! proposes the expiry or the compaction as a log entry. `store::expiry` has the timers themselves. This file starts them as
-//! entries are applied, and decides when to propose.
+//! A partition leader's timers for the TTLs of keys, for leases, and for the compaction of history. When one
+//! fires, the leader proposes the expiry or the compaction as a log entry. `store::expiry` has the timers
+//! themselves. This file starts them as entries are applied, and decides when to propose.
 //!
-//! A *collection* is an MVCC key space with leases and history, as in etcd. A *plain* key is outside any collection, and may
-//! have a TTL of its own. Revisions have no timestamps, so the leader *samples* which revision each collection has as time
-//! passes. A sample that is older than `history_retention` says how far to compact.
+//! Revisions have no timestamps, so the leader *samples* which revision each collection has as time passes. A
+//! sample that is older than `history_retention` says how far to compact.
 //!
-//! Only the leader has timers. They use *running time*, which leaves out the node's stalls and clock jumps, and a new leader
-//! starts them anew. A *checkpoint* logs the remaining times, so that the next leader need not restart them in full. One is logged
-//! periodically, and one before a *handover*, a planned end of the leader's term. Expiries and checkpoints are proposed in
-//! *rounds* of bounded size.
+//! Only the leader has timers. They use running time, and a new leader starts them anew. A *checkpoint* logs
+//! the remaining times, so that the next leader need not restart them in full. One is logged periodically,
+//! and one before a handover. Expiries and checkpoints are proposed in *rounds* of bounded size.
 //!
-//! For example, a lease runs out. `expire_due` begins a *leadership check*, in which a quorum confirms that this node still
-//! leads. A renewal that is already queued is answered first, and restarts the timer. `on_expiry_confirmed` then proposes the
-//! expiry only if the lease is still due.
+//! For example, a lease runs out. `expire_due` begins a leadership check. A renewal that is already queued is
+//! answered first, and restarts the timer. `on_expiry_confirmed` then proposes the expiry only if the lease
+//! is still due.
 //!
-//! Nothing expires during a *hold*, which keeps proposals out of the log while a backup freezes (*pins*) the state of all
-//! partitions at one instant, its *cut* (see `backup`). A client's *snapshot* has a cut too, and compactions keep the revisions
-//! that it reads.
+//! Nothing expires during a hold for a backup's cut (see `backup`). A client's snapshot has a cut too, and
+//! compactions keep the revisions that it reads.
 //!
 //! Invariants:
-//! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was due. So a
-//!    leader without a quorum proposes none, and a renewal that arrived before the check is handled first.
+//! 1. An expiry or a periodic checkpoint is proposed only after a leadership check that began when it was
+//!    due. So a leader without a quorum proposes none, and a renewal that arrived before the check is handled
+//!    first.
 //! 2. One round of expiries is in the log at a time, because that check also waits for the entries before it.
 //!
 //! Source: `docs/design/collections.md`, "Leases and TTLs".

@@ -1,7 +1,7 @@
 //! Runs the scans of a single partition or collection.
 //!
-//! Once a quorum has confirmed the leader, `begin_find` queues the scan, and each `continue_find` runs one slice.
-//! A stale read has only one slice, because its sender would soon ask another replica.
+//! Once a quorum has confirmed the leader, `begin_find` queues the scan, and each `continue_find` runs one
+//! slice. A stale read has only one slice, because its sender would soon ask another replica.
 //!
 //! Invariant: a scan replies within `TIME_MAX` and its share of the memory, if need be with a short page.
 

@@ -1,17 +1,18 @@
-//! Lets a partition's leader defer the `FinishTx` entry of a committed transaction, so that it shares the messages and the disk
-//! sync of the leader's next entry.
+//! Lets a partition's leader defer the `FinishTx` entry of a committed transaction, so that it shares the
+//! messages and the disk sync of the leader's next entry.
 //!
-//! A transaction locks its keys in each partition, and stores the new values in the locks as *write intents*. After the commit,
-//! the node that coordinates it replies to the client and sends each partition a *finish*, which applies the intents and
-//! releases the locks. So no client waits for a finish.
+//! After a commit, its coordinator replies to the client and sends each partition a *finish*, which applies
+//! the write intents and releases the locks. So no client waits for a finish.
 //!
-//! For example, a finish arrives at an idle leader and is deferred. When a put arrives, the finish is proposed first, and both
-//! entries travel together. If nothing arrives, `replication::finishes` has it proposed at its due time.
+//! For example, a finish arrives at an idle leader and is deferred. When a put arrives, the finish is
+//! proposed first, and both entries travel together. If nothing arrives, `replication::finishes` has it
+//! proposed at its due time.
 //!
 //! Invariants:
 //! 1. Only a commit is deferred, so a read of one of its keys is answered at once, from the write intent.
 //! 2. A deferred finish enters the log before any later entry of a caller, so no request waits for its locks.
-//! 3. It is not answered before it is applied. Its coordinator therefore keeps the decision, and repeats it at the next leader.
+//! 3. It is not answered before it is applied. Its coordinator therefore keeps the decision, and repeats it
+//!    at the next leader.
 
 use super::{AttemptCaller, Partition};
 use crate::context::Context;

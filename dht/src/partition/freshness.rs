@@ -1,12 +1,12 @@
-//! The *age* of a replica, which bounds how outdated a stale read from it can be: the time since it was last known to be
-//! current.
+//! The age of a replica, which bounds how outdated a stale read from it can be.
 //!
-//! In a *freshness check*, the node asks the members for the highest index that may have been decided with their votes. Once
-//! the replica has applied the log up to the reports of a quorum, it is *confirmed* as current at the time when the check
-//! began. `stale::freshness` sends the checks, and lists the invariants.
+//! In a freshness check, the node asks the members for the highest index that may have been decided with
+//! their votes. Once the replica has applied the log up to the reports of a quorum, it is *confirmed* as
+//! current at the time when the check began. `stale::freshness` sends the checks, and lists the invariants.
 //!
-//! For example, a check begins at 10 s, and the three members report 40, 42 and 45. Once the replica has applied entry 42, it is
-//! confirmed as of 10 s: no later entry had the votes of a quorum then. At 13 s, its age is 3 s.
+//! For example, a check begins at 10 s, and the three members report 40, 42 and 45. Once the replica has
+//! applied entry 42, it is confirmed as of 10 s: no later entry had the votes of a quorum then. At 13 s, its
+//! age is 3 s.
 
 use super::Partition;
 use crate::context::Context;

@@ -1,14 +1,16 @@
 //! A replica's part in the comparison by which a leader finds damaged replicas (see `crate::verify`).
 //!
-//! The leader asks all members for the hash of one *slice*, a part of the records that begins at a cursor and is bounded in
-//! bytes. A *round* numbers one such request. If the hashes differ, it asks for a *listing*, which names the slice's items.
+//! The leader asks all members for the hash of one slice, which begins at a cursor and is bounded in bytes. A
+//! *round* numbers one such request. If the hashes differ, it asks for a *listing*, which names the slice's
+//! items.
 //!
-//! Writes go on meanwhile, so each request names a log index. For example, a request for index 12 reaches a replica that has
-//! applied 10. The replica notes it, and hashes the slice between applying 12 and 13. Had it applied 13 already, it would have
-//! no answer.
+//! Writes go on meanwhile, so each request names a log index. For example, a request for index 12 reaches a
+//! replica that has applied 10. The replica notes it, and hashes the slice between applying 12 and 13. Had it
+//! applied 13 already, it would have no answer.
 //!
-//! Invariant: a replica remembers only the latest slice that it has hashed. It acts on the outcome of a comparison only if
-//! that names this slice's round, so an outdated order to discard the replica has no effect.
+//! Invariant: a replica remembers only the latest slice that it has hashed. It acts on the outcome of a
+//! comparison only if that names this slice's round, so an outdated order to discard the replica has no
+//! effect.
 
 use super::Partition;
 use messages::verify::StateSlice;

@@ -1,26 +1,29 @@
-//! Lets the health of services change while the ring's memory is full, so that DNS does not keep naming dead instances.
+//! Lets the health of services change while the ring's memory is full, so that DNS does not keep naming dead
+//! instances.
 //!
-//! The store also serves as a service catalog: *instances* of services run on hosts, and *checks* report their health. Two
-//! collections (etcd-style key spaces) record this. The *registry* has the hosts, instances and checks, and `services` has a
-//! key for each healthy instance. A *registration* adds or enlarges a host, an instance or a check. A *recovery* writes the key
-//! of an instance that is healthy again.
+//! The store also serves as a service catalog: *instances* of services run on hosts, and *checks* report
+//! their health. Two collections record this. The registry has the hosts, instances and checks, and
+//! `services` has a key for each healthy instance. A *registration* adds or enlarges a host, an instance or a
+//! check. A *recovery* writes the key of an instance that is healthy again.
 //!
-//! A full ring refuses writes that add data, but each of these two collections may still grow by a number of bytes, its *room*.
-//! The leader calls [`Partition::renew_health_room`] for each write that it admits normally, and
-//! [`Partition::check_health_room`] for one that it would refuse.
+//! A full ring refuses writes that add data, but each of these two collections may still grow by a number of
+//! bytes, its *room*. The leader calls [`Partition::renew_health_room`] for each write that it admits
+//! normally, and [`Partition::check_health_room`] for one that it would refuse.
 //!
-//! The room of `services` is `BASE_ROOM_BYTES`. The registry has that too, plus `RECORD_ROOM_BYTES` for each of its records,
-//! which every node with a replica of it keeps free of other writes ([`Partition::health_room_bytes`]). The leader keeps a size
-//! limit for each of the two collections: its size after the last write that was admitted normally, plus its room.
-//! The leader compares that limit with the collection's size, and not with the node's free memory, because concurrent writes to
-//! other leaders can overfill a node.
+//! The room of `services` is `BASE_ROOM_BYTES`. The registry has that too, plus `RECORD_ROOM_BYTES` for each
+//! of its records, which every node with a replica of it keeps free of other writes
+//! ([`Partition::health_room_bytes`]). The leader keeps a size limit for each of the two collections: its
+//! size after the last write that was admitted normally, plus its room. The leader compares that limit with
+//! the collection's size, and not with the node's free memory, because concurrent writes to other leaders can
+//! overfill a node.
 //!
-//! For example, `services` has 1000 KiB when the ring becomes full, and its room is 256 KiB. Recoveries are then admitted until
-//! it has 1256 KiB.
+//! For example, `services` has 1000 KiB when the ring becomes full, and its room is 256 KiB. Recoveries are
+//! then admitted until it has 1256 KiB.
 //!
 //! Invariants:
 //! 1. While the ring is full, one leader lets each of the two collections grow by no more than its room.
-//! 2. A registration gets none of the registry's room. It can use that of `services`, where it looks just like a recovery.
+//! 2. A registration gets none of the registry's room. It can use that of `services`, where it looks just
+//!    like a recovery.
 //!
 //! Source: `docs/design/registry.md`, "A full ring".
 

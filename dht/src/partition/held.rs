@@ -1,4 +1,5 @@
-//! The revisions of collections that a rule needs. Its events only name them, so the leader holds back their compaction.
+//! The revisions of collections that a rule needs. Its events only name them, so the leader holds back their
+//! compaction.
 //!
 //! Invariants:
 //! 1. A collection's history counts towards a rule only while it exceeds the collection's own limits.

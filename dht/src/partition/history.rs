@@ -1,14 +1,13 @@
-//! Maintains and reads a partition's *history*: the recent changes that it keeps so that clients can list them or resume a
-//! watch. Every replica tracks how old they are. The leader also proposes to discard the old ones, and answers reads.
+//! Maintains and reads a partition's history. Every replica tracks how old its events are. The leader also
+//! proposes to discard the old ones, and answers reads.
 //!
-//! Each change of a key or of a collection's revision is an *event*. An operator's *rule* selects events by a prefix and says
-//! how long they are kept, and has one queue of events in each partition. A *step* is a log entry that sets the rules, or
-//! *trims* a queue by discarding old events. A queue's *floor* is the last log entry whose events may be missing. See
-//! `docs/design/history.md`.
+//! See `docs/design/history.md`.
 //!
-//! Events have no timestamps. Instead, each replica notes in `event_ages` when it had applied which log index.
+//! Events have no timestamps. Instead, each replica notes in `event_ages` when it had applied which log
+//! index.
 //!
-//! Invariant: a leader has at most one undecided step of the history, so repeated requests cannot fill its log.
+//! Invariant: a leader has at most one undecided step of the history, so repeated requests cannot fill its
+//! log.
 
 use super::held::Survey;
 use super::reads::ReadTarget;

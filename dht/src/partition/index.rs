@@ -1,19 +1,20 @@
 //! A replica's secondary indexes. They are derived from its records, and are in no log, snapshot or quota.
 //!
-//! An index serves *finds*, which are queries by a filter on JSON values. It covers the keys with one prefix, either in one
-//! collection (an etcd-style key space) or outside the collections. It maps each *term*, an encoded value of its fields, to the
-//! keys that have it. For example, an index on `city` lists the key `u1` with the value `{"city": "Oslo"}` under the term for
-//! "Oslo".
+//! An index serves finds. It covers the keys with one prefix, either in one collection or outside the
+//! collections. It maps each term to the keys that have it. For example, an index on `city` lists the key
+//! `u1` with the value `{"city": "Oslo"}` under the term for "Oslo".
 //!
-//! [`Indexes::define`] creates empty indexes, and [`Indexes::build`] fills them. An index is *complete* once it has read all
-//! keys that existed when it was defined. [`Indexes::apply`] keeps it current, and a find asks it for
-//! [`FieldIndex::candidates`].
+//! [`Indexes::define`] creates empty indexes, and [`Indexes::build`] fills them. An index is *complete* once
+//! it has read all keys that existed when it was defined. [`Indexes::apply`] keeps it current, and a find
+//! asks it for [`FieldIndex::candidates`].
 //!
-//! Indexing must not stall the node, so each call is a *slice* with a budget. That is counted in bytes of *work*, or in *steps*
-//! of `INSERT_WORK_BYTES` each. [`Indexes::settle`] catches up with the written keys that exceeded the budget.
+//! Indexing must not stall the node, so each call is a slice with a budget. That is counted in bytes of work,
+//! or in *steps* of `INSERT_WORK_BYTES` each. [`Indexes::settle`] catches up with the written keys that
+//! exceeded the budget.
 //!
-//! Invariant: a complete index lists the current value of each of its keys under all terms of that value, unless the key waits to be
-//! indexed. Keys wait when more of them are written at once than one slice can index.
+//! Invariant: a complete index lists the current value of each of its keys under all terms of that value,
+//! unless the key waits to be indexed. Keys wait when more of them are written at once than one slice can
+//! index.
 
 use core::ops::Bound;
 use filter::terms::{OrderedTerms, TermRange, split_rank};

@@ -1,14 +1,12 @@
-//! Lets a retried transaction reserve keys of a *collection* (an MVCC key space as in etcd), so that it does not conflict
-//! again.
+//! Lets a retried transaction reserve keys of a collection, so that it does not conflict again.
 //!
-//! After a conflict, a transaction *reserves* the keys that it needs at the leader. It waits until older transactions are done
-//! with them, and then has its *turn*, during which younger writes of those keys wait. `reservations` implements that for
-//! *plain* keys, those outside any collection. This file maps the keys of a collection, its *items*, to *names* that no plain
-//! key can have, so that they share the same table and rules.
+//! `reservations` implements this for plain keys. This file maps the keys of a collection, its *items*, to
+//! *names* that no plain key can have, so that they share the same table and rules.
 //!
-//! The client reserves all its items with one request: the read of a *point*, which is a log position that it needs for its
-//! commit anyway (see `points`). That read is answered when the transaction has its turn at each item. Only commits and edits
-//! that write those items wait. Revocations and expiries of leases never do, nor do releases of locks.
+//! The client reserves all its items with one request: the read of a point, which is a log position that it
+//! needs for its commit anyway (see `points`). That read is answered when the transaction has its turn at
+//! each item. Only commits and edits that write those items wait. Revocations and expiries of leases never
+//! do, nor do releases of locks.
 
 use super::points::ItemTurn;
 use super::quota::current_item;

@@ -1,28 +1,32 @@
 //! The writes and lock requests that wait at a leader for key locks.
 //!
-//! A client's write passes through [`Partition::execute`], which proposes it at once or queues it. When locks are released,
-//! [`Partition::grant_locks`] proposes the queued requests that can now proceed, the oldest first. A request comes from a
-//! *gateway*, the node that the client has contacted, which repeats it in further *attempts* until it has an answer.
+//! A client's write passes through [`Partition::execute`], which proposes it at once or queues it. When locks
+//! are released, [`Partition::grant_locks`] proposes the queued requests that can now proceed, the oldest
+//! first. A request comes from a gateway, which repeats it in further attempts until it has an answer.
 //!
-//! A transaction locks *plain keys* (those outside the etcd-style collections) while it commits, and is then their *holder*.
-//! Its *age* counts from its start on a logical clock, so a lower `started_us` is older. Three things make a request wait:
+//! A transaction locks plain keys while it commits, and is then their *holder*. Its age counts from its start
+//! on a logical clock, so a lower `started_us` is older. Three things make a request wait:
 //!
 //! - The lock of a holder, which the replica's state (`records`) shows.
-//! - A *claim*: a lock that is not held yet, but that an undecided entry or an older waiting request asks for.
-//! - A *reservation*, with which a transaction that is retried after a conflict delays younger writes of a key (`reservations`).
+//! - A *claim*: a lock that is not held yet, but that an undecided entry or an older waiting request asks
+//!   for.
+//! - A reservation (`reservations`).
 //!
-//! For example, transaction 20 holds `a`, and 30 and then 10 ask for it. The queue is 10, 30. When the release of 20's locks is
-//! proposed, the request of 10 is proposed right behind it, and its claim keeps 30 waiting.
+//! For example, transaction 20 holds `a`, and 30 and then 10 ask for it. The queue is 10, 30. When the
+//! release of 20's locks is proposed, the request of 10 is proposed right behind it, and its claim keeps 30
+//! waiting.
 //!
-//! The queue only provides fairness and saves log entries. Safety rests on the state machine (`records`), which refuses an
-//! entry that needs a locked key.
+//! The queue only provides fairness and saves log entries. Safety rests on the state machine (`records`),
+//! which refuses an entry that needs a locked key.
 //!
 //! Invariants:
-//! 1. A request waits only for holders, for requests that are in the log, and for older requests and reservations.
-//!    Transaction recovery aborts a holder that keeps an older request waiting, so there is no deadlock.
+//! 1. A request waits only for holders, for requests that are in the log, and for older requests and
+//!    reservations. Transaction recovery aborts a holder that keeps an older request waiting, so there is no
+//!    deadlock.
 //! 2. A request without an age of its own is younger than all that arrived before it.
 //!
-//! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems (wound-wait).
+//! Source: Rosenkrantz et al. 1978, System level concurrency control for distributed database systems
+//! (wound-wait).
 
 use super::reservations::WaitingWrite;
 use super::{AttemptCaller, AttemptEffect, Partition, ProposalKey};

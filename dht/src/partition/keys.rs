@@ -1,11 +1,12 @@
 //! Looks up plain keys in one replica of a partition, and lists them until the ring has `Capability::Scan`.
 //!
-//! A transaction stores a key's new value, the *intent*, in its lock on the key. It may already have committed in another
-//! partition, so a key with such a lock is reported as locked. The caller learns its true state by an ordinary read.
+//! A transaction with a write intent may already have committed in another partition, so its key is reported
+//! as locked. The caller learns its true state by an ordinary read.
 //!
 //! Invariants:
 //! 1. The work and the size of a page are bounded, whatever the query asks for.
-//! 2. A key that a committed transaction has created is in its page, even if its lock has not been released yet.
+//! 2. A key that a committed transaction has created is in its page, even if its lock has not been released
+//!    yet.
 
 use super::Partition;
 use crate::context::Context;

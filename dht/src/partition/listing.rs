@@ -1,7 +1,7 @@
 //! What one replica contributes to a *listing*, the list of all collections in the cluster.
 //!
-//! A *collection* is a named set of keys that lives in one partition. For a listing, one node asks every node for the
-//! collections of the partitions that it leads (`admin::listing`), and each builds its reply with the functions here.
+//! For a listing, one node asks every node for the collections of the partitions that it leads
+//! (`admin::listing`), and each builds its reply with the functions here.
 
 use super::Partition;
 use super::query::summary;

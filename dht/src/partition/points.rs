@@ -1,15 +1,15 @@
 //! A leader's answer to the read of a commit's point, and the points for which it keeps commit ids longer.
 //!
-//! A partition applies a commit at most once by recording its id, but forgets ids after a retention time. A commit therefore
-//! carries a *point*: a position that the log had reached before the commit was first sent. If no id after that position is
-//! forgotten, a missing id proves that the commit is new (`docs/design/commits.md`). A large commit can take longer to send
-//! than ids are kept, so its client asks the leader to postpone forgetting.
+//! A partition applies a commit at most once by recording its id, but forgets ids after a retention time. A
+//! commit therefore carries a point. If no id after the point is forgotten, a missing id proves that the
+//! commit is new (`docs/design/commits.md`). A large commit can take longer to send than ids are kept, so its
+//! client asks the leader to postpone forgetting.
 //!
-//! A transaction that has had a conflict *reserves* keys with its reads. Such a read waits until older transactions are done with
-//! those keys, which begins its *turn* (`reservations`). `TurnRead` is that waiting read: of one plain key, or of a point that
-//! reserves keys (*items*) of a collection.
+//! A read that reserves keys waits for its transaction's turn (`reservations`). `TurnRead` is that waiting
+//! read: of one plain key, or of a point that reserves keys of a collection.
 //!
-//! A postponement is only a hint in the leader's memory. If it is lost, a late commit gets an unknown outcome.
+//! A postponement is only a hint in the leader's memory. If it is lost, a late commit gets an unknown
+//! outcome.
 
 use super::blocked::KeyRead;
 use super::{AttemptCaller, Partition};

@@ -1,8 +1,9 @@
-//! Answers a *probe*, with which a gateway asks what has become of a large write before it sends the payload again.
+//! Answers a probe, with which a gateway asks what has become of a large write before it sends the payload
+//! again.
 //!
-//! A *gateway* is the node that forwards a client's write to the partition's leader. A probe has only the write's sequence
-//! number in its session, and its size. If the leader has the write, it treats the probe as a retry. Otherwise it answers
-//! `NotReceived`, which asks for the payload. `Busy` and `Overloaded` do not ask for it.
+//! A probe has only the write's sequence number in its session, and its size. If the leader has the write, it
+//! treats the probe as a retry. Otherwise it answers `NotReceived`, which asks for the payload. `Busy` and
+//! `Overloaded` do not ask for it.
 
 use super::{AttemptCaller, Partition};
 use crate::context::Context;

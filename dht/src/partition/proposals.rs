@@ -1,15 +1,15 @@
 //! The callers that wait for a leader's undecided proposals.
 //!
-//! A *proposal* is a log entry that this leader has appended and not yet applied. A node that needs such an entry sends an
-//! *attempt*, one transmission of its operation, and repeats it if no reply comes. An `AttemptCaller` says where the reply to
-//! one attempt goes. A `ProposalKey` identifies the operation, such as a write by its session and sequence number, so that a
-//! repeated attempt finds the first one's entry.
+//! A *proposal* is a log entry that this leader has appended and not yet applied. A node that needs such an
+//! entry sends an attempt, and repeats it if no reply comes. An `AttemptCaller` says where the reply to one
+//! attempt goes. A `ProposalKey` identifies the operation, such as a write by its session and sequence
+//! number, so that a repeated attempt finds the first one's entry.
 //!
-//! For example, attempt 1 of a write `begin`s a proposal at index 7. Attempt 2 `join`s it instead of appending a second entry.
-//! When entry 7 is applied, `end` returns attempt 2, which gets the reply.
+//! For example, attempt 1 of a write `begin`s a proposal at index 7. Attempt 2 `join`s it instead of
+//! appending a second entry. When entry 7 is applied, `end` returns attempt 2, which gets the reply.
 //!
-//! A proposal has several callers if different operations need the same entry. For example, a transaction's coordinator and the
-//! leader itself may both ask to finish that transaction. Each of them gets a reply.
+//! A proposal has several callers if different operations need the same entry. For example, a transaction's
+//! coordinator and the leader itself may both ask to finish that transaction. Each of them gets a reply.
 //!
 //! Most partitions have at most one proposal at a time, so one is stored without allocating a tree.
 

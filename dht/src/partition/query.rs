@@ -1,8 +1,7 @@
 //! Answers the queries of a collection: ranges, watches, leases and transactions that only read.
 //!
-//! A *collection* is an MVCC key space with leases, as in etcd, and lives in one partition. The leader takes a query in
-//! `handle_query`, and answers it in `answer_query` after a *leadership check*, in which a quorum confirms that it still leads
-//! (Raft's ReadIndex). `page` and `lease_page` read the local state without that check, so a follower can serve them too.
+//! The leader takes a query in `handle_query`, and answers it in `answer_query` after a leadership check.
+//! `page` and `lease_page` read the local state without that check, so a follower can serve them too.
 //!
 //! A lease is *expiring* from when the leader proposes its expiry until that entry is applied.
 //!

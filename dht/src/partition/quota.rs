@@ -1,15 +1,17 @@
-//! Checks a write against its collection's quota in bytes, at the partition's leader, before the write is proposed.
+//! Checks a write against its collection's quota in bytes, at the partition's leader, before the write is
+//! proposed.
 //!
-//! A *collection* is a named set of keys in one partition, and an *edit* is a write to it, usually an etcd-style transaction. A
-//! quota limits a collection's current data, without its history. The rejection `QuotaExceeded` is final. `Busy` makes the
-//! *gateway*, the node that received the client's request, try again, because undecided entries may still change the answer.
+//! A quota limits a collection's current data, without its history. The rejection `QuotaExceeded` is final.
+//! `Busy` makes the gateway try again, because undecided entries may still change the answer.
 //!
-//! For example, 100 bytes of a quota are free. A write of 300 bytes is admitted. The next write is `Busy` while the first is
-//! undecided, and `QuotaExceeded` once that has added its bytes.
+//! For example, 100 bytes of a quota are free. A write of 300 bytes is admitted. The next write is `Busy`
+//! while the first is undecided, and `QuotaExceeded` once that has added its bytes.
 //!
 //! Invariants:
-//! 1. A write is refused only if its collection has reached its quota, so the write that crosses it is applied.
-//! 2. A write that only reads, deletes or compacts is never refused. Nor is one that adds no more bytes than it frees.
+//! 1. A write is refused only if its collection has reached its quota, so the write that crosses it is
+//!    applied.
+//! 2. A write that only reads, deletes or compacts is never refused. Nor is one that adds no more bytes than
+//!    it frees.
 //! 3. The writes to one collection have no effect on the admission to another.
 
 use super::Partition;

@@ -1,8 +1,9 @@
 //! Reads a scan from a group of local replicas, in slices.
 //!
 //! This is a k-way merge: a heap has the next key of each replica, and the page always takes the first. So it
-//! reads hardly any key that is not in the page, and opens a cursor only in the replicas that have such a key.
-//! A group that searches, or is of a collection, has one replica, whose index may supply the keys instead.
+//! reads hardly any key that is not in the page, and opens a cursor only in the replicas that have such a
+//! key. A group that searches, or is of a collection, has one replica, whose index may supply the keys
+//! instead.
 //!
 //! Work is counted in bytes, so that stepping to a key and filtering a value have one measure.
 //!

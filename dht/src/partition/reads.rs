@@ -1,14 +1,15 @@
 //! Linearizable reads at the leader.
 //!
-//! A leader may have been deposed without knowing it, so a read waits until a quorum confirms that this node still leads. That
-//! round trip is a *leadership check*, like Raft's ReadIndex. `ReadTarget` says what to answer after it.
+//! A leader may have been deposed without knowing it, so a read waits for a leadership check. `ReadTarget`
+//! says what to answer after it.
 //!
-//! Usually `handle_read` queues the read. When the node next sends its messages (a *flush*), `assign_check` gives all new reads
-//! one check. `answer_reads` answers them once a quorum has replied. With three members, a read that a follower has sent needs no
-//! check, because its request shows that it still follows this leader, and the two are a quorum.
+//! Usually `handle_read` queues the read. When the node next sends its messages (a *flush*), `assign_check`
+//! gives all new reads one check. `answer_reads` answers them once a quorum has replied. With three members,
+//! a read that a follower has sent needs no check, because its request shows that it still follows this
+//! leader, and the two are a quorum.
 //!
-//! The functions that take a new read return an `AttemptEffect`, which says whether the flush has a check or an entry to send. A
-//! replica's *records* are its data, and `log.chosen()` is the index up to which its log is decided.
+//! The functions that take a new read return an `AttemptEffect`, which says whether the flush has a check or
+//! an entry to send. `log.chosen()` is the index up to which the replica's log is decided.
 //!
 //! Invariant: a read is served once a quorum has confirmed, after the read arrived, that this node leads, and
 //! once the records include every entry that another member may have known as decided at that time.

@@ -1,31 +1,36 @@
-//! The keys that retried transactions have reserved at a leader, so that they take turns instead of conflicting again.
+//! The keys that retried transactions have reserved at a leader, so that they take turns instead of
+//! conflicting again.
 //!
-//! A client holds no lock between its reads and its commit. After a conflict, its reads therefore *reserve* their keys. The
-//! leader delays such a read while older transactions have reserved the key or wait to write it. The answer begins the
-//! transaction's *turn*, during which younger writes of the key wait. The turn ends with the commit, or expires. A transaction
-//! is identified by `started_us`, its start on a logical clock, and a lower value is older.
+//! A client holds no lock between its reads and its commit. After a conflict, its reads therefore reserve
+//! their keys. The leader delays such a read while older transactions have reserved the key or wait to write
+//! it. The answer begins the transaction's turn, during which younger writes of the key wait. The turn ends
+//! with the commit, or expires. A transaction is identified by `started_us`, its start on a logical clock,
+//! and a lower value is older.
 //!
-//! For example, the transactions 10, 20 and 30 have all reserved the key `stock`. The read of 10 is answered at once, and the
-//! other two wait. If 10 then commits a write of `stock`, the read of 20 returns the new value, and 30 goes on waiting. If 10
-//! only reads in this partition, both reads are answered together when it ends (invariant 4).
+//! For example, the transactions 10, 20 and 30 have all reserved the key `stock`. The read of 10 is answered
+//! at once, and the other two wait. If 10 then commits a write of `stock`, the read of 20 returns the new
+//! value, and 30 goes on waiting. If 10 only reads in this partition, both reads are answered together when
+//! it ends (invariant 4).
 //!
-//! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its result.
+//! A reservation is a hint in the leader's memory. It decides when a request is handled, and never its
+//! result.
 //!
-//! A read arrives at [`Partition::reserve`], and goes on to [`Partition::read_in_turn`] once the leader has confirmed that it
-//! still leads. [`Partition::end_turn`] and [`Partition::expire_reservations`] end turns. The writes wait in `key_lock_queue`.
+//! A read arrives at [`Partition::reserve`], and goes on to [`Partition::read_in_turn`] once the leader has
+//! confirmed that it still leads. [`Partition::end_turn`] and [`Partition::expire_reservations`] end turns.
+//! The writes wait in `key_lock_queue`.
 //!
-//! A transaction can reserve a plain key, or a key (*item*) or a prefix in a collection, which is an etcd-style key space. All three
-//! are encoded as a `Key`, the reservation's *name* (`reserved_prefixes`), so "key" below means any such name. A *gateway* is the
-//! node that forwards the client's request, and each transmission is an *attempt*.
+//! A transaction can reserve a plain key, or a key (*item*) or a prefix in a collection. All three are
+//! encoded as a `Key`, the reservation's *name* (`reserved_prefixes`), so "key" below means any such name.
 //!
 //! Invariants:
-//! 1. A reservation delays only younger reservations and younger writes of its key, so there is no deadlock (as in wound-wait
-//!    locking).
-//! 2. It delays a write for at most the setting `lock_age_max`, except that commits wait for the end of a longer turn. A
-//!    turn lasts for at most `Config::turn_max`.
-//! 3. A read waits for its turn until its gateway gives up. Answering a whole crowd at once would make all but one conflict.
-//! 4. After a turn that has not written the key, more transactions have their turns together. Readers of a common key, and
-//!    clients that have vanished, therefore delay the others only briefly.
+//! 1. A reservation delays only younger reservations and younger writes of its key, so there is no deadlock
+//!    (as in wound-wait locking).
+//! 2. It delays a write for at most the setting `lock_age_max`, except that commits wait for the end of a
+//!    longer turn. A turn lasts for at most `Config::turn_max`.
+//! 3. A read waits for its turn until its gateway gives up. Answering a whole crowd at once would make all
+//!    but one conflict.
+//! 4. After a turn that has not written the key, more transactions have their turns together. Readers of a
+//!    common key, and clients that have vanished, therefore delay the others only briefly.
 //!
 //! Source: `docs/design/transactions.md`, "Reservations".
 

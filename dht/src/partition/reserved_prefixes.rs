@@ -1,13 +1,12 @@
 //! An index that finds the reserved prefixes with which a key begins.
 //!
-//! A transaction that is retried after a conflict *reserves* the keys and prefixes that it reads, so that younger writes of
-//! them wait (see `reservations`). The leader keeps a queue of transactions for each, in a table that is sorted by *name*. The
-//! name of a key in a collection is the byte `RESERVED`, a hash of the collection's name, and the key. The name of a prefix
-//! also has [`ANY_SUFFIX`] at its end.
+//! The leader keeps a queue of transactions for each reserved key or prefix (see `reservations`), in a table
+//! that is sorted by *name*. The name of a key in a collection is the byte `RESERVED`, a hash of the
+//! collection's name, and the key. The name of a prefix also has [`ANY_SUFFIX`] at its end.
 //!
-//! A write has to find every reservation that overlaps it. For example, a deletion of all keys under `a/b/` finds the reserved
-//! prefix `a/b/c/` by a range scan of that table. But the name of the reserved prefix `a/` is outside that range, and this
-//! index finds it.
+//! A write has to find every reservation that overlaps it. For example, a deletion of all keys under `a/b/`
+//! finds the reserved prefix `a/b/c/` by a range scan of that table. But the name of the reserved prefix `a/`
+//! is outside that range, and this index finds it.
 
 use core::ops::Bound::{Included, Unbounded};
 use messages::commit::ANY_SUFFIX;

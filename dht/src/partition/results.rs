@@ -1,4 +1,5 @@
-//! Sends the result of an applied log entry to the node that has asked this leader for the write (the `AttemptCaller`).
+//! Sends the result of an applied log entry to the node that has asked this leader for the write (the
+//! `AttemptCaller`).
 //!
 //! Invariant: the reply fits into a peer message.
 

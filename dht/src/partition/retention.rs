@@ -1,8 +1,8 @@
-//! Limits the memory of a replica's log. The replica keeps applied entries, so that a member that is absent or lags can catch
-//! up from them. Once they are dropped, that member needs a *snapshot*, a copy of all the replica's data.
+//! Limits the memory of a replica's log. The replica keeps applied entries, so that a member that is absent
+//! or lags can catch up from them. Once they are dropped, that member needs a snapshot.
 //!
-//! Invariant: while memory allows it, a log is retained for as long as it is smaller than its replica. A member
-//! therefore gets a snapshot only if it has missed about as much as that snapshot holds.
+//! Invariant: while memory allows it, a log is retained for as long as it is smaller than its replica. A
+//! member therefore gets a snapshot only if it has missed about as much as that snapshot holds.
 //!
 //! Source: `docs/design/durability.md`, "Catching up".
 

@@ -1,10 +1,10 @@
-//! A replica's background work, which grows with the data and so is spread over many turns of the event loop. Also says which
-//! requests have to wait for that work, for the leader's admission control.
+//! A replica's background work, which grows with the data and so is spread over many turns of the event loop.
+//! Also says which requests have to wait for that work, for the leader's admission control.
 //!
-//! One turn is a *slice*, and has a budget of *steps*. A replica is *settled* when none of this work is left:
+//! One turn is a slice, and has a budget of *steps*. A replica is *settled* when none of this work is left:
 //!
-//! - The records store the tombstones of large deletions. Such a deletion in a *collection* (a named set of keys with
-//!   revisions and leases, as in etcd) takes effect at once, and the collection `is_deleting` until its tombstones are stored.
+//! - The records store the tombstones of large deletions. Such a deletion in a collection takes effect at
+//!   once, and the collection `is_deleting` until its tombstones are stored.
 //! - The secondary indexes read the keys that they lack.
 //! - The leader starts and removes the timers of leases and TTLs.
 //! - A *large watch* sends a watcher a revision with very many events.

@@ -1,11 +1,12 @@
-//! Tells a replica's records when the entries that concern TTLs were written (`store::expiry::starts`), also across a restart.
+//! Tells a replica's records when the entries that concern TTLs were written (`store::expiry::starts`), also
+//! across a restart.
 //!
-//! An entry counts as written when it is applied here. One from the WAL counts from the wall-clock time of its record, so the
-//! time for which the node was down passes for its TTLs.
+//! An entry counts as written when it is applied here. One from the WAL counts from the wall-clock time of
+//! its record, so the time for which the node was down passes for its TTLs.
 //!
-//! The keys that have expired meanwhile still exist until a leader has logged their expiry. So the first leader after a restart
-//! or a lost quorum *catches up*: it turns clients away until then, unless it proposes no round of expiries for
-//! [`CATCH_UP_MAX`].
+//! The keys that have expired meanwhile still exist until a leader has logged their expiry. So the first
+//! leader after a restart or a lost quorum *catches up*: it turns clients away until then, unless it proposes
+//! no round of expiries for [`CATCH_UP_MAX`].
 //!
 //! Source: `docs/design/collections.md`, "Times of expiry".
 

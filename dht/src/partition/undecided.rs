@@ -1,18 +1,18 @@
-//! Back-pressure at a leader: limits the entries that are proposed and not yet decided. The admission of writes asks
-//! [`Partition::is_overloaded`], and a write that is turned away is retried by its sender.
+//! Back-pressure at a leader: limits the entries that are proposed and not yet decided. The admission of
+//! writes asks [`Partition::is_overloaded`], and a write that is turned away is retried by its sender.
 //!
-//! There are limits on the entries' size and on their *work*: the bytes that applying them processes. A small patch of a large
-//! JSON document, for example, has little size and much work (`store::records::work`).
+//! There are limits on the entries' size and on their work. A small patch of a large JSON document, for
+//! example, has little size and much work (`store::records::work`).
 //!
-//! *Write credit* is a further throttle. It applies while the members are leaving and a snapshot of the partition's last copy
-//! has to reach another node. Writes add to that snapshot, and could keep it from ever finishing. So each chunk that is sent
-//! earns credit, and writes spend it.
+//! *Write credit* is a further throttle. It applies while the members are leaving and a snapshot of the
+//! partition's last copy has to reach another node. Writes add to that snapshot, and could keep it from ever
+//! finishing. So each chunk that is sent earns credit, and writes spend it.
 //!
 //! Invariants:
-//! 1. A write is admitted if the entries before it are below the limit, whatever its own size. So a large write does not
-//!    starve.
-//! 2. Small writes may exceed the limit on size, and writes without work ignore the limit on work. So neither waits for large
-//!    or expensive ones.
+//! 1. A write is admitted if the entries before it are below the limit, whatever its own size. So a large
+//!    write does not starve.
+//! 2. Small writes may exceed the limit on size, and writes without work ignore the limit on work. So neither
+//!    waits for large or expensive ones.
 
 use super::{AttemptCaller, Partition, ProposalKey};
 use crate::context::Context;

@@ -1,12 +1,12 @@
 //! Answers the watch queries for collections at a partition's leader.
 //!
-//! A collection is a key space with etcd's data model: each write makes a *revision*, and old revisions are readable until they
-//! are *compacted*. A watch query is a long poll for the events after a revision, optionally with the keys' previous values. It
-//! is *parked* while there are none. `answer_watch` normally replies at once. But a *large* revision has too many events to
-//! read in one step, so `continue_large_watch` reads them in slices between the node's other inputs.
+//! A watch query is a long poll for the events after a revision, optionally with the keys' previous values.
+//! It is *parked* while there are none. `answer_watch` normally replies at once. But a *large* revision has
+//! too many events to read in one step, so `continue_large_watch` reads them in slices between the node's
+//! other inputs.
 //!
-//! Whenever events cannot be delivered, the reply is `Compacted(n)`: nothing before revision `n` is available. The watcher then
-//! reads all keys again, and watches from there.
+//! Whenever events cannot be delivered, the reply is `Compacted(n)`: nothing before revision `n` is
+//! available. The watcher then reads all keys again, and watches from there.
 //!
 //! Invariant: a reply has whole revisions, and fits into a peer message.
 

@@ -1,8 +1,8 @@
-//! Delays moving replicas between nodes while nodes keep joining, because each join changes the *placement* again: the computed
-//! assignment of replicas to nodes. The rebalancer asks `are_expected` before it starts a move.
+//! Delays moving replicas between nodes while nodes keep joining, because each join changes the placement
+//! again. The rebalancer asks `are_expected` before it starts a move.
 //!
-//! For example, with a `rebalance_delay` of 1 s, a join at 0 s delays moves until 5 s. A second join at 3 s delays them until
-//! 23 s. However many follow, the series delays them until 100 s at most.
+//! For example, with a `rebalance_delay` of 1 s, a join at 0 s delays moves until 5 s. A second join at 3 s
+//! delays them until 23 s. However many follow, the series delays them until 100 s at most.
 
 use crate::context::Context;
 use ring::Time;

@@ -1,14 +1,16 @@
-//! What a partition's leader does when a node that should get a replica has no room for it, or has a disk problem.
+//! What a partition's leader does when a node that should get a replica has no room for it, or has a disk
+//! problem.
 //!
-//! The *placement* assigns partitions to the *holders*, which are the nodes that store data. A partition's *targets* are the
-//! holders that it should be on. The rebalancer calls this module while the partition's members differ from its targets. A
-//! partition is *complete* if it has as many members on holders as it has targets. The *overlap* of some nodes counts their
-//! pairs that share a zone or a process, and so would fail together.
+//! The rebalancer calls this module while a partition's members differ from its targets. A partition is
+//! *complete* if it has as many members on holders as it has targets.
 //!
 //! Invariants:
-//! 1. A partition that lacks a member takes any node with room, the nearest on the consistent-hashing circle first.
-//! 2. A partition with too many members drops one without waiting. That frees memory for which another move may be waiting.
-//! 3. A complete partition waits for a target without room for [`CALL_OFF_AFTER`], and then keeps its present member.
+//! 1. A partition that lacks a member takes any node with room, the nearest on the consistent-hashing circle
+//!    first.
+//! 2. A partition with too many members drops one without waiting. That frees memory for which another move
+//!    may be waiting.
+//! 3. A complete partition waits for a target without room for [`CALL_OFF_AFTER`], and then keeps its present
+//!    member.
 
 use super::is_in;
 use super::room::{has_room, reported_load};

@@ -1,19 +1,21 @@
-//! Chooses the changes of members for a *disputed* partition: one whose replicas differ, while it is not known which is right.
-//! At the partition's leader, the rebalancer asks `next_step` before it moves such a partition.
+//! Chooses the changes of members for a disputed partition. At the partition's leader, the rebalancer asks
+//! `next_step` before it moves such a partition.
 //!
-//! The *placement* computes which nodes should have each partition, and those are the partition's *targets*. A member *stays*
-//! if it is a target, or at least a *holder*: a node that the placement may give replicas, of whichever partition. Any other
-//! member is about to lose its replica, for example because it is being taken out of the cluster. It is *leaving* if it can
+//! A member *stays* if it is a target, or at least a holder of whichever partition. Any other member is about
+//! to lose its replica, for example because it is being taken out of the cluster. It is *leaving* if it can
 //! still vote, and *down* if not.
 //!
-//! A new member gets a copy of the leader's replica. Let A, B and C be the members, with A as the leader, and let only C be
-//! right. If D replaced C in the usual way, all members would agree on the damage, and the dispute would end unnoticed.
-//! So C stays, whatever the placement says. If C has to leave, it first becomes the leader, and D gets a copy of its replica.
+//! A new member gets a copy of the leader's replica. Let A, B and C be the members, with A as the leader, and
+//! let only C be right. If D replaced C in the usual way, all members would agree on the damage, and the
+//! dispute would end unnoticed. So C stays, whatever the placement says. If C has to leave, it first becomes
+//! the leader, and D gets a copy of its replica.
 //!
 //! Invariants:
 //! 1. A member that stays is not removed, even if the ring is configured for fewer copies.
-//! 2. A member that is down is replaced as usual, and before any other, because the quorum matters more than the dispute.
-//! 3. A leaving member is replaced in the usual way too, if it has not taken the lead after a failover's time.
+//! 2. A member that is down is replaced as usual, and before any other, because the quorum matters more than
+//!    the dispute.
+//! 3. A leaving member is replaced in the usual way too, if it has not taken the lead after a failover's
+//!    time.
 //!
 //! Source: `docs/design/comparison.md`, "Moves during a dispute".
 

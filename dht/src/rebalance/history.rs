@@ -1,14 +1,14 @@
 //! Chooses the partitions whose history has to be compacted so that a new replica fits its node.
 //!
-//! *History* is the old revisions and events that a replica keeps beside its live data. A node has a *shortage* if it has room
-//! for the live data of a replica, but not for its history as well.
+//! A node has a *shortage* if it has room for the live data of a replica, but not for its history as well.
 //!
-//! The rebalancer, which moves replicas between nodes, calls [`HistoryShortages::record`] each time that it finds no room for
-//! one. The node then compacts the partitions that [`HistoryShortages::pop_due`] returns. For example, a replica has 60 MB of
-//! live data and 70 MB of history, and the receiver has room for 100 MB. After 3 s, the history is compacted to 20 MB.
+//! The rebalancer, which moves replicas between nodes, calls [`HistoryShortages::record`] each time that it
+//! finds no room for one. The node then compacts the partitions that [`HistoryShortages::pop_due`] returns.
+//! For example, a replica has 60 MB of live data and 70 MB of history, and the receiver has room for 100 MB.
+//! After 3 s, the history is compacted to 20 MB.
 //!
-//! A compaction cannot be undone, and a node's reported load lags behind the replicas that it drops and receives. So only
-//! one partition for each node is chosen at a time, and only when its shortage has lasted.
+//! A compaction cannot be undone, and a node's reported load lags behind the replicas that it drops and
+//! receives. So only one partition for each node is chosen at a time, and only when its shortage has lasted.
 
 use super::room::REPLICA_ROOM_PER_MILLE;
 use crate::partition::Partition;

@@ -1,16 +1,17 @@
 //! Moves the leadership of a partition to the member that should have it.
 //!
-//! The rebalancer calls this file in its periodic *check* of each partition that this node leads. The partition's *targets* are
-//! the nodes that should hold its replicas. `balance` chooses the leader once the members need no change, and `hand_over_early`
-//! while replicas still have to move.
+//! The rebalancer calls this file in its periodic *check* of each partition that this node leads. `balance`
+//! chooses the leader once the members need no change, and `hand_over_early` while replicas still have to
+//! move.
 //!
-//! A member's *rank* (`LeaderRank`) says how well it would lead. From the best to the worst, it is fit, outranked, degraded
-//! (short of CPU time or on a bad link), just restarted, out of disk space, unwilling or unresponsive. A member is *outranked*
-//! if another is faster, nearer to the rest, or in the zone that should lead.
+//! A member's *rank* (`LeaderRank`) says how well it would lead. From the best to the worst, it is fit,
+//! outranked, degraded (short of CPU time or on a bad link), just restarted, out of disk space, unwilling or
+//! unresponsive. A member is outranked if another is faster, nearer to the rest, or in the zone that should
+//! lead.
 //!
-//! Among equal ranks, a fixed order for each partition decides, which *spreads* the leaders evenly over the nodes. A transfer
-//! that only does that is *paced*: it waits for a *turn*. For example, with a round trip of 20 ms, each turn uses up 10 ms, so
-//! a check every 100 ms starts about ten such transfers.
+//! Among equal ranks, a fixed order for each partition decides, which *spreads* the leaders evenly over the
+//! nodes. A transfer that only does that is *paced*: it waits for a *turn*. For example, with a round trip of
+//! 20 ms, each turn uses up 10 ms, so a check every 100 ms starts about ten such transfers.
 
 use crate::context::Context;
 use crate::context::timing::Timing;

@@ -1,24 +1,25 @@
-//! Load balancing: moves replicas away from nodes that are short of memory, and leaderships away from busy nodes.
+//! Load balancing: moves replicas away from nodes that are short of memory, and leaderships away from busy
+//! nodes.
 //!
-//! The *computed placement* gives each node about the same number of partitions. But a *collection*, an ordered key space that
-//! lives in one partition, can make that partition far larger or busier than the others. An *override* corrects this: it is a
-//! list of members in a partition's log that replaces the computed placement, and which the leader announces to the other nodes
-//! ([`super::overrides`]).
+//! The computed placement gives each node about the same number of partitions. But a collection can make its
+//! partition far larger or busier than the others. An override corrects this, and the leader announces it to
+//! the other nodes ([`super::overrides`]).
 //!
-//! This file has the *round* that each node runs once a second (`maintain`), the moves of leadership, the removal of overrides,
-//! and the dispatch of all balancing messages. [`super::shedding`] decides when to *shed* a replica, that is, give it to an
-//! emptier node.
+//! This file has the *round* that each node runs once a second (`maintain`), the moves of leadership, the
+//! removal of overrides, and the dispatch of all balancing messages. [`super::shedding`] decides when to
+//! *shed* a replica, that is, give it to an emptier node.
 //!
-//! A partition is *busy* if its collections get at least `busy_rate` operations a second, and a node's *leader load* is the sum
-//! of the rates of the busy partitions that it leads. For example, A leads two partitions with 500 operations a second each,
-//! and gossip shows that their member B is idle. A sends `OfferLeadership` for one of them. B checks the offer against its
-//! exact load, and accepts with `MoveLeadership`. A then logs an override that makes B the preferred leader.
+//! A partition is *busy* if its collections get at least `busy_rate` operations a second, and a node's
+//! *leader load* is the sum of the rates of the busy partitions that it leads. For example, A leads two
+//! partitions with 500 operations a second each, and gossip shows that their member B is idle. A sends
+//! `OfferLeadership` for one of them. B checks the offer against its exact load, and accepts with
+//! `MoveLeadership`. A then logs an override that makes B the preferred leader.
 //!
 //! Invariants:
 //! 1. A node offers at most one replica and one leadership per round.
 //! 2. Each move makes the load more even, as [`super::rules`] defines.
-//! 3. An override is removed only if the computed members would stay well below the load at which they shed, and large
-//!    collections would be spread no less evenly.
+//! 3. An override is removed only if the computed members would stay well below the load at which they shed,
+//!    and large collections would be spread no less evenly.
 //!
 //! Source: `docs/design/placement.md`, "Balance".
 

@@ -1,6 +1,7 @@
 //! What the offers of replicas and of leaderships have in common.
 //!
-//! To even out the load, a node *offers* a replica or a leadership to a less loaded node, once in each *round* (`super::load`).
+//! To even out the load, a node *offers* a replica or a leadership to a less loaded node, once in each
+//! *round* (`super::load`).
 
 use crate::context::Context;
 use core::time::Duration;

@@ -1,18 +1,19 @@
 //! A leader's part in placement overrides: it checks and proposes them, and announces them to the ring.
 //!
-//! A partition's *targets* are the nodes that should be its members. The *placement* computes them on every node from the
-//! gossiped member table. An *override* is a list in the partition's log that takes their place, for example to relieve a full
-//! node. The rebalancer uses one to start a *move*, which replaces a member with a target (`propose`), or to cancel a move that
-//! cannot happen (`call_off`).
+//! The placement computes a partition's targets on every node from the gossiped member table. The rebalancer
+//! overrides them, for example to relieve a full node. An override can start a *move*, which replaces a
+//! member with a target (`propose`), or cancel a move that cannot happen (`call_off`).
 //!
-//! A partition is *settled* if its members are its targets. A *failure domain* is a zone or a process, and `ctx.overlap`
-//! measures how far some nodes share them.
+//! A partition is *settled* if its members are its targets. A *failure domain* is a zone or a process, and
+//! `ctx.overlap` measures how far some nodes share them.
 //!
-//! For example, a partition is on A, B and C, and C is full. Its leader proposes the override A, B, D. Once that is decided,
-//! `refresh` copies it into the leader's own placement, and `announce` sends it to the other nodes. D is then a target.
+//! For example, a partition is on A, B and C, and C is full. Its leader proposes the override A, B, D. Once
+//! that is decided, `refresh` copies it into the leader's own placement, and `announce` sends it to the other
+//! nodes. D is then a target.
 //!
 //! Invariants:
-//! 1. An override that starts a move is proposed only for a partition that is at its target placement, with all members responding.
+//! 1. An override that starts a move is proposed only for a partition that is at its target placement, with
+//!    all members responding.
 //! 2. It never makes the members share more failure domains.
 
 use super::is_in;

@@ -1,17 +1,19 @@
-//! Whether a node has room for another replica. A leader asks before it sends a snapshot, and the receiver before it takes one.
-//! Both judge by the receiver's reported `Load`: the bytes of its data, and their limit.
+//! Whether a node has room for another replica. A leader asks before it sends a snapshot, and the receiver
+//! before it takes one. Both judge by the receiver's reported `Load`: the bytes of its data, and their limit.
 //!
-//! A node normally takes replicas until 85 % of that limit is used, and the rest is its *reserve*. There are two exceptions. A
-//! node that has restarted empty may have held more than that, so the reserve is *open* until its replicas are restored
-//! (`node::filling`). And a *promise* is room that a node sets aside when it accepts a fuller node's offer of a replica
-//! (`super::shedding`). *Overhead* is the memory that timers and the allocator add to the data.
+//! A node normally takes replicas until 85 % of that limit is used, and the rest is its *reserve*. There are
+//! two exceptions. A node that has restarted empty may have held more than that, so the reserve is *open*
+//! until its replicas are restored (`node::filling`). And a *promise* is room that a node sets aside when it
+//! accepts a fuller node's offer of a replica (`super::shedding`). *Overhead* is the memory that timers and
+//! the allocator add to the data.
 //!
 //! Invariants:
-//! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted member are restored,
-//!    and for those that it has promised to take from a fuller node.
-//! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a higher limit, which
-//!    senders of all releases follow.
-//! 3. While the reserve is open, the overhead of the data does not count. So all that a node has held returns to it after a restart.
+//! 1. A node keeps a reserve of its memory free of new replicas, except while the replicas of a restarted
+//!    member are restored, and for those that it has promised to take from a fuller node.
+//! 2. Sender and receiver apply the same rule to the same load. A node opens its reserve by reporting a
+//!    higher limit, which senders of all releases follow.
+//! 3. While the reserve is open, the overhead of the data does not count. So all that a node has held returns
+//!    to it after a restart.
 
 use crate::context::Context;
 use crate::partition::Partition;

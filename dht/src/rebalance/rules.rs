@@ -1,16 +1,16 @@
-//! The tests by which the load balancer decides whether to move a replica (`shedding`) or a leadership (`load`) from a *sender*
-//! node to a *receiver*.
+//! The tests by which the load balancer decides whether to move a replica (`shedding`) or a leadership
+//! (`load`) from a *sender* node to a *receiver*.
 //!
 //! - `has_capacity`: the sender is short of memory, and *sheds* any replica to an emptier node.
-//! - `evens_data`: memory is not short, but a partition has large *collections*. A collection is a named set of keys that is
-//!   stored in one partition, so it can make that partition much larger or busier than the others.
-//! - `evens_leaders`: the sender leads too many busy partitions. A partition's *rate* is the operations per second on its
-//!   collections, and a node's *leader load* is the sum of the rates of the busy partitions that it leads.
+//! - `evens_data`: memory is not short, but a partition has large collections. A collection can make its
+//!   partition much larger or busier than the others.
+//! - `evens_leaders`: the sender leads too many busy partitions. A partition's *rate* is the operations per
+//!   second on its collections.
 //!
 //! A node's *share* is the used fraction of its memory for data, usually in thousandths (`per_mille`).
 //!
-//! Invariant: after a move the receiver is less loaded than the sender was before it, by a margin. Under a constant load,
-//! moves therefore end.
+//! Invariant: after a move the receiver is less loaded than the sender was before it, by a margin. Under a
+//! constant load, moves therefore end.
 
 use crate::config::Config;
 use crate::context::Context;

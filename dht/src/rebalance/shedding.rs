@@ -1,14 +1,15 @@
-//! Moves replicas from fuller nodes to emptier ones, by offers. This file has both the offering and the accepting side.
+//! Moves replicas from fuller nodes to emptier ones, by offers. This file has both the offering and the
+//! accepting side.
 //!
-//! The load balancer calls [`Shedding::offer`] in each *round*, once a second. A node that is short of memory *sheds*: it
-//! offers any replica (`OfferReplica`). Any other node offers only partitions that are large because of their *collections*,
-//! which are sets of keys that are stored in one partition (`OfferCollections`).
+//! The load balancer calls [`Shedding::offer`] in each *round*, once a second. A node that is short of memory
+//! *sheds*: it offers any replica (`OfferReplica`). Any other node offers only partitions that are large
+//! because of their collections (`OfferCollections`).
 //!
-//! A move is recorded as an *override*: a list of members in a partition's log that replaces the computed placement. The
-//! *targets* are the nodes that should hold a partition, after any override. A node normally takes no replica above 85 % of its
-//! memory, but may *promise* room beyond that for an offered one. `Room` keeps those promises.
+//! A move is recorded as an override. A node normally takes no replica above 85 % of its memory, but may
+//! *promise* room beyond that for an offered one. `Room` keeps those promises.
 //!
-//! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as its leader:
+//! For example, let each node have 100 MB for data, and let partition 7 have 4 MB on A, B and C, with B as
+//! its leader:
 //!
 //! ```text
 //!        A      D
@@ -19,13 +20,16 @@
 //! 5.   94 MB  88 MB   A drops its replica, and only now considers its next offer, from its true load.
 //! ```
 //!
-//! An offer gets no reply, and any of these messages may be lost. A then tries another receiver in its next round.
+//! An offer gets no reply, and any of these messages may be lost. A then tries another receiver in its next
+//! round.
 //!
-//! Shedding is also how one new node relieves a full cluster. The placement gives it replicas of only a few neighbours, and
-//! those would take on others only up to 85 %. Without offers, the remaining nodes would stay full.
+//! Shedding is also how one new node relieves a full cluster. The placement gives it replicas of only a few
+//! neighbours, and those would take on others only up to 85 %. Without offers, the remaining nodes would stay
+//! full.
 //!
 //! Invariants:
-//! 1. A node makes at most one offer per round, and none while one of its replicas is on its way to a node that takes it.
+//! 1. A node makes at most one offer per round, and none while one of its replicas is on its way to a node
+//!    that takes it.
 //! 2. A receiver counts what it has promised as its load, so several nodes can shed to it at once.
 //! 3. Each move makes the load more even, as [`super::rules`] defines.
 //!

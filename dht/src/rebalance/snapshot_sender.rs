@@ -1,27 +1,32 @@
-//! Sends snapshots of this node's replicas in chunks: to members that lag too far to catch up from the log, and to *learners*,
-//! the nodes that are about to become members of a partition.
+//! Sends snapshots of this node's replicas in chunks: to members that lag too far to catch up from the log,
+//! and to learners.
 //!
-//! A caller asks for a transfer with `request`, and repeats that for as long as it needs it. `flush` starts the waiting
-//! transfers and sends chunks, `on_ack` ends a transfer once the receiver has installed it, and `handle_timeout` finds those
-//! that are stuck. This file schedules the transfers. `transfer` has the protocol of a single one.
+//! A caller asks for a transfer with `request`, and repeats that for as long as it needs it. `flush` starts
+//! the waiting transfers and sends chunks, `on_ack` ends a transfer once the receiver has installed it, and
+//! `handle_timeout` finds those that are stuck. This file schedules the transfers. `transfer` has the
+//! protocol of a single one.
 //!
-//! The transfers to one node share a *lane*, the stream of snapshot messages to it, and take turns chunk by chunk. The lane's
-//! *window* limits the bytes that are not acknowledged. A *probe* is an empty chunk that asks for an ack.
+//! The transfers to one node share a *lane*, the stream of snapshot messages to it, and take turns chunk by
+//! chunk. The lane's *window* limits the bytes that are not acknowledged. A *probe* is an empty chunk that
+//! asks for an ack.
 //!
-//! Partitions with the fewest copies start first. For example, all members of a partition may be leaving the cluster. The
-//! snapshot is then a *first copy*: the first on a node that stays. All lanes may share one network link, so no other learner's
-//! transfer starts while a first copy waits or runs. If those members have no disks either, the data would be lost without it.
-//! Such a first copy is called a *last copy*, which matters only in `transfer` (invariant 3).
+//! Partitions with the fewest copies start first. For example, all members of a partition may be leaving the
+//! cluster. The snapshot is then a *first copy*: the first on a node that stays. All lanes may share one
+//! network link, so no other learner's transfer starts while a first copy waits or runs. If those members
+//! have no disks either, the data would be lost without it. Such a first copy is called a last copy, which
+//! matters only in `transfer` (invariant 3).
 //!
-//! A key that is written after it was sent has to be sent again, so writes can *outrun* a transfer by adding data as fast as it
-//! is sent. The transfer may then *build ahead*: it builds all remaining chunks in memory, before the link has room for them.
-//! That fixes the snapshot at one log index, and the receiver gets the later writes from the log (`chase`).
+//! A key that is written after it was sent has to be sent again, so writes can *outrun* a transfer by adding
+//! data as fast as it is sent. The transfer may then *build ahead*: it builds all remaining chunks in memory,
+//! before the link has room for them. That fixes the snapshot at one log index, and the receiver gets the
+//! later writes from the log (`chase`).
 //!
 //! Invariants:
 //! 1. A chunk is sent again only after a probe that travelled behind it has found it missing.
-//! 2. The time in which a chunk waits in the send queue, or behind others that are being acknowledged, causes no timeout.
-//! 3. A transfer that writes outrun builds its chunks ahead, if the log can carry those writes. Otherwise it ends and backs
-//!    off. A last copy continues, and the writes are throttled instead.
+//! 2. The time in which a chunk waits in the send queue, or behind others that are being acknowledged, causes
+//!    no timeout.
+//! 3. A transfer that writes outrun builds its chunks ahead, if the log can carry those writes. Otherwise it
+//!    ends and backs off. A last copy continues, and the writes are throttled instead.
 //! 4. Chunks that are built ahead count as memory in use, and never make a node full.
 //!
 //! Source: `docs/design/network.md`, "Flow control".

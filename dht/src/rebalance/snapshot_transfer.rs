@@ -1,21 +1,20 @@
-//! The receiving side of snapshot transfers, which bring a partition's records and log state to a *learner* (a future member),
-//! or to a member that needs truncated entries.
+//! The receiving side of snapshot transfers, which bring a partition's records and log state to a learner, or
+//! to a member that needs truncated entries.
 //!
-//! The sender pushes numbered chunks to `on_chunk`, and the receiver acknowledges how many it has. The last chunk gives the log
-//! index of the snapshot. The receiver keeps its old replica until the snapshot is complete. If chunk 3 is lost, the receiver
-//! ignores chunks 4 and 5. The sender then sends a *probe*, which is an empty chunk that only asks for an ack, and the ack
-//! tells it to continue with chunk 3.
+//! The sender pushes numbered chunks to `on_chunk`, and the receiver acknowledges how many it has. The last
+//! chunk gives the log index of the snapshot. The receiver keeps its old replica until the snapshot is
+//! complete. If chunk 3 is lost, the receiver ignores chunks 4 and 5. The sender then sends a *probe*, which
+//! is an empty chunk that only asks for an ack, and the ack tells it to continue with chunk 3.
 //!
-//! A *last copy* is a replica without which the partition's data would be lost. A snapshot is *required* if it is a last copy
-//! or for a member, and *optional* otherwise. Only a *durable* node, one with a disk, has a `ctx.journal`, through which it
-//! writes to its write-ahead log (WAL) in synced batches.
+//! A snapshot is *required* if it is a last copy or for a member, and *optional* otherwise. Only a durable
+//! node has a `ctx.journal`, through which it writes to its write-ahead log (WAL) in synced batches.
 //!
 //! Invariants:
 //! 1. A transfer has one sender and numbered chunks, each of which is applied once.
 //! 2. A transfer is aborted if its sender is gone or it times out. A new one starts from the beginning.
 //! 3. A durable receiver writes each chunk to its WAL, and acknowledges it when that is synced.
-//! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member takes it even then.
-//!    [`Room`] says how much memory this node offers for new replicas.
+//! 4. A learner refuses a snapshot for which it has no room, unless that is the last copy. A member takes it
+//!    even then. [`Room`] says how much memory this node offers for new replicas.
 //!
 //! Source: `docs/design/reconfiguration.md`.
 

@@ -1,9 +1,9 @@
-//! Limits how many replicas a leader copies at once after an operator has changed the *layout*: the number of copies of each
-//! partition, or the rule that places them on nodes. Such a change may move all data, and is not urgent.
+//! Limits how many replicas a leader copies at once after an operator has changed the layout. Such a change
+//! may move all data, and is not urgent.
 //!
-//! Each pass of the rebalancer calls `begin_check`, then `try_start` before each transfer, and `on_settled` if no move is
-//! pending. The limit applies from the change until all partitions of this node have the members that the new layout gives
-//! them. It never delays the replacement of a lost member.
+//! Each pass of the rebalancer calls `begin_check`, then `try_start` before each transfer, and `on_settled`
+//! if no move is pending. The limit applies from the change until all partitions of this node have the
+//! members that the new layout gives them. It never delays the replacement of a lost member.
 
 use super::snapshot_sender::SnapshotSender;
 use crate::context::Context;

@@ -1,9 +1,9 @@
-//! Chooses which recorded changes to discard when they exceed their configured limit at this node, or memory is short.
+//! Chooses which recorded changes to discard when they exceed their configured limit at this node, or memory
+//! is short.
 //!
-//! A *rule* selects keys whose changes are kept as *events*. Each partition has one *queue* of events for each rule, and a
-//! *trim* is a log entry that discards the oldest events of a queue (`store::history`). A rule's limit applies to all its
-//! queues at a node together. The callers, `crate::history` and `crate::reclaim`, send the chosen trims to the partitions'
-//! leaders.
+//! Each partition has one queue of events for each rule (`store::history`). A rule's limit applies to all its
+//! queues at a node together. The callers, `crate::history` and `crate::reclaim`, send the chosen trims to
+//! the partitions' leaders.
 
 use super::fair_share;
 use crate::context::Context;

@@ -1,17 +1,15 @@
 //! Decides whether an input to a partition runs now, waits in the backlog, or is turned away.
 //!
-//! There are three kinds of input. An *attempt* is one transmission of a client's operation by its *gateway*, the node that has
-//! received it (`on_attempt`). The others are Paxos messages (`on_log`) and completed disk syncs (`on_synced`), which can
-//! decide entries and so cause them to be applied. An admitted input goes to the corresponding `handle_` function.
+//! There are three kinds of input. The first is an attempt of a client's operation (`on_attempt`). The others
+//! are Paxos messages (`on_log`) and completed disk syncs (`on_synced`), which can decide entries and so
+//! cause them to be applied. An admitted input goes to the corresponding `handle_` function.
 //!
-//! An input's *work* is the number of bytes that a replica processes to apply it. So that expensive commands cannot stall other
-//! partitions, the node does only a *slice* of work at a time, and then *pauses* such work to serve its other inputs. Inputs
-//! that cause work wait in the *backlog* meanwhile (`super::backlog`), and `run_backlog` admits them later.
+//! So that expensive commands cannot stall other partitions, the node does only a slice of work at a time,
+//! and then *pauses* such work to serve its other inputs. Inputs that cause work wait in the *backlog*
+//! meanwhile (`super::backlog`), and `run_backlog` admits them later.
 //!
-//! A transaction is *long* if its conditions cover so many keys that checking them takes several slices (`super::compares`).
-//! It returns to the backlog after each slice, as an `Input::Comparison`.
-//!
-//! A *reservation* lets a retried transaction queue for a key at the leader (`partition::reservations`).
+//! A transaction is *long* if its conditions cover so many keys that checking them takes several slices
+//! (`super::compares`). It returns to the backlog after each slice, as an `Input::Comparison`.
 
 use super::backlog::{Backlog, Input};
 use super::{Replicas, compares};

@@ -1,20 +1,19 @@
 //! Time slices for expensive commands, so that they cannot stall other partitions.
 //!
-//! A JSON patch of a few bytes may process megabytes at every replica. *Work* is the number of bytes that a replica processes
-//! to apply a command, and a *slice* is the work that the node does before other inputs get a turn. When a slice is used up,
-//! the inputs that would cause more work wait here, in one queue per partition. The node turns to its other inputs for as long
-//! as the slice took, and then serves the queues in turn. Inputs wait instead of decided entries, so a replica's records
-//! always match its log. `admission` makes the calls: `charge` after work, `push` while `is_paused`, and `pop` after the
-//! pause.
+//! A JSON patch of a few bytes may process megabytes at every replica. When a slice of work is used up, the
+//! inputs that would cause more work wait here, in one queue per partition. The node turns to its other
+//! inputs for as long as the slice took, and then serves the queues in turn. Inputs wait instead of decided
+//! entries, so a replica's records always match its log. `admission` makes the calls: `charge` after work,
+//! `push` while `is_paused`, and `pop` after the pause.
 //!
-//! An *attempt* is one transmission of a client's operation. A *long comparison* is an attempt of a transaction whose
-//! conditions take several slices to check (`super::compares`). The pauses are shorter while one is at risk of missing its
-//! deadline.
+//! A *long comparison* is an attempt of a transaction whose conditions take several slices to check
+//! (`super::compares`). The pauses are shorter while one is at risk of missing its deadline.
 //!
 //! Invariants:
 //! 1. A partition's waiting inputs keep their order.
 //! 2. Light and heavy work have separate slices, so a patch of a small document does not wait for large ones.
-//! 3. One input causes a bounded amount of work, because leaders limit what is undecided and what a message carries.
+//! 3. One input causes a bounded amount of work, because leaders limit what is undecided and what a message
+//!    carries.
 
 use crate::config::Config;
 use crate::partition::AttemptCaller;

@@ -1,18 +1,18 @@
 //! Checks a transaction's comparisons of many keys in time slices, before the leader proposes or answers it.
 //!
-//! A *comparison* is a condition of an etcd-style transaction, and can cover a range of many keys. Checking it at once would
-//! stall the node, so the leader does a bounded amount of work, a *slice*, at a time. A comparison is *long* if it takes more
-//! than one slice. An *attempt* is one transmission of a client's operation by its *gateway*, the node that received the
-//! request.
+//! A *comparison* is a condition of an etcd-style transaction, and can cover a range of many keys. Checking
+//! it at once would stall the node, so the leader does one slice of work at a time. A comparison is *long* if
+//! it takes more than one slice.
 //!
-//! Between the slices, the attempt waits in the *backlog*, the node's queue of expensive inputs. Its progress is kept in the
-//! transaction, as a *note* such as "holds for the keys before `m`, as of revision 90" (`store::collection::CompareNote`). The
-//! notes go into the log entry, so the replicas need not compare the keys that they cover.
+//! Between the slices, the attempt waits in the backlog. Its progress is kept in the transaction, as a *note*
+//! such as "holds for the keys before `m`, as of revision 90" (`store::collection::CompareNote`). The notes
+//! go into the log entry, so the replicas need not compare the keys that they cover.
 //!
-//! The caller asks [`is_long`], then [`may_wait`] for a new attempt, and calls [`run_slice`] each time that [`is_next`] holds,
-//! until the comparisons are complete.
+//! The caller asks [`is_long`], then [`may_wait`] for a new attempt, and calls [`run_slice`] each time that
+//! [`is_next`] holds, until the comparisons are complete.
 //!
-//! Invariant: a partition checks one attempt at a time, the oldest first. If they shared the slices, all could miss their deadlines.
+//! Invariant: a partition checks one attempt at a time, the oldest first. If they shared the slices, all
+//! could miss their deadlines.
 
 use super::backlog::Backlog;
 use crate::context::Context;

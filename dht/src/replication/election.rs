@@ -1,13 +1,11 @@
 //! Schedules elections, and asks peers for catch-up when a replica knows no leader.
 //!
-//! A *ballot* is like a Raft term, and a *promise* like a Raft vote that carries the voter's entries. `Vote` says how sure it has
-//! to be that a member can vote: `Possibly` (not known to be down), `Presumably` (not silent either) or `Now` (running, with no
-//! overdue sync). A request for *catch-up* asks a peer for newer decided entries. Unlike a ballot, it deposes no leader.
+//! `Vote` says how sure it has to be that a member can vote: `Possibly` (not known to be down), `Presumably`
+//! (not silent either) or `Now` (running, with no overdue sync). A request for *catch-up* asks a peer for
+//! newer decided entries. Unlike a ballot, it deposes no leader.
 //!
-//! A replica is *recovering* from a restart until it has caught up with a leader, and is *stopped* if it has violated an
-//! invariant. A node is *sidelined* while its disk is stalled, and *starved* while its disk has no space for a replica's next
-//! entries. A member is *proved dead* if it is certain never to vote again, and a partition's *target members* are the nodes that
-//! should have its replicas.
+//! A replica is recovering from a restart until it has caught up with a leader. A node is *sidelined* while
+//! its disk is stalled, and *starved* while its disk has no space for a replica's next entries.
 //!
 //! `schedule_election` sets a partition's timer. When that fires, the parent module calls, in this order:
 //!
@@ -15,9 +13,10 @@
 //! 2. `may_campaign`, and `delegate_election` if this node cannot win.
 //! 3. `campaign`, which starts a new ballot.
 //!
-//! `election_attempts` counts a partition's ballots, and its waits for a quorum, since it last had a leader. The count drives the
-//! backoff. The `on_*` functions react to news about other nodes. `drive` gives a replica's Paxos log an input, and processes its
-//! outputs. After the input `suspect_leader`, those schedule an election.
+//! `election_attempts` counts a partition's ballots, and its waits for a quorum, since it last had a leader.
+//! The count drives the backoff. The `on_*` functions react to news about other nodes. `drive` gives a
+//! replica's Paxos log an input, and processes its outputs. After the input `suspect_leader`, those schedule
+//! an election.
 
 use super::Replicas;
 use crate::context::Context;

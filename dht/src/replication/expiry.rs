@@ -1,11 +1,13 @@
-//! One timer for the expiries of keys and leases, and the timeouts of watches, in all partitions that this node leads.
+//! One timer for the expiries of keys and leases, and the timeouts of watches, in all partitions that this
+//! node leads.
 //!
-//! Each leader has its own timers, and when one fires, it logs the expiry (`partition::expiry`). `Replicas::expiries` has the next
-//! due time of each partition, and the node wakes up at `next_expiry` to call `expire_due`. That may be too early, because
-//! `schedule_expiry` only lowers it, and `expire_due` makes it exact again.
+//! Each leader has its own timers, and when one fires, it logs the expiry (`partition::expiry`).
+//! `Replicas::expiries` has the next due time of each partition, and the node wakes up at `next_expiry` to
+//! call `expire_due`. That may be too early, because `schedule_expiry` only lowers it, and `expire_due` makes
+//! it exact again.
 //!
-//! A call into a partition may change its size and propose entries. So it is followed by `recount`, which updates the node's total
-//! of memory, and by `enqueue`, which has the next flush send the proposals.
+//! A call into a partition may change its size and propose entries. So it is followed by `recount`, which
+//! updates the node's total of memory, and by `enqueue`, which has the next flush send the proposals.
 
 use super::Replicas;
 use crate::context::Context;

@@ -1,13 +1,13 @@
 //! Decides whether, and for how long, the leaders on this node may defer the last log entry of a transaction.
 //!
-//! That entry, the *finish*, applies a committed transaction's writes in one partition and releases its locks. No client waits
-//! for it, so a leader *defers* it until its next entry, and the two share their messages and their disk sync.
-//! `partition::finishes` keeps the deferred entries. This module has the node's timer, which proposes them if no other entry
-//! comes.
+//! That entry, the *finish*, applies a committed transaction's writes in one partition and releases its
+//! locks. No client waits for it, so a leader *defers* it until its next entry, and the two share their
+//! messages and their disk sync. `partition::finishes` keeps the deferred entries. This module has the node's
+//! timer, which proposes them if no other entry comes.
 //!
-//! A read of one key sees a deferred write at once. Two other kinds of readers are slowed by a deferral. A watch reports the
-//! write only after its finish. A *sweep*, a listing or query that scans all partitions, finds the key still locked. So each
-//! watch or sweep that arrives turns deferring off for a while.
+//! A read of one key sees a deferred write at once. Two other kinds of readers are slowed by a deferral. A
+//! watch reports the write only after its finish. A sweep finds the key still locked. So each watch or sweep
+//! that arrives turns deferring off for a while.
 //!
 //! Invariants:
 //! 1. A finish is deferred for at most half of `leader_tick_interval`. No request waits for that timer.

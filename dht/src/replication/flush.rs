@@ -1,20 +1,23 @@
-//! Batches what leaders send. While the node handles the inputs of one iteration of its event loop, partitions only queue
-//! their new log entries (*proposals*) and reads. The *flush* at its end replicates all proposals, and sends one leadership
-//! check for all new reads.
+//! Batches what leaders send. While the node handles the inputs of one iteration of its event loop,
+//! partitions only queue their new log entries (*proposals*) and reads. The *flush* at its end replicates all
+//! proposals, and sends one leadership check for all new reads.
 //!
-//! A *leadership check* is the round trip in which a quorum confirms that this node still leads, like Raft's ReadIndex. A peer
-//! answers for all partitions with its *promise count*, which rises whenever it promises a ballot that supersedes one of this
-//! node's. The answer confirms a partition only if the peer's last vote there had the same count. Otherwise that vote is
-//! *outdated*, and the leader gets a *fresh* one with an empty `Accept`.
+//! A peer answers a leadership check for all partitions with its promise count, which rises whenever it
+//! promises a ballot that supersedes one of this node's. The answer confirms a partition only if the peer's
+//! last vote there had the same count. Otherwise that vote is *outdated*, and the leader gets a *fresh* one
+//! with an empty `Accept`.
 //!
-//! For example, a follower has voted in the partitions 1 and 2 with the count 7, and then promises another node's ballot in
-//! partition 2. Its next answer has the count 8, which does not say where it has promised, and so confirms neither partition.
-//! An empty `Accept` in partition 1 gets a vote with the count 8, and the answers confirm that partition again.
+//! For example, a follower has voted in the partitions 1 and 2 with the count 7, and then promises another
+//! node's ballot in partition 2. Its next answer has the count 8, which does not say where it has promised,
+//! and so confirms neither partition. An empty `Accept` in partition 1 gets a vote with the count 8, and the
+//! answers confirm that partition again.
 //!
-//! In a large ring, the reads of one iteration can involve many peers. The check then goes only to a quorum of each
-//! partition (a *thrifty* check), and to all members if that takes too long. Which peers are asked affects only liveness.
+//! In a large ring, the reads of one iteration can involve many peers. The check then goes only to a quorum
+//! of each partition (a *thrifty* check), and to all members if that takes too long. Which peers are asked
+//! affects only liveness.
 //!
-//! Source: Moraru, Andersen and Kaminsky 2013, There is more consensus in egalitarian parliaments (thrifty operation).
+//! Source: Moraru, Andersen and Kaminsky 2013, There is more consensus in egalitarian parliaments (thrifty
+//! operation).
 
 use super::{Replicas, prepare_outbox};
 use crate::context::Context;

@@ -1,14 +1,16 @@
-//! What a node keeps of a replica that has moved away, so that a backup, a snapshot or a listing misses nothing.
+//! What a node keeps of a replica that has moved away, so that a backup, a snapshot or a listing misses
+//! nothing.
 //!
 //! When a replica is removed from this node, `Replicas::retire` frees it, except for two things:
 //!
 //! - Its records, if a backup or a client's snapshot has pinned them.
-//! - A summary of its *collections* (named key spaces), if this node has just led the partition. A *listing* of all collections
-//!   asks each node for those that it leads. The new leader may answer before its election, and this node after the removal, so
-//!   neither would report them.
+//! - A summary of its collections, if this node has just led the partition. A *listing* of all collections
+//!   asks each node for those that it leads. The new leader may answer before its election, and this node
+//!   after the removal, so neither would report them.
 //!
 //! Invariants:
-//! 1. A former replica is read only through its pins. All of its memory counts as theirs, until the last one is dropped.
+//! 1. A former replica is read only through its pins. All of its memory counts as theirs, until the last one
+//!    is dropped.
 //! 2. The collections of a partition that this node has led are reported for as long as a listing can take.
 
 use super::Replicas;

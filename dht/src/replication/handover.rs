@@ -1,16 +1,18 @@
-//! Holds clients' writes during a *handover*: a planned change of a partition's members or leader, which takes one or two round
-//! trips.
+//! Holds clients' writes during a handover: a planned change of a partition's members or leader, which takes
+//! one or two round trips.
 //!
-//! An *attempt* is one transmission of a client's operation by a *gateway*, the node that received it. To *hold* an attempt is to
-//! keep it unanswered in memory. A leader's log is *sealed* once it has proposed the next membership, and takes no further entry.
+//! To *hold* an attempt is to keep it unanswered in memory. A leader's log is *sealed* once it has proposed
+//! the next membership, and takes no further entry.
 //!
-//! Without this, the node would reject the attempt, and the gateway would ask the other members in turn. Over long links that
-//! takes far longer than the change.
+//! Without this, the node would reject the attempt, and the gateway would ask the other members in turn. Over
+//! long links that takes far longer than the change.
 //!
-//! For example, a leader has sealed its log, and a write arrives. The leader holds the write. When the next membership is in
-//! force, it proposes the write, or names the new leader to the gateway. If the change is overdue, it handles the write anyway.
+//! For example, a leader has sealed its log, and a write arrives. The leader holds the write. When the next
+//! membership is in force, it proposes the write, or names the new leader to the gateway. If the change is
+//! overdue, it handles the write anyway.
 //!
-//! Invariant: a held attempt has had no effect. It is handled as if it had just arrived, when the change ends or is overdue.
+//! Invariant: a held attempt has had no effect. It is handled as if it had just arrived, when the change ends
+//! or is overdue.
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;

@@ -1,8 +1,8 @@
-//! Sums up and maintains the histories of all replicas of a node, for status reports and for the timer in `crate::history`.
+//! Sums up and maintains the histories of all replicas of a node, for status reports and for the timer in
+//! `crate::history`.
 //!
-//! A partition's *history* is the recent changes, or *events*, of some of its keys, which watches read (`store::history`). An
-//! operator's *rule* selects those keys, and limits the age and the bytes of their events. A *step* is a log entry that maintains
-//! the history: it sets new rules, or discards events that are too old. Only a leader has steps to propose.
+//! A step is a log entry that maintains a partition's history (`store::history`): it sets new rules, or
+//! discards events that are too old. Only a leader has steps to propose.
 
 use super::Replicas;
 use crate::context::Context;

@@ -1,12 +1,14 @@
-//! Serves joint commits at the leader of a shared log: proposes each as one entry, lets it wait, or declines it.
+//! Serves joint commits at the leader of a shared log: proposes each as one entry, lets it wait, or declines
+//! it.
 //!
-//! `store::records::joint` computes the entry. A commit that has to wait leaves a claim in the lock queue of each of its
-//! partitions. Whatever changes such a partition wakes its claims, and the next flush tries those commits again, oldest first.
+//! `store::records::joint` computes the entry. A commit that has to wait leaves a claim in the lock queue of
+//! each of its partitions. Whatever changes such a partition wakes its claims, and the next flush tries those
+//! commits again, oldest first.
 //!
 //! Invariants:
 //! 1. Nothing is proposed in a commit's partitions between its plan and its entry.
-//! 2. A commit is declined by a log entry in its session. No other attempt of it can be applied afterwards, so its coordinator
-//!    may go on in two phases.
+//! 2. A commit is declined by a log entry in its session. No other attempt of it can be applied afterwards,
+//!    so its coordinator may go on in two phases.
 //! 3. A waiting commit has had no effect, and is answered only from here.
 //! 4. It waits only for what a lock request of its age would wait for, for undecided entries and for holds.
 //!

@@ -1,13 +1,12 @@
 //! The memory of a node's replicas: what is used, whether a write fits, and how much history and retained log
 //! may stay.
 //!
-//! The first half computes totals and limits for the rest of the node. `admit` decides whether a leader proposes a write, and
-//! `trim_logs` and `release_history` free memory.
+//! The first half computes totals and limits for the rest of the node. `admit` decides whether a leader
+//! proposes a write, and `trim_logs` and `release_history` free memory.
 //!
-//! *Live data* is the current keys, values and leases. The *headroom* is the memory for data that it leaves free. The *unused*
-//! memory is the headroom minus two temporary claims: what requests have *borrowed* beyond the reserve that is set aside for them,
-//! and the size of a write that waits for memory to be freed. A *pin* keeps the old values that a frozen view of a replica needs.
-//! These use the headroom:
+//! The *unused* memory is the headroom minus two temporary claims: what requests have *borrowed* beyond the
+//! reserve that is set aside for them, and the size of a write that waits for memory to be freed. These use
+//! the headroom:
 //!
 //! | use | what it is | limit |
 //! |---|---|---|
@@ -16,11 +15,10 @@
 //! | pins of backups | the same, for backups | 3/4 of the headroom that indexes and cuts leave |
 //! | *reclaimable* memory | old revisions and events (history), and decided log entries | `reclaimable_bytes_max` |
 //!
-//! Reclaimable memory is freed when the headroom gets short. So are the *change logs*, which name the recently changed
-//! keys for watches, down to a minimum.
+//! Reclaimable memory is freed when the headroom gets short. So are the change logs, down to a minimum.
 //!
-//! A *collection* is an etcd-style key space, and *plain keys* are outside any. The *registry* is the collection for service
-//! discovery. The *health room* is the part of the headroom that is kept so that a full node can still record services' health.
+//! The *health room* is the part of the headroom that is kept so that a full node can still record services'
+//! health.
 //!
 //! Source: `docs/design/memory.md`.
 

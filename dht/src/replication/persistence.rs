@@ -1,14 +1,14 @@
 //! The replicas of a durable node: what they write, and how they return to their partitions after a restart.
 //!
-//! A replica's *records* are its data, and its *votes* are the promises and accepted entries in its Paxos log. A *damaged*
-//! replica has its log but no usable records. A restarted replica is *recovering* until it has caught up with a leader.
+//! A replica's votes are the promises and accepted entries in its Paxos log. A *damaged* replica has its log
+//! but no usable records.
 //!
-//! The *journal* collects the next batch of the write-ahead log (WAL). A replica is *dirty* if it has a vote to write, and *lazy*
-//! if it has only a new decided index, which can wait. A whole replica is written as a *stream* of chunks with its records, and
-//! then a *checkpoint* with the state of its log.
+//! A whole replica is written as a stream of chunks with its records, and then a checkpoint with the state of
+//! its log.
 //!
-//! A background *comparison* looks for replicas that differ from the others. A copy may have inherited its source's damage, so
-//! the agreement of two replicas is evidence only if they are *independent*: not copied, or confirmed by a comparison since.
+//! A background *comparison* looks for replicas that differ from the others. A copy may have inherited its
+//! source's damage, so the agreement of two replicas is evidence only if they are *independent*: not copied,
+//! or confirmed by a comparison since.
 //!
 //! | topic | functions |
 //! |---|---|
@@ -19,7 +19,8 @@
 //! Invariants:
 //! 1. A restarted replica is a follower. It campaigns only after a leader has had time to contact it.
 //! 2. A damaged replica keeps its votes and sends nothing, until it has a snapshot that its log continues.
-//! 3. Once the WAL has records that were copied from another replica, it no longer lists this replica as independent.
+//! 3. Once the WAL has records that were copied from another replica, it no longer lists this replica as
+//!    independent.
 
 use super::{PartitionNotice, Replicas};
 use crate::context::Context;

@@ -1,11 +1,12 @@
 //! Serves a running backup from this node's replicas, and frees what the backup has left behind.
 //!
-//! A *pin* is a copy-on-write view of a replica's records at one log index. The *coordinator* is the node that runs the
-//! backup. It has each partition's leader make a pin, and then reads the pin page by page from that node, even if it no longer
-//! leads. If the replica moves away meanwhile, its pinned records stay here as a *former* replica (`super::former`). The pins
-//! are dropped when the coordinator releases them or falls silent.
+//! The coordinator is the node that runs the backup. It has each partition's leader make a pin, and then
+//! reads the pin page by page from that node, even if it no longer leads. If the replica moves away
+//! meanwhile, its pinned records stay here as a *former* replica (`super::former`). The pins are dropped when
+//! the coordinator releases them or falls silent.
 //!
-//! Invariant: pins never count as data, so they refuse no write. If they outgrow the free memory, their backup fails instead.
+//! Invariant: pins never count as data, so they refuse no write. If they outgrow the free memory, their
+//! backup fails instead.
 
 use super::Replicas;
 use crate::context::Context;

@@ -1,8 +1,9 @@
 //! Loads what several messages will need into the CPU's cache, before the first of them is handled.
 //!
-//! The messages that arrive together may be for a hundred different replicas, and handling them one by one spends most of the
-//! time in cache misses that wait for each other. Each pass here follows one more pointer in all those replicas, so that their
-//! misses overlap. It only reads, and `black_box` keeps the compiler from removing the reads, whose values are not used.
+//! The messages that arrive together may be for a hundred different replicas, and handling them one by one
+//! spends most of the time in cache misses that wait for each other. Each pass here follows one more pointer
+//! in all those replicas, so that their misses overlap. It only reads, and `black_box` keeps the compiler
+//! from removing the reads, whose values are not used.
 //!
 //! Source: Chen et al. 2004, Improving hash join performance through prefetching (group prefetching).
 

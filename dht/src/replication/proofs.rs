@@ -1,18 +1,19 @@
-//! Confirms that this node still leads many partitions, for a linearizable read of all of them, without queueing a read in
-//! each.
+//! Confirms that this node still leads many partitions, for a linearizable read of all of them, without
+//! queueing a read in each.
 //!
-//! Two requests need this: a page of the keys of all partitions, and a consistent snapshot of the cluster. Their handler calls
-//! `begin`, takes each partition from `pop` once it is *proved*, and calls `retry` on a timer. A partition is proved when a
-//! quorum has confirmed the leader, and the entries that it had sent before the request are decided.
+//! Two requests need this: a page of the keys of all partitions, and a consistent snapshot of the cluster.
+//! Their handler calls `begin`, takes each partition from `pop` once it is *proved*, and calls `retry` on a
+//! timer. A partition is proved when a quorum has confirmed the leader, and the entries that it had sent
+//! before the request are decided.
 //!
-//! As in Raft's ReadIndex, followers confirm the leader in a round trip, the *check*. A follower answers it for all partitions
-//! with one number, its *promise count*, which rises whenever it promises a ballot that supersedes one of this node's. Its
-//! *votes*, the replies to `Accept` messages, carry the count too. If the last vote in a partition had count 4 and the answer
-//! has 4, the follower has promised no other leader since. If the answer has 5, the vote is *outdated*, and the leader needs a
-//! new one.
+//! A follower answers a leadership check for all partitions with one number, its promise count. Its *votes*,
+//! the replies to `Accept` messages, carry the count too. If the last vote in a partition had count 4 and the
+//! answer has 4, the follower has promised no other leader since. If the answer has 5, the vote is
+//! *outdated*, and the leader needs a new one.
 //!
-//! Every node gets each such request, so the check first goes only to a few followers that complete a quorum of each
-//! partition. The others are asked if that takes too long. Which followers are asked affects only liveness.
+//! Every node gets each such request, so the check first goes only to a few followers that complete a quorum
+//! of each partition. The others are asked if that takes too long. Which followers are asked affects only
+//! liveness.
 //!
 //! Invariant: a partition is proved under the same conditions as a read of it that arrived with the request
 //! (`partition::reads`), and only in the term in which that request arrived.

@@ -1,11 +1,13 @@
-//! Schedules the deferred work of this node's replicas in short *slices*, so that it does not stall the event loop.
+//! Schedules the deferred work of this node's replicas in short slices, so that it does not stall the event
+//! loop.
 //!
-//! Some log entries affect very many keys, like the expiry of a large lease. Their effect is visible at once, but the
-//! bookkeeping for each key is done later. That is called *settling*. *Garbage* is dropped data that is too large to free in
-//! one step.
+//! Some log entries affect very many keys, like the expiry of a large lease. Their effect is visible at once,
+//! but the bookkeeping for each key is done later. That is called *settling*. *Garbage* is dropped data that
+//! is too large to free in one step.
 //!
-//! `Replicas::handle_timeout` runs at most one slice in each iteration of the loop. A slice has a budget of *steps*, small
-//! units of work, for garbage, and the same budget again for settling, in which the replicas take turns.
+//! `Replicas::handle_timeout` runs at most one slice in each iteration of the loop. A slice has a budget of
+//! *steps*, small units of work, for garbage, and the same budget again for settling, in which the replicas
+//! take turns.
 //!
 //! Source: `docs/design/bounded-work.md`, "Large steps".
 

@@ -1,13 +1,14 @@
 //! Runs the shared logs: passes their decided entries and their leadership on to the joined partitions.
 //!
-//! A shared log is a `Partition` without records, under an id of its own. So it is elected, ticked, sent and written
-//! like any other log, and only its outputs are handled here. `entries` turns proposals into its entries, `joins` moves
-//! partitions into it and out of it, and `catch_up` deals with a member that cannot apply it.
+//! A shared log is a `Partition` without records, under an id of its own. So it is elected, ticked, sent and
+//! written like any other log, and only its outputs are handled here. `entries` turns proposals into its
+//! entries, `joins` moves partitions into it and out of it, and `catch_up` deals with a member that cannot
+//! apply it.
 //!
 //! Invariants:
 //! 1. All parts of an entry are applied in one step. An entry of a deposed leader is skipped as a whole.
-//! 2. A joined partition begins to lead only when the shared log's term begins, or when that adopts it. The shared log
-//!    has no undecided part for it then. One that stops leading before the term ends is released.
+//! 2. A joined partition begins to lead only when the shared log's term begins, or when that adopts it. The
+//!    shared log has no undecided part for it then. One that stops leading before the term ends is released.
 //! 3. A partition stops leading before it gets an entry of a later term.
 //! 4. Before a follower can know a part as decided, reads of its partition wait for it.
 //!

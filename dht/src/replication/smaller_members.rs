@@ -1,18 +1,20 @@
-//! Keeps a leader from admitting writes that would overfill a follower with less memory than its own, a *smaller member*. The
-//! leader's admission control (`memory`) calls [`SmallerMembers::admit`] before it proposes a write.
+//! Keeps a leader from admitting writes that would overfill a follower with less memory than its own, a
+//! *smaller member*. The leader's admission control (`memory`) calls [`SmallerMembers::admit`] before it
+//! proposes a write.
 //!
-//! Followers accept every entry, and the size that each gossips, its *report*, is seconds old. But a leader has replicas of
-//! some of the same partitions. If it has all of a member's partitions, it knows that member's size. Otherwise it assumes that
-//! the others have grown as much as the shared ones in the seconds that the report may lack.
+//! Followers accept every entry, and the size that each gossips, its *report*, is seconds old. But a leader
+//! has replicas of some of the same partitions. If it has all of a member's partitions, it knows that
+//! member's size. Otherwise it assumes that the others have grown as much as the shared ones in the seconds
+//! that the report may lack.
 //!
-//! For example, a member with 6 replicas has reported 80 MB, and the 2 that this node shares have lately grown by 5 MB
-//! together. The member is *known* to have 80 MB, and *likely* to have 80 + 5 * 6 / 2 = 95 MB. If its limit is 90 MB, a write
-//! is delayed.
+//! For example, a member with 6 replicas has reported 80 MB, and the 2 that this node shares have lately
+//! grown by 5 MB together. The member is *known* to have 80 MB, and *likely* to have 80 + 5 * 6 / 2 = 95 MB.
+//! If its limit is 90 MB, a write is delayed.
 //!
 //! Invariants:
 //! 1. The likely size only delays a write. A write is refused only because of the known size.
-//! 2. An estimate visits all replicas, so it is not made for each write. It yields a *budget*, this node's part of the room
-//!    that it has found, and is repeated when that is used up or the next sample is taken.
+//! 2. An estimate visits all replicas, so it is not made for each write. It yields a *budget*, this node's
+//!    part of the room that it has found, and is repeated when that is used up or the next sample is taken.
 
 use crate::context::Context;
 use crate::partition::{Partition, ReplicaUsage};

@@ -1,24 +1,26 @@
-//! Periodic checks that bound how stale each local replica is, so that it can answer reads which accept a given staleness.
+//! Periodic checks that bound how stale each local replica is, so that it can answer reads which accept a
+//! given staleness.
 //!
-//! A replica's *age* is the time since it was last known to be current, and such knowledge is a *confirmation*. A replica's
-//! `votes_end` is the highest log index that may have been decided with its vote.
+//! A replica's age counts from its last *confirmation*, which is the knowledge that it was current. A
+//! replica's `votes_end` is the highest log index that may have been decided with its vote.
 //!
-//! Once per interval, a node asks each peer for its `votes_end` in all partitions that the two share. Every decided entry has a
-//! vote in every quorum. So a replica that has applied everything up to the reports of a quorum was current when the check
-//! began. For example, A begins a check at 10 s, and A and B of {A, B, C} both report index 40. Once A has applied entry 40, it
-//! is confirmed as of 10 s, and at 12 s its age is 2 s.
+//! Once per interval, a node asks each peer for its `votes_end` in all partitions that the two share. Every
+//! decided entry has a vote in every quorum. So a replica that has applied everything up to the reports of a
+//! quorum was current when the check began. For example, A begins a check at 10 s, and A and B of {A, B, C}
+//! both report index 40. Once A has applied entry 40, it is confirmed as of 10 s, and at 12 s its age is 2 s.
 //!
-//! A check carries a hash of the sender's own `votes_end` values, so a peer with the same values only replies that they match.
-//! A node with many peers first asks only a quorum of each partition, and *follows up* with the other members of those that
-//! stay unconfirmed.
+//! A check carries a hash of the sender's own `votes_end` values, so a peer with the same values only replies
+//! that they match. A node with many peers first asks only a quorum of each partition, and *follows up* with
+//! the other members of those that stay unconfirmed.
 //!
 //! Invariants:
-//! 1. A confirmation has the time at which its check began, on this node's clock. Delays and pauses therefore only
-//!    increase an age, and no two clocks are compared.
+//! 1. A confirmation has the time at which its check began, on this node's clock. Delays and pauses therefore
+//!    only increase an age, and no two clocks are compared.
 //! 2. A confirmation ends with its process, so a replica that was read from disk has an unknown age.
-//! 3. A transaction commits only after its lock is decided. The age of a locked key is therefore that of the last
-//!    confirmation from before the lock.
-//! 4. The follow-up is due one interval after the previous check began, so a silent peer makes no replica older.
+//! 3. A transaction commits only after its lock is decided. The age of a locked key is therefore that of the
+//!    last confirmation from before the lock.
+//! 4. The follow-up is due one interval after the previous check began, so a silent peer makes no replica
+//!    older.
 //!
 //! Source: `docs/design/reads.md`, "Stale reads".
 

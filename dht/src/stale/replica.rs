@@ -1,12 +1,12 @@
 //! Answers a stale read from this node's replica.
 //!
-//! A *stale read* asks no quorum. Its answer has the replica's *age*: the time since the replica was last known to be current,
-//! or `None` if that is unknown. The client can set a limit on the age. The read's *target* is either plain keys, or a page or the
-//! leases of a *collection*, which is a named set of ordered keys in one partition.
+//! A *stale read* asks no quorum. Its answer has the replica's age, or `None` if that is unknown. The client
+//! can set a limit on the age. The read's *target* is either plain keys, or a page or the leases of a
+//! collection.
 //!
-//! Invariant: only a voting member with a complete state answers. A future member that is still catching up, a replica that is
-//! being restored from a backup, and a replica of a new ring that has never seen a leader do not. [`Replicas`] does not return
-//! damaged replicas or incomplete snapshots in the first place.
+//! Invariant: only a voting member with a complete state answers. A future member that is still catching up,
+//! a replica that is being restored from a backup, and a replica of a new ring that has never seen a leader
+//! do not. [`Replicas`] does not return damaged replicas or incomplete snapshots in the first place.
 
 use crate::context::Context;
 use crate::partition::Partition;

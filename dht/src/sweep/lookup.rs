@@ -1,7 +1,7 @@
 //! Reads a list of named keys from a client's snapshot, one page at a time.
 //!
-//! The gateway chooses the keys of a page with `keep_first`, and sends one request to each node involved. That
-//! node answers with `read`, in one step, because a page has few keys.
+//! The gateway chooses the keys of a page with `keep_first`, and sends one request to each node involved.
+//! That node answers with `read`, in one step, because a page has few keys.
 
 use crate::context::Context;
 use crate::partition::find::limited;

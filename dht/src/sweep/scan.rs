@@ -1,9 +1,9 @@
 //! Answers a gateway's request for one page of keys from this node's partitions.
 //!
-//! `SweepParts::begin` queues the request, and the module `find` calls `SweepParts::run` with one slice of work at
-//! a time. The partitions are read in groups, each by one `Reader`, and their pages are merged. For example, if
-//! the first group fills the page and stops before `m`, the page ends there, and the other groups are read only
-//! up to `m`.
+//! `SweepParts::begin` queues the request, and the module `find` calls `SweepParts::run` with one slice of
+//! work at a time. The partitions are read in groups, each by one `Reader`, and their pages are merged. For
+//! example, if the first group fills the page and stops before `m`, the page ends there, and the other groups
+//! are read only up to `m`.
 //!
 //! Invariants:
 //! 1. A reply names a partition only if its page covers that partition's matches up to its `next` bound.

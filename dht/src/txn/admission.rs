@@ -1,19 +1,19 @@
-//! Checks and completes a transaction's request at the node that received it, before that node starts to coordinate it.
+//! Checks and completes a transaction's request at the node that received it, before that node starts to
+//! coordinate it.
 //!
-//! `txn` runs [`check`] and [`complete_commit`], which return the rejection, so `None` (also from a `?`) means *accepted*.
-//! [`overwritten_keys`] and [`is_contended`] then give the coordinator hints from the local replicas.
+//! `txn` runs [`check`] and [`complete_commit`], which return the rejection, so `None` (also from a `?`)
+//! means *accepted*. [`overwritten_keys`] and [`is_contended`] then give the coordinator hints from the local
+//! replicas.
 //!
-//! A transaction consists of one or more *calls*. A call carries *steps*, which are its operations, and the client's *log* of
-//! what earlier calls have read and written. That log has a *read point* for each partition: the position of the partition's
-//! Paxos log at the read.
+//! The client's transaction log has a read point for each partition.
 //!
-//! A client may send a commit several times, and each copy is a *sending*. A commit with `request.once` is applied at most
-//! once, because the partition that decides it remembers its id for a while. Such a commit has a *point*: the id of the ring
-//! (the cluster), that partition, and a position that its log had reached before the first sending. If the partition has
-//! forgotten no id since the point, an unknown id proves that the commit is new (`docs/design/commits.md`).
+//! A commit with `request.once` is applied at most once, because the partition that decides it remembers its
+//! id for a while. Such a commit has a point: the id of the ring, that partition, and a position that its log
+//! had reached before the first sending. If the partition has forgotten no id since the point, an unknown id
+//! proves that the commit is new (`docs/design/commits.md`).
 //!
-//! Such a commit may also have a *part* in one collection (an etcd-style key space), with the keys that it has read there, its
-//! conditions (*guards*) and its writes (the *edit*).
+//! Such a commit may also have a *part* in one collection, with the keys that it has read there, its guards
+//! and its writes (the edit).
 
 use crate::context::Context;
 use crate::gateway::limits;

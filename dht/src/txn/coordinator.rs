@@ -1,24 +1,24 @@
-//! The state machine that executes one request of a transaction across partitions. `crate::txn` drives it: it carries out each
-//! [`CoordinatorOutput`], and reports the results back.
+//! The state machine that executes one request of a transaction across partitions. `crate::txn` drives it: it
+//! carries out each [`CoordinatorOutput`], and reports the results back.
 //!
-//! A *call* is one request of a transaction. It carries *steps*, which are its operations, and the client's *log* of what
-//! earlier calls have read and written. A key that the steps name and the log lacks is a *new key*. A *run* is one attempt at a
-//! call, and a conflict may lead to another. The commit is a two-phase commit: the partitions lock their keys and store the new
-//! values in the locks, as *write intents*, and then one entry in the *decision partition*, the *conclusion*, commits.
+//! A key that a call's steps name and its transaction log lacks is a *new key*. The commit is a two-phase
+//! commit: the partitions lock their keys and store the new values in the locks, as write intents, and then
+//! one entry in the decision partition, the conclusion, commits.
 //!
-//! A client or a proxy may repeat a commit, and each copy is a *sending*. To *deny* a commit is to report that it was not
-//! applied, which must hold for all sendings. A *fence* is an entry that makes the decision partition refuse later sendings.
-//! That partition recognises the sendings by the commit's id, but forgets old ids. A commit copes with that in one of two ways:
+//! The denial of a commit must hold for all its sendings. The decision partition recognises the sendings by
+//! the commit's id, but forgets old ids. A commit copes with that in one of two ways:
 //!
-//! - It carries a *point*, a position of that partition's log from before the first sending, which shows whether the id can
-//!   have been forgotten. All its sendings are handled alike (`once`).
-//! - It has no point, and the client marks each later sending as a *repetition*. If a repetition cannot commit, `resolve` logs a
-//!   fence, whose result shows whether an earlier sending has committed, and replies accordingly (`resolving`).
+//! - It carries a point, which shows whether the id can have been forgotten. All its sendings are handled
+//!   alike (`once`).
+//! - It has no point, and the client marks each later sending as a *repetition*. If a repetition cannot
+//!   commit, `resolve` logs a fence, whose result shows whether an earlier sending has committed, and replies
+//!   accordingly (`resolving`).
 //!
-//! A run works in rounds: it submits operations, and takes its next step when all of them have a result. It knows nothing of
-//! nodes or time. This file starts a run, passes each round's results to its `Stage`, and ends the run. The stages are in the
-//! submodules: `fetching` runs a round of reads, `reading` reads without locks, `plan` says what to ask of each partition, and
-//! `locking` and `deciding` are the two phases of the commit. `kind` tells the kinds of commits apart.
+//! A run works in rounds: it submits operations, and takes its next step when all of them have a result. It
+//! knows nothing of nodes or time. This file starts a run, passes each round's results to its `Stage`, and
+//! ends the run. The stages are in the submodules: `fetching` runs a round of reads, `reading` reads without
+//! locks, `plan` says what to ask of each partition, and `locking` and `deciding` are the two phases of the
+//! commit. `kind` tells the kinds of commits apart.
 //!
 //! For example, one call adds to `a` in partition 3 and to `b` in partition 9, and commits:
 //!
@@ -29,12 +29,12 @@
 //! | `Deciding` | `Conclude` writes `a` and the decision, and the client gets its reply | |
 //! | `Unlocking` | | `FinishTx` applies the intent |
 //!
-//! A commit within one partition, or within one shared log (`joint`), needs only `Deciding`. A call that does not commit
-//! usually needs only `Reading`, and returns what it has read in the log.
+//! A commit within one partition, or within one shared log (`joint`), needs only `Deciding`. A call that does
+//! not commit usually needs only `Reading`, and returns what it has read in the log.
 //!
 //! Invariants:
-//! 1. *Committed* is reported only once the decision partition has logged the decision, and *not committed* only if that can
-//!    never happen.
+//! 1. *Committed* is reported only once the decision partition has logged the decision, and not committed
+//!    only if that can never happen.
 //! 2. What was read under locks is reported only after confirming that the transaction was not aborted.
 //! 3. A committed transaction's id is released only when none of its locks is left.
 //!

@@ -1,11 +1,13 @@
 //! Forgets the commit ids of the partitions that this node leads.
 //!
-//! A partition records the id of each commit, so that it recognises a repeated request. After the retention time, its leader
-//! frees that memory by logging `ForgetCommits`. That command selects ids by *version*: the position in the log of the entry
-//! that recorded them. A large number of ids is split into *slices*, each with a command of its own.
+//! A partition records the id of each commit, so that it recognises a repeated request. After the retention
+//! time, its leader frees that memory by logging `ForgetCommits`. That command selects ids by *version*: the
+//! position in the log of the entry that recorded them. A large number of ids is split into *slices*, each
+//! with a command of its own.
 //!
-//! A partition has one timer, for the ids that it had when the timer began. Later ids wait for the next timer, so an id is
-//! kept for between one and two retention times. For example, with a retention time of 60 s:
+//! A partition has one timer, for the ids that it had when the timer began. Later ids wait for the next
+//! timer, so an id is kept for between one and two retention times. For example, with a retention time of 60
+//! s:
 //!
 //! | time | what happens |
 //! |---|---|

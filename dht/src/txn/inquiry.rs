@@ -1,8 +1,8 @@
-//! Checks that no other sending of a commit was applied, before the client gets the reply that its commit was not.
+//! Checks that no other sending of a commit was applied, before the client gets the reply that its commit was
+//! not.
 //!
-//! A *sending* is one copy of a commit's request, and a *denial* is a reply that says "not applied". The *decision partition* is
-//! the one whose log entry commits the transaction and records its id, which it keeps for a limited time. A proxy
-//! may repeat a request unchanged, and the client then sees only the reply to the last sending. For example:
+//! The decision partition keeps a commit's id for a limited time. A proxy may repeat a request unchanged, and
+//! the client then sees only the reply to the last sending. For example:
 //!
 //! 1. A client reads `stock` at version 7, and commits a new value with the id X.
 //! 2. Node A applies the commit, which gives `stock` version 8. The reply is lost.
@@ -12,12 +12,12 @@
 //!
 //! Reading the id is enough here: version 7 never returns, so no further sending can commit. Other reasons
 //! for a denial can end. A ring that was full for this sending may have room for one that is still on its
-//! way. The question is then a log entry that *fences* the id, so that the partition refuses later sendings.
+//! way. The question is then a log entry that fences the id, so that the partition refuses later sendings.
 //!
 //! Invariant: the denial is sent only if no sending has committed, and none will while the id is kept.
 //!
-//! A commit may also carry a *point*, a position in the decision partition's log that the client has obtained before the first
-//! sending (`coordinator::once`). The denial of such a commit is always fenced, and holds even after the id is forgotten.
+//! A commit may also carry a point (`coordinator::once`). The denial of such a commit is always fenced, and
+//! holds even after the id is forgotten.
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,18 +1,20 @@
-//! Serves a client's request for a *point*, which the client needs before it sends a transaction's commit.
+//! Serves a client's request for a point, which the client needs before it sends a transaction's commit.
 //!
-//! The gateway (the node that received the request) calls `check`, sends the result of `operation` to the leader of the
-//! partition that will decide the commit, and turns its answer into a `reply`.
+//! The gateway (the node that received the request) calls `check`, sends the result of `operation` to the
+//! leader of the partition that will decide the commit, and turns its answer into a `reply`.
 //!
-//! A point is a position that this partition's log has reached before the commit is first sent. A partition recognises a
-//! repeated commit by its id, but forgets old ids. With the point 500, the id can only be recorded after 500. So if the
-//! partition has forgotten only ids up to 400, a missing id proves that the commit is new (`docs/design/commits.md`).
+//! A point is a position that this partition's log has reached before the commit is first sent. A partition
+//! recognises a repeated commit by its id, but forgets old ids. With the point 500, the id can only be
+//! recorded after 500. So if the partition has forgotten only ids up to 400, a missing id proves that the
+//! commit is new (`docs/design/commits.md`).
 //!
-//! After a conflict in a collection, the request also *reserves* the transaction's keys, so that the retry does not conflict
-//! again. It then queues at each key, and the leader answers when it is this transaction's *turn* at all of them (see
-//! `reservations`). The queues are ordered by the transactions' start times, so its start time is a transaction's *place*.
+//! After a conflict in a collection, the request also reserves the transaction's keys, so that the retry does
+//! not conflict again. It then queues at each key, and the leader answers when it is this transaction's turn
+//! at all of them (see `reservations`). The queues are ordered by the transactions' start times, so its start
+//! time is a transaction's *place*.
 //!
-//! The two constants below are estimates. If one is wrong, the partition may forget ids beyond a point that is still in use. The
-//! outcome of such a commit can then stay unknown, but it is never applied twice.
+//! The two constants below are estimates. If one is wrong, the partition may forget ids beyond a point that
+//! is still in use. The outcome of such a commit can then stay unknown, but it is never applied twice.
 
 use super::reservations;
 use crate::context::Context;

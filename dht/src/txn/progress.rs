@@ -1,12 +1,12 @@
 //! Tells the leaders of a transaction's participants that it is not stuck, so that they do not abort it.
 //!
-//! The *participants* are the partitions of the transaction's keys. Their leaders abort a transaction that has held its locks
-//! for `lock_age_max` without progress (see `recovery`). Its *coordinator*, the node that runs it, therefore sends them
-//! `TxProgress`.
+//! The leaders of the participants abort a transaction that has held its locks for `lock_age_max` without
+//! progress (see `recovery`). Its coordinator therefore sends them `TxProgress`.
 //!
-//! A transaction makes progress when one of its operations is answered: `txn` then calls `Progress::report`. It also makes
-//! progress while a *transfer*, an operation that is slow because of its size, is under way to a live leader. A timer calls
-//! `Progress::check_transfers` for that. A transfer cannot keep the locks forever, because the operation has a deadline.
+//! A transaction makes progress when one of its operations is answered: `txn` then calls `Progress::report`.
+//! It also makes progress while a *transfer*, an operation that is slow because of its size, is under way to
+//! a live leader. A timer calls `Progress::check_transfers` for that. A transfer cannot keep the locks
+//! forever, because the operation has a deadline.
 
 use super::coordinator::Coordinator;
 use crate::context::Context;

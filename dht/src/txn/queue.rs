@@ -1,10 +1,11 @@
 //! Starts a transaction's call when the quota has room for it.
 //!
-//! A *call* is one request of a transaction, and a *run* is one attempt at it. The *quota* bounds the memory and the operations
-//! that this node's transactions use together, and a call's *charge* is its share. `jobs` are the runs in progress.
+//! The *quota* bounds the memory and the operations that this node's transactions use together, and a call's
+//! *charge* is its share. `jobs` are the runs in progress.
 //!
-//! A small call starts at once or is refused. Large calls wait in the order of their arrival, and are refused as overload
-//! after half of the operation's deadline. With less time left, a healthy ring would seem to have no quorum.
+//! A small call starts at once or is refused. Large calls wait in the order of their arrival, and are refused
+//! as overload after half of the operation's deadline. With less time left, a healthy ring would seem to have
+//! no quorum.
 
 use super::{Run, Transactions};
 use crate::context::Context;

@@ -1,19 +1,19 @@
 //! Limits the memory and the concurrent operations of the transactions that this node coordinates.
 //!
-//! A *call* is one request of a client's transaction, and consists of *steps* such as reads and writes. A *run* is one attempt at
-//! a call. It sends *operations* to the partitions' leaders through the node's *gateway*, which holds at most `operations_max`.
-//! The coordinator checks and adds a run's [`Charge`] when it starts, and removes it when it ends.
+//! A run sends operations to the partitions' leaders through the node's gateway, which holds at most
+//! `operations_max`. The coordinator checks and adds a run's [`Charge`] when it starts, and removes it when
+//! it ends.
 //!
-//! A call is charged for its keys and for small values when it starts, and for bigger values before it reads them. The values that
-//! it writes are not charged here, because the server counts them as part of the request. A call is *large* if its charge exceeds
-//! [`SMALL_BYTES_MAX`], and otherwise *small*.
+//! A call is charged for its keys and for small values when it starts, and for bigger values before it reads
+//! them. The values that it writes are not charged here, because the server counts them as part of the
+//! request. A call is *large* if its charge exceeds [`SMALL_BYTES_MAX`], and otherwise *small*.
 //!
-//! For example, with 100 MiB free, a single large call may take all of it. Further large calls start only while all calls
-//! together stay within 50 MiB. Small calls can always use [`UNCOUNTED_BYTES`].
+//! For example, with 100 MiB free, a single large call may take all of it. Further large calls start only
+//! while all calls together stay within 50 MiB. Small calls can always use [`UNCOUNTED_BYTES`].
 //!
 //! Invariants:
-//! 1. Transactions leave half of the free memory and of the gateway's operations to other calls, except that one large
-//!    transaction may use all of that memory.
+//! 1. Transactions leave half of the free memory and of the gateway's operations to other calls, except that
+//!    one large transaction may use all of that memory.
 //! 2. Large transactions leave room for small ones.
 
 use crate::context::Context;

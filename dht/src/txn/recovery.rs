@@ -1,10 +1,9 @@
-//! Cleans up after transactions in the partitions that this node leads. It resolves locks whose coordinator is slow or gone,
-//! and finishes *orphans*, which are committed transactions that have lost their coordinator. Its timer also expires the ids by
-//! which repeated commits are recognized (`forgetting`), and the keys that retried transactions have reserved (`reservations`).
+//! Cleans up after transactions in the partitions that this node leads. It resolves locks whose coordinator
+//! is slow or gone, and finishes *orphans*, which are committed transactions that have lost their
+//! coordinator. Its timer also expires the ids by which repeated commits are recognized (`forgetting`), and
+//! the keys that retried transactions have reserved (`reservations`).
 //!
-//! A transaction locks its keys, and stores their new values in the locks as *write intents*. One entry in its *decision
-//! partition* then commits or aborts it. A *holder* is a transaction that has locks in a partition, and its *participants* are
-//! the partitions of its keys.
+//! A *holder* is a transaction that has locks in a partition.
 //!
 //! For example, the transaction T has locked the key `a` in partition 3, and is decided in partition 9. Its
 //! coordinator crashes, and a write of `a` waits at the leader of partition 3.
@@ -15,16 +14,17 @@
 //!    to partition 9, whose log puts that in order with any late decision of the coordinator.
 //! 3. The answer is the decision that came first. The leader drops or applies the intent accordingly.
 //!
-//! If T had committed, its other locks may block no request. The leader of partition 9 finishes those once the
-//! coordinator's session in that partition is closed, as happens to the sessions of a dead node. T is then an orphan.
+//! If T had committed, its other locks may block no request. The leader of partition 9 finishes those once
+//! the coordinator's session in that partition is closed, as happens to the sessions of a dead node. T is
+//! then an orphan.
 //!
-//! Most locks block nothing. So only a partition in which a request waits is checked every few milliseconds, and a *survey*
-//! checks the others that have locks ten times a second.
+//! Most locks block nothing. So only a partition in which a request waits is checked every few milliseconds,
+//! and a *survey* checks the others that have locks ten times a second.
 //!
 //! Invariants:
 //! 1. A lock's write intent is applied or dropped only as the transaction's decision says.
-//! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it makes no progress for too
-//!    long. That limit is longer while it blocks no request.
+//! 2. A transaction is aborted in its decision partition if it keeps an older one waiting, or if it makes no
+//!    progress for too long. That limit is longer while it blocks no request.
 //! 3. An orphan is finished in every participant before its decision is dropped.
 //!
 //! Source: `docs/design/transactions.md`.

@@ -1,16 +1,18 @@
-//! A coordinator's part in reservations: it gives a retried transaction its turn, and tells the leaders when that ends.
+//! A coordinator's part in reservations: it gives a retried transaction its turn, and tells the leaders when
+//! that ends.
 //!
-//! The *coordinator* runs a client's transaction on the node that received it. A transaction consists of one or more requests,
-//! the *calls*, and the client carries its state from call to call in a *log*. Its *age* is its start time by the
-//! *coordinators' clock*, a Lamport clock that runs with each node's time.
+//! A transaction's age is its start time by the *coordinators' clock*, a Lamport clock that runs with each
+//! node's time.
 //!
-//! A client has no locks between its reads and its commit, so on a hot key it could conflict again and again. After a conflict,
-//! its reads therefore *reserve* their keys. Each key's leader queues the reserving transactions by age, oldest first. A
-//! transaction's *turn* begins when its read is answered, and the writes of younger transactions wait until the turn ends. A
-//! reservation is only a hint: the commit still compares versions (`docs/design/transactions.md`).
+//! A client has no locks between its reads and its commit, so on a hot key it could conflict again and again.
+//! After a conflict, its reads therefore reserve their keys. Each key's leader queues the reserving
+//! transactions by age, oldest first. A transaction's turn begins when its read is answered, and the writes
+//! of younger transactions wait until the turn ends. A reservation is only a hint: the commit still compares
+//! versions (`docs/design/transactions.md`).
 //!
-//! For example, T reads `a`, and its commit conflicts because U has written `a`. T starts again, and this time its read reserves
-//! `a`. A write of `a` by a younger transaction now waits at the leader, until T has committed and `release` has ended T's turn.
+//! For example, T reads `a`, and its commit conflicts because U has written `a`. T starts again, and this
+//! time its read reserves `a`. A write of `a` by a younger transaction now waits at the leader, until T has
+//! committed and `release` has ended T's turn.
 //!
 //! Invariant: once a call has reserved keys, the later calls with the same log keep its age.
 

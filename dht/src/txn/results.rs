@@ -1,6 +1,7 @@
 //! Interprets the results of a transaction's operations, for the code that coordinates it.
 //!
-//! An *operation* is one read or write that the gateway takes to a partition's leader. A transaction consists of several.
+//! An *operation* is one read or write that the gateway takes to a partition's leader. A transaction consists
+//! of several.
 
 use crate::gateway::OperationResult;
 use messages::api::Failure;

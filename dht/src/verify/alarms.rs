@@ -1,13 +1,15 @@
-//! What every node knows about replicas that differ, anywhere in the cluster. It receives the leaders' announcements, keeps
-//! them for the node's status, and discards this node's own replica if that is the damaged one.
+//! What every node knows about replicas that differ, anywhere in the cluster. It receives the leaders'
+//! announcements, keeps them for the node's status, and discards this node's own replica if that is the
+//! damaged one.
 //!
-//! A leader compares hashes of its partition's replicas (see `verify`), in numbered *rounds* of requests, each for one *slice*
-//! of the data. If they differ, it sends all nodes a *report* of the items that do. If a trustworthy majority agrees, the
-//! leader announces a *verdict*. Its `Divergence` names that `majority` and the `minority` that has *diverged*, whose replicas are
-//! discarded and repaired from a snapshot. Without such a majority, the partition is *disputed* until an operator chooses a replica.
+//! A leader compares hashes of its partition's replicas (see `verify`), in numbered *rounds* of requests,
+//! each for one slice of the data. If they differ, it sends all nodes a *report* of the items that do. If a
+//! trustworthy majority agrees, the leader announces a verdict. Its `Divergence` names that `majority` and
+//! the `minority` that has *diverged*, whose replicas are discarded and repaired from a snapshot. Without
+//! such a majority, the partition is disputed.
 //!
-//! A verdict *blames* only the replicas at which the damage may have begun, and the status shows only those. For example, if
-//! B was copied from a damaged A, both are repaired, but only A is blamed.
+//! A verdict *blames* only the replicas at which the damage may have begun, and the status shows only those.
+//! For example, if B was copied from a damaged A, both are repaired, but only A is blamed.
 
 use super::comparison::can_compare;
 use super::reports::Reports;

@@ -1,13 +1,13 @@
-//! The state that a partition's leader keeps while it checks that all replicas have the same data. `leader` sends the messages.
+//! The state that a partition's leader keeps while it checks that all replicas have the same data. `leader`
+//! sends the messages.
 //!
-//! The data is hashed in *slices* of bounded size. In each *round*, all members hash one slice at the same log index, and
-//! [`Comparison::add`] folds the answers into one hash for each member. After the last slice, members with equal hashes form a
-//! *group*. If there are several groups, an *examination* lists the items of the slices that differed, for the report. Each
-//! answer also has the replica's *provenance*, which says whether it was copied from another replica, and so is no independent
-//! evidence (`witnesses`).
+//! The data is hashed in slices of bounded size. In each *round*, all members hash one slice at the same log
+//! index, and [`Comparison::add`] folds the answers into one hash for each member. After the last slice,
+//! members with equal hashes form a *group*. If there are several groups, an *examination* lists the items of
+//! the slices that differed, for the report. Each answer also has the replica's provenance (`witnesses`).
 //!
-//! A comparison is judged only at its end. Two replicas may be damaged in different slices, and repairing one from the other
-//! would give the second damage a majority.
+//! A comparison is judged only at its end. Two replicas may be damaged in different slices, and repairing one
+//! from the other would give the second damage a majority.
 
 use super::examination::Examination;
 use super::witnesses::Group;

@@ -1,8 +1,9 @@
-//! Tracks the check of this node's data files for damage, which the operator's command `kvnode verify` asks for.
+//! Tracks the check of this node's data files for damage, which the operator's command `kvnode verify` asks
+//! for.
 //!
-//! This crate does no IO, so the server around it, the *driver*, reads the files. One such *pass* is also called a *scrub*.
-//! `kvnode verify` polls for the result, and each poll calls `demand`. The driver learns of a new pass from `poll_scrub`, and
-//! reports its end to `on_scrubbed`.
+//! This crate does no IO, so the driver reads the files. One such *pass* is also called a *scrub*.
+//! `kvnode verify` polls for the result, and each poll calls `demand`. The driver learns of a new pass from
+//! `poll_scrub`, and reports its end to `on_scrubbed`.
 
 use crate::context::Context;
 use messages::verify::DiskCheck;

@@ -1,13 +1,12 @@
 //! Finds the items in which replicas differ, by listing the slices whose hashes were not equal.
 //!
-//! A *slice* is a bounded part of a partition's state, and a *group* is a set of replicas whose hashes were all equal. One
-//! member of each group sends a *listing* of the slice's items. The work is bounded, because a replica that is wrong keeps
-//! serving meanwhile.
+//! One member of each group of equal replicas sends a *listing* of the slice's items. The work is bounded,
+//! because a replica that is wrong keeps serving meanwhile.
 //!
-//! The leader's comparison of the replicas calls `include` for each slice whose hashes differ, and then sets `listers`. In each
-//! *round*, it requests their listings from `next_cursor` on, and passes them to `add`. An *item* is one piece of state, such
-//! as a key, and a `DigestCursor` both names an item and marks a position. The `items` that are found go into the operator's
-//! report.
+//! The leader's comparison of the replicas calls `include` for each slice whose hashes differ, and then sets
+//! `listers`. In each *round*, it requests their listings from `next_cursor` on, and passes them to `add`. An
+//! *item* is one piece of state, such as a key, and a `DigestCursor` both names an item and marks a position.
+//! The `items` that are found go into the operator's report.
 
 use messages::verify::DifferingItem;
 use ring::{NodeId, NodeRef};

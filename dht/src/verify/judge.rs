@@ -1,19 +1,22 @@
-//! Decides what happens after a partition's leader has compared the hashes of its replicas: which replicas are trusted from
-//! now on, and which are replaced from a snapshot. `leader` calls [`Judge::conclude`] at the end of each comparison.
+//! Decides what happens after a partition's leader has compared the hashes of its replicas: which replicas
+//! are trusted from now on, and which are replaced from a snapshot. `leader` calls [`Judge::conclude`] at the
+//! end of each comparison.
 //!
-//! A comparison sorts the replicas into *groups* that agree. A replica that was copied from another one has that one's damage
-//! too, so the two count as one *witness*. A replica's *provenance* says whether it is such a copy (see `witnesses`). The
-//! largest group is *proven* right if it has all members, or a quorum with more witnesses than any other group.
+//! The largest group of replicas that agree is *proven* right if it has all members, or a quorum with more
+//! witnesses than any other group (see `witnesses`).
 //!
-//! - If a group is proven, its copies are *confirmed*: each counts as a witness of its own from then on. A *verdict* orders
-//!   the replicas of the other groups to be replaced.
-//! - Otherwise a difference is a *dispute*, and nothing is replaced until an operator's *choice* names the replica to keep.
+//! - If a group is proven, its copies are *confirmed*: each counts as a witness of its own from then on. A
+//!   *verdict* orders the replicas of the other groups to be replaced.
+//! - Otherwise a difference is a *dispute*, and nothing is replaced until an operator's *choice* names the
+//!   replica to keep.
 //!
-//! For example, A, B and C all differ, and the operator chooses A. The next comparison ends with a verdict against B, the one
-//! after it with a verdict against C, and the third finds all equal, which ends the choice.
+//! For example, A, B and C all differ, and the operator chooses A. The next comparison ends with a verdict
+//! against B, the one after it with a verdict against C, and the third finds all equal, which ends the
+//! choice.
 //!
-//! Invariant: a choice replaces one replica at a time, and only while all live members have their records. The chosen replica
-//! may lag and need decided entries from the others, but a replica answers nothing while it is being replaced.
+//! Invariant: a choice replaces one replica at a time, and only while all live members have their records.
+//! The chosen replica may lag and need decided entries from the others, but a replica answers nothing while
+//! it is being replaced.
 
 use super::alarms::Alarms;
 use super::comparison::{Comparison, can_compare};

@@ -1,16 +1,17 @@
 //! Schedules the comparisons of the partitions that this node leads.
 //!
-//! A comparison checks that a partition's replicas have the same data (see `verify`). The members hash one *slice*, a bounded
-//! part of the state, at a time. Each also says its *provenance*: whether its replica is a copy of another one, and so no
-//! independent evidence. The `Judge` then orders repairs, or finds the partition *disputed*: its replicas differ and no
-//! majority is known to be right. `Alarms` tells all nodes of either.
+//! A comparison checks that a partition's replicas have the same data (see `verify`). The members hash one
+//! slice at a time. Each also says its provenance. The `Judge` then orders repairs, or finds the partition
+//! disputed. `Alarms` tells all nodes of either.
 //!
-//! A *cycle* compares each led partition once. It consists of *rounds*, each of which sends every member one request, for one
-//! slice of a large partition or for many small partitions. One round is open at a time, and a pause follows it.
+//! A *cycle* compares each led partition once. It consists of *rounds*, each of which sends every member one
+//! request, for one slice of a large partition or for many small partitions. One round is open at a time, and
+//! a pause follows it.
 //!
-//! For example, a partition has three slices, and one replica differs in the second. Three rounds collect the hashes. Then the
-//! *examination* begins: in a fourth round, one member of each group of equal replicas (the *listers*) sends a *listing* of
-//! the second slice's items, which shows the keys that differ. Only then is the comparison judged.
+//! For example, a partition has three slices, and one replica differs in the second. Three rounds collect the
+//! hashes. Then the *examination* begins: in a fourth round, one member of each group of equal replicas (the
+//! *listers*) sends a *listing* of the second slice's items, which shows the keys that differ. Only then is
+//! the comparison judged.
 
 use super::alarms::Alarms;
 use super::comparison::{Comparison, can_compare};

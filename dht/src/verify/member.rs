@@ -1,12 +1,9 @@
 //! A member's side of the comparison of replicas: answers a leader's requests for hashes and listings.
 //!
-//! To find damaged replicas, a leader compares its partition's replicas one *slice*, a bounded part of the state, at a time
-//! (see `verify`). In each numbered *round*, all members hash a slice at the same log index, or *list* its items if the hashes
-//! have differed. The replica does that itself (`Partition::hashing`) when it reaches the index. This file passes the request
-//! on, and polls until the results are there.
-//!
-//! A replica's *provenance* says whether it is a copy of another one. Only an independent replica is a *witness*, whose
-//! agreement counts as evidence.
+//! To find damaged replicas, a leader compares its partition's replicas one slice at a time (see `verify`).
+//! In each numbered *round*, all members hash a slice at the same log index, or *list* its items if the
+//! hashes have differed. The replica does that itself (`Partition::hashing`) when it reaches the index. This
+//! file passes the request on, and polls until the results are there.
 
 use super::examination::LISTING_BYTES_MAX;
 use crate::context::Context;

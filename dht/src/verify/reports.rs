@@ -1,7 +1,8 @@
-//! A bounded list of the latest reports that the replicas of a partition were found to differ. Every node keeps one in memory,
-//! so the reports outlast the restart of the faulty node.
+//! A bounded list of the latest reports that the replicas of a partition were found to differ. Every node
+//! keeps one in memory, so the reports outlast the restart of the faulty node.
 //!
-//! A report describes either a *repair*, in which a wrong replica was discarded, or a *dispute*, in which none was discarded.
+//! A report describes either a *repair*, in which a wrong replica was discarded, or a *dispute*, in which
+//! none was discarded.
 
 use messages::verify::DifferenceReport;
 use ring::Time;

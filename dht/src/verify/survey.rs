@@ -1,9 +1,9 @@
 //! Answers the progress requests of the command `kvnode verify`, at the node that the client is connected to.
 //!
-//! A *run* is one verification, which compares the replicas of all partitions and checks the nodes' files. The client polls its
-//! run with repeated requests. Each request becomes one *survey*: this node asks all live nodes for their progress, and replies
-//! when they have answered or a timeout has passed. The question also makes each node hurry the checks that it otherwise runs
-//! slowly in the background.
+//! A *run* is one verification, which compares the replicas of all partitions and checks the nodes' files.
+//! The client polls its run with repeated requests. Each request becomes one *survey*: this node asks all
+//! live nodes for their progress, and replies when they have answered or a timeout has passed. The question
+//! also makes each node hurry the checks that it otherwise runs slowly in the background.
 
 use super::alarms::Alarms;
 use crate::context::Context;

@@ -1,16 +1,19 @@
-//! Decides which replicas of a partition are right, after a comparison has sorted them into *groups* with equal hashes. `judge`
-//! then has the others repaired.
+//! Decides which replicas of a partition are right, after a comparison has sorted them into *groups* with
+//! equal hashes. `judge` then has the others repaired.
 //!
-//! A majority alone is not enough, because a replica that was copied from another has whatever damage its source had. Each
-//! replica therefore reports its *provenance*: it is a copy of some node's replica, it is *independent* of the others, or that
-//! is unknown. Independent replicas do not suffer the same damage, so their agreement shows that they are right. A group's
-//! *witnesses* are the different independent replicas that its members are, or were copied from. If no group is known to be
-//! right, the partition is *disputed*, and nothing is repaired.
+//! A majority alone is not enough, because a replica that was copied from another has whatever damage its
+//! source had. Each replica therefore reports its provenance: it is a copy of some node's replica, it is
+//! *independent* of the others, or that is unknown. Independent replicas do not suffer the same damage, so
+//! their agreement shows that they are right. A group's witnesses are the different independent replicas that
+//! its members are, or were copied from. If no group is known to be right, the partition is disputed, and
+//! nothing is repaired.
 //!
-//! For example, A and B agree, and C differs from them. If all three are independent, two witnesses stand against one, and C is
-//! repaired. If B is a copy of A, each group has one witness, and the partition is disputed.
+//! For example, A and B agree, and C differs from them. If all three are independent, two witnesses stand
+//! against one, and C is repaired. If B is a copy of A, each group has one witness, and the partition is
+//! disputed.
 //!
-//! Invariant: a replica whose provenance is in doubt adds no witness. That can turn a repair into a dispute, but never the reverse.
+//! Invariant: a replica whose provenance is in doubt adds no witness. That can turn a repair into a dispute,
+//! but never the reverse.
 
 use messages::verify::Provenance;
 use ring::{NodeId, NodeRef};

@@ -1,7 +1,7 @@
 //! Chooses the version with which a partition continues after a forced recovery.
 //!
-//! Clients can hold versions that only the lost replicas knew, for example as fencing tokens. The new version must be above all of
-//! them, so it is the highest of three bounds:
+//! Clients can hold versions that only the lost replicas knew, for example as fencing tokens. The new version
+//! must be above all of them, so it is the highest of three bounds:
 //!
 //! | bound | covers |
 //! |---|---|

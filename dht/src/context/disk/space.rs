@@ -1,12 +1,12 @@
 //! Decides whether the snapshot chunks and log entries that other nodes send still fit on this node's disk.
 //!
-//! All replicas of a node share one write-ahead log (WAL), which is synced in *batches*. A batch that finds no space stops the
-//! votes of all replicas. A node therefore turns away data that does not fit, and only the partitions of that data wait for
-//! space.
+//! All replicas of a node share one write-ahead log (WAL), which is synced in batches. A batch that finds no
+//! space stops the votes of all replicas. A node therefore turns away data that does not fit, and only the
+//! partitions of that data wait for space.
 //!
-//! When the free space is used up (*exhausted*), the WAL still has one preallocated segment file, which elections and deletes
-//! need. Snapshots and entries may each take a small *allowance* of it. To *charge* bytes is to count them against an
-//! allowance.
+//! When the free space is used up (*exhausted*), the WAL still has one preallocated segment file, which
+//! elections and deletes need. Snapshots and entries may each take a small *allowance* of it. To *charge*
+//! bytes is to count them against an allowance.
 //!
 //! Invariants:
 //! 1. Entries that add no data, such as those of elections and deletes, are never turned away.

@@ -1,13 +1,13 @@
-//! Answers other nodes' requests to join this node's ring: admits the node, refuses it, or remembers it for later.
+//! Answers other nodes' requests to join this node's ring: admits the node, refuses it, or remembers it for
+//! later.
 //!
-//! A *ring* is a cluster. A node that may create (*bootstrap*) one first creates an empty ring, and waits on *probation* in
-//! case an existing ring invites it back with a *rejoin probe*. The nodes with which a ring is created are its *founders*, and
-//! have replicas from the start. So a lone member of an empty ring does not admit a joining node, but bootstraps again with
-//! that node as a founder. The parent module describes the whole procedure.
+//! A node that may bootstrap a ring first creates an empty ring, and waits on probation in case an existing
+//! ring invites it back with a rejoin probe. A ring's founders have replicas from the start. So a lone member
+//! of an empty ring does not admit a joining node, but bootstraps again with that node as a founder. The
+//! parent module describes the whole procedure.
 //!
-//! In a join request, `has_ring` says that the sender is in a ring of its own, which it will abandon if it is admitted.
-//! `may_abandon_ring` holds if this node is alone in a ring without data. A ring's *feature level* says which features all its
-//! members must support, and a *durable* node keeps its id and its data on disk.
+//! In a join request, `has_ring` says that the sender is in a ring of its own, which it will abandon if it is
+//! admitted. `may_abandon_ring` holds if this node is alone in a ring without data.
 
 use super::{Joining, may_abandon_ring, probation_period, yielding};
 use crate::context::Context;

@@ -1,12 +1,13 @@
 //! Leads a restarted memory-only node back to the members that its previous process knew.
 //!
-//! The node asks who listens at each former member's address. If that member still does, the node asks it to join. If the
-//! connection is refused, or another node answers, the member has ended. So a ring that has restarted as a whole forms again at
-//! once, and an unrelated ring at a reused address is never asked.
+//! The node asks who listens at each former member's address. If that member still does, the node asks it to
+//! join. If the connection is refused, or another node answers, the member has ended. So a ring that has
+//! restarted as a whole forms again at once, and an unrelated ring at a reused address is never asked.
 //!
 //! Invariants:
 //! 1. A node creates no ring while a former member is silent, until `former_members_timeout`.
-//! 2. It asks its join addresses only when no former member is left, or after one probation. A second ring may be there.
+//! 2. It asks its join addresses only when no former member is left, or after one probation. A second ring
+//!    may be there.
 //! 3. A durable member outlasts its process. It has ended only if another node answers at its address.
 //!
 //! Source: `docs/design/bootstrap.md`, "Former members".

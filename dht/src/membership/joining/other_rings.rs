@@ -1,12 +1,13 @@
-//! Handles the transport's reports on addresses, and warns the operator if a second ring (cluster) runs at an address of this one.
+//! Handles the transport's reports on addresses, and warns the operator if a second ring runs at an address
+//! of this one.
 //!
-//! A ring sends *rejoin probes* to the addresses of lost members and to its join addresses (seeds), which invite the node there to
-//! join. Another ring with data declines, and `Joining::foreign_ring` then names it. This file finds the rings that probes miss:
+//! A ring sends rejoin probes to the addresses of lost members and to its join addresses. Another ring with
+//! data declines, and `Joining::foreign_ring` then names it. This file finds the rings that probes miss:
 //!
-//! - A ring of an older release or with another name cannot answer a probe, and an empty one does not decline it. The transport
-//!   still sees its id.
-//! - Two sides that have removed each other share a ring id, and are two rings all the same. Their *greetings*, the messages in
-//!   which members list the removed nodes, show that.
+//! - A ring of an older release or with another name cannot answer a probe, and an empty one does not decline
+//!   it. The transport still sees its id.
+//! - Two sides that have removed each other share a ring id, and are two rings all the same. Their greetings,
+//!   which list the removed nodes, show that.
 //!
 //! Such evidence is a *sighting*. One that lasts for [`REPORT_AFTER`] is reported.
 

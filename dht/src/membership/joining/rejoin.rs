@@ -1,14 +1,13 @@
 //! Rejoin probes: how a ring reclaims lost members, and which of two rings is abandoned.
 //!
-//! A *rejoin probe* invites the node at an address to join the sender's ring. A ring *gives way* when its nodes abandon it to
-//! join the other. A node on *probation* has just created an empty ring, and serves no client yet in case such a probe arrives.
+//! A ring *gives way* when its nodes abandon it to join the other.
 //!
-//! A member probes the addresses of lost members, and the *join addresses* (*seeds*: where it was configured, or has learnt, to
-//! look for a ring) that have no member. A ring with data never gives way, and a ring without data gives way to one with data.
-//! Of two rings without data, the higher id gives way.
+//! A member probes the addresses of lost members, and the join addresses that have no member. A ring with
+//! data never gives way, and a ring without data gives way to one with data. Of two rings without data, the
+//! higher id gives way.
 //!
-//! A node that is alone in a ring without data (`may_abandon_ring`) gives way more readily: to any ring while it is on probation,
-//! and later to any *established* one, which is a ring with data or with several members.
+//! A node that is alone in a ring without data (`may_abandon_ring`) gives way more readily: to any ring while
+//! it is on probation, and later to any *established* one, which is a ring with data or with several members.
 //!
 //! For example, a probe comes from a ring of three members that has data:
 //!

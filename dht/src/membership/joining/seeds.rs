@@ -1,21 +1,24 @@
-//! Tracks what a starting node has heard from its join addresses, and decides from that whether it may create a ring (a cluster),
-//! or accept an invitation to one.
+//! Tracks what a starting node has heard from its join addresses, and decides from that whether it may create
+//! a ring, or accept an invitation to one.
 //!
-//! The *join addresses* (`Joining::seeds`) are the *configured* ones from `--join`, and *learned* ones, at which this node has
-//! met a ring. A node may create (*bootstrap*) a ring if `--join` is empty or has its own address. It first waits on *probation*,
-//! without serving clients, in case a ring exists already. A *rejoin probe* is an existing ring's invitation to join it.
+//! The join addresses (`Joining::seeds`) are the *configured* ones from `--join`, and *learned* ones, at
+//! which this node has met a ring. A node may bootstrap a ring if `--join` is empty or has its own address.
+//! It first waits on probation, without serving clients, in case a ring exists already.
 //!
-//! The configured addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from elsewhere may
-//! come from a foreign ring.
+//! The configured addresses say which ring a node is meant for. Addresses are reused, so a rejoin probe from
+//! elsewhere may come from a foreign ring.
 //!
-//! For example, A has the join addresses A and B. While B is silent, A starts its probation over, because B may have a ring with
-//! data. Once B refuses A's request to join with `NotReady`, which means "I am in no ring", the probation can end.
+//! For example, A has the join addresses A and B. While B is silent, A starts its probation over, because B
+//! may have a ring with data. Once B refuses A's request to join with `NotReady`, which means "I am in no
+//! ring", the probation can end.
 //!
 //! Invariants:
-//! 1. A joining node follows a rejoin probe from another address only if none of its configured addresses is in a ring.
-//! 2. A node without data may be a restarted member that is cut off from its ring. So it bootstraps only once every
-//!    join address has said that it is in no ring.
-//! 3. A node bootstraps no ring while it is in contact with one that it cannot join, even if it waits for no join address.
+//! 1. A joining node follows a rejoin probe from another address only if none of its configured addresses is
+//!    in a ring.
+//! 2. A node without data may be a restarted member that is cut off from its ring. So it bootstraps only once
+//!    every join address has said that it is in no ring.
+//! 3. A node bootstraps no ring while it is in contact with one that it cannot join, even if it waits for no
+//!    join address.
 
 use super::{Joining, probation_period};
 use crate::context::Context;

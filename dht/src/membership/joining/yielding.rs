@@ -8,9 +8,12 @@
 //! 4. A closes. When C restarts and asks A to join, A passes that message on, and C joins through B.
 //!
 //! Invariants:
-//! 1. Two rings never yield to each other. The older one had a member at the founder's address before the founder started.
-//! 2. Only a ring whose founder is alone, or was alone a moment ago, yields. A stray node cannot close an established ring.
-//! 3. A node that has yielded keeps its replicas, and admits and invites no node. Silence never opens it again.
+//! 1. Two rings never yield to each other. The older one had a member at the founder's address before the
+//!    founder started.
+//! 2. Only a ring whose founder is alone, or was alone a moment ago, yields. A stray node cannot close an
+//!    established ring.
+//! 3. A node that has yielded keeps its replicas, and admits and invites no node. Silence never opens it
+//!    again.
 //! 4. A ring that was restored or promoted does not yield to what is left of the ring that it replaces.
 //!
 //! Source: `docs/design/bootstrap.md`, "Split brain".

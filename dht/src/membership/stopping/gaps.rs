@@ -1,10 +1,12 @@
-//! Finds the members that a stopping node's exit would cut off from each other, because it is their only relay.
+//! Finds the members that a stopping node's exit would cut off from each other, because it is their only
+//! relay.
 //!
-//! Each member gossips which others it reaches only through a relay (`Health::relayed`). Two members that stay in the ring have
-//! a *gap* between them if their link is broken, and no third member that stays has direct links to both.
+//! Each member gossips which others it reaches only through a relay (`Health::relayed`). Two members that
+//! stay in the ring have a *gap* between them if their link is broken, and no third member that stays has
+//! direct links to both.
 //!
-//! For example, A stops while the link between B and C is broken. Both answer A, so they look like a quorum of {A, B, C}. They
-//! are one only if D, say, reaches both and can take over as their relay.
+//! For example, A stops while the link between B and C is broken. Both answer A, so they look like a quorum
+//! of {A, B, C}. They are one only if D, say, reaches both and can take over as their relay.
 
 use crate::context::Context;
 use ring::{NodeId, NodeRef};

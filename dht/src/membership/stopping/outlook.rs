@@ -1,13 +1,13 @@
-//! The tests by which a node that got a stop signal decides whether it may exit. `stopping` builds a new [`Outlook`] from the
-//! member table for each check, and keeps the node running while some partition needs it.
+//! The tests by which a node that got a stop signal decides whether it may exit. `stopping` builds a new
+//! [`Outlook`] from the member table for each check, and keeps the node running while some partition needs
+//! it.
 //!
-//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum, and waiting can change
-//! that, because other nodes can take this one's place. Those nodes are the *relief*.
+//! A partition *needs* the stopping node if the members that go on voting are too few for a quorum, and
+//! waiting can change that, because other nodes can take this one's place. Those nodes are the *relief*.
 //!
-//! A *durable* node keeps its replicas on disk, and may return, while a *memory-only* node loses them. A member is *proved
-//! dead* if it can never vote again. The *survey* asks the other members which replicas they have (`survey`). A member
-//! announces its exit in two ways: it is *leaving* if it wants its replicas to be moved, and `is_stopping` if it is durable and
-//! its process is about to exit.
+//! The *survey* asks the other members which replicas they have (`survey`). A member announces its exit in
+//! two ways: it is *leaving* if it wants its replicas to be moved, and `is_stopping` if it is durable and its
+//! process is about to exit.
 //!
 //! For example, the memory-only node A stops, in a ring with these other members:
 //!
@@ -18,13 +18,13 @@
 //! | D answers | yes | yes | yes |
 //! | E is proved dead | no | no | no |
 //!
-//! The partition {A, B, D} needs A: D alone is no quorum, there is relief, and the partition can still decide to change its
-//! members. `docs/design/stopping.md` gives all the rules.
+//! The partition {A, B, D} needs A: D alone is no quorum, there is relief, and the partition can still decide
+//! to change its members. `docs/design/stopping.md` gives all the rules.
 //!
 //! Invariants:
 //! 1. Silence never ends a stop. A silent member is no staying voter, but it still counts as relief.
-//! 2. A durable node counts on a member's vote only after that member has acknowledged its stop. Of two members that stop
-//!    together, at least one therefore knows of the other.
+//! 2. A durable node counts on a member's vote only after that member has acknowledged its stop. Of two
+//!    members that stop together, at least one therefore knows of the other.
 
 use super::gaps::Gaps;
 use super::survey::Survey;

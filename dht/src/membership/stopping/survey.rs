@@ -1,12 +1,12 @@
-//! Asks the other members of a stopping node's partitions which replicas they really have. `outlook` uses the answers to judge
-//! whether each partition keeps a quorum without this node.
+//! Asks the other members of a stopping node's partitions which replicas they really have. `outlook` uses the
+//! answers to judge whether each partition keeps a quorum without this node.
 //!
-//! A member that answers pings may still lack its replica: its disk was damaged, it has dropped its records to make room for a
-//! snapshot, or it was added just after it had discarded its copy. It does not vote until it has a snapshot, and only the
-//! leader sees that.
+//! A member that answers pings may still lack its replica: its disk was damaged, it has dropped its records
+//! to make room for a snapshot, or it was added just after it had discarded its copy. It does not vote until
+//! it has a snapshot, and only the leader sees that.
 //!
-//! The survey has no message of its own. It borrows `FreshnessCheck`, whose reply lists the partitions that the two nodes
-//! share.
+//! The survey has no message of its own. It borrows `FreshnessCheck`, whose reply lists the partitions that
+//! the two nodes share.
 
 use crate::context::Context;
 use crate::context::timing::Timing;

@@ -1,12 +1,12 @@
-//! Decides when a stopping node without a disk (a *memory-only* node) may exit although it still has replicas.
+//! Decides when a stopping memory-only node may exit although it still has replicas.
 //!
-//! A stopping node first hands its replicas over to other nodes. If its time runs out, or no other node has room, it *gives
-//! up*: it announces its end and exits. That makes it *proved dead*: the other members know that it will never vote again.
+//! A stopping node first hands its replicas over to other nodes. If its time runs out, or no other node has
+//! room, it *gives up*: it announces its end and exits. That makes it proved dead.
 //!
-//! A partition can remove such members only while they are fewer than a quorum. So nodes that stop together take *turns* at
-//! giving up, in the order of their ids. For example, A and B of the members {A, B, C} are stopping. If both gave up at once,
-//! the partition would be lost. Instead A gives up first, and B only after the partition has become {B, C}, which leaves it
-//! alive at C.
+//! A partition can remove such members only while they are fewer than a quorum. So nodes that stop together
+//! take *turns* at giving up, in the order of their ids. For example, A and B of the members {A, B, C} are
+//! stopping. If both gave up at once, the partition would be lost. Instead A gives up first, and B only after
+//! the partition has become {B, C}, which leaves it alive at C.
 
 use super::outlook::{Outlook, is_established, is_exit_safe, proposed_members};
 use crate::context::Context;

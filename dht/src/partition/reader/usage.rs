@@ -1,6 +1,7 @@
 //! Measures one replica's folders, by passing each in a few steps.
 //!
-//! Invariant: a key that a transaction is writing is not measured, but left unresolved, except in a stale read.
+//! Invariant: a key that a transaction is writing is not measured, but left unresolved, except in a stale
+//! read.
 
 use super::Reader;
 use crate::partition::Partition;

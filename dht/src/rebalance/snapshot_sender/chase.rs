@@ -1,13 +1,14 @@
 //! Notices a snapshot transfer that cannot finish because writes add to it faster than it is sent.
 //!
-//! A transfer *builds* its chunks from the live state as the link takes them, and sends a key again if it changes meanwhile. A
-//! small write can cost much that way. A change of a TTL is a log entry of 50 bytes, but the key's whole value is sent again,
-//! and once more if the partition keeps a history of that key's changes. A patch of a value in a collection is similar. With 80
-//! such changes a second of a 1 MiB value, a link of less than 80 MiB/s never sends the last chunk, although the log needs only
-//! 4 kB/s.
+//! A transfer *builds* its chunks from the live state as the link takes them, and sends a key again if it
+//! changes meanwhile. A small write can cost much that way. A change of a TTL is a log entry of 50 bytes, but
+//! the key's whole value is sent again, and once more if the partition keeps a history of that key's changes.
+//! A patch of a value in a collection is similar. With 80 such changes a second of a 1 MiB value, a link of
+//! less than 80 MiB/s never sends the last chunk, although the log needs only 4 kB/s.
 //!
-//! `transfer` uses the two tests below to decide to *build ahead*: it builds its remaining chunks at once and queues them. That
-//! fixes the snapshot at one log index, and the receiver gets all later writes from the log.
+//! `transfer` uses the two tests below to decide to *build ahead*: it builds its remaining chunks at once and
+//! queues them. That fixes the snapshot at one log index, and the receiver gets all later writes from the
+//! log.
 
 use crate::partition::Partition;
 

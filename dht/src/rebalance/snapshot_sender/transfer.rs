@@ -1,22 +1,26 @@
 //! Sends the snapshot of one partition to one node in numbered chunks, and repeats the chunks that are lost.
 //!
-//! `SnapshotSender` owns the transfers, and decides which one sends next. The receiver is a member that has fallen behind, or a
-//! *learner*, which is a future member. All transfers to one node share a *lane*, whose *window* limits the unacknowledged bytes.
+//! `SnapshotSender` owns the transfers, and decides which one sends next. The receiver is a member that has
+//! fallen behind, or a learner. All transfers to one node share a lane, whose window limits the
+//! unacknowledged bytes.
 //!
-//! The receiver takes chunks only in order, and acknowledges how many it has. If it is silent, the sender asks for that number
-//! with a *probe*, an empty chunk. For example, the chunks 0 to 4 are sent, and 2 is lost. The receiver acknowledges two chunks,
-//! and drops 3 and 4. A probe gets the answer "two" again, so the sender repeats chunk 2, and after its ack 3 and 4.
+//! The receiver takes chunks only in order, and acknowledges how many it has. If it is silent, the sender
+//! asks for that number with a *probe*, an empty chunk. For example, the chunks 0 to 4 are sent, and 2 is
+//! lost. The receiver acknowledges two chunks, and drops 3 and 4. A probe gets the answer "two" again, so the
+//! sender repeats chunk 2, and after its ack 3 and 4.
 //!
-//! Writes go on during a transfer, and each chunk is normally *built* from the live records just before it is sent. The
-//! *remainder* is the data that is not in a chunk yet, and it grows when a key that was sent is written again. If it does not
-//! shrink, the transfer does one of three things:
+//! Writes go on during a transfer, and each chunk is normally *built* from the live records just before it is
+//! sent. The *remainder* is the data that is not in a chunk yet, and it grows when a key that was sent is
+//! written again. If it does not shrink, the transfer does one of three things:
 //!
-//! - It *builds ahead*, if the link is faster than the log grows: it builds all remaining chunks without waiting for the link.
-//!   That fixes the snapshot at one log index, and the receiver gets later writes from the log.
-//! - It throttles the writes, if it carries a *last copy*: a replica without which the partition's data would be lost.
+//! - It *builds ahead*, if the link is faster than the log grows: it builds all remaining chunks without
+//!   waiting for the link. That fixes the snapshot at one log index, and the receiver gets later writes from
+//!   the log.
+//! - It throttles the writes, if it carries a last copy.
 //! - Otherwise it fails as *outrun*.
 //!
-//! A `Chase` has the numbers for that choice: the bytes of the chunks built and of the entries logged since some moment.
+//! A `Chase` has the numbers for that choice: the bytes of the chunks built and of the entries logged since
+//! some moment.
 
 use super::chase::Chase;
 use super::{CHECK_INTERVAL, PROBE_NUMBER, Purpose, silence_max};

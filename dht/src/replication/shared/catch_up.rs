@@ -1,13 +1,14 @@
-//! A member of a shared log whose partitions are not all in step with that log, and those who ask what it has voted for.
+//! A member of a shared log whose partitions are not all in step with that log, and those who ask what it has
+//! voted for.
 //!
-//! A shared log's snapshot is only its table. The data comes from each partition's other replicas, as for any lagging
-//! member. The member also reports the partitions that it lacks, and the leader releases them, so that they stop
-//! running ahead.
+//! A shared log's snapshot is only its table. The data comes from each partition's other replicas, as for any
+//! lagging member. The member also reports the partitions that it lacks, and the leader releases them, so
+//! that they stop running ahead.
 //!
 //! Invariants:
 //! 1. A member accepts no undecided part that it cannot apply.
-//! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never drops an
-//!    entry for which it has voted without having that entry's effects.
+//! 2. It installs a snapshot only when each of its replicas has reached the index in the table. So it never
+//!    drops an entry for which it has voted without having that entry's effects.
 
 use super::state::{LogState, send};
 use crate::context::Context;

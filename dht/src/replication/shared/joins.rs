@@ -1,13 +1,15 @@
 //! Creates and drops shared logs, and moves partitions into them and out of them.
 //!
-//! A partition's leader asks for an invitation and logs `Join`. Each member reports that entry to the shared log's
-//! leader, which adopts the partition or cancels the join. It releases a partition that must use its own log.
+//! A partition's leader asks for an invitation and logs `Join`. Each member reports that entry to the shared
+//! log's leader, which adopts the partition or cancels the join. It releases a partition that must use its
+//! own log.
 //!
 //! Invariants:
-//! 1. A partition is adopted only when all members have synced its `Join` as decided. So each can apply the parts
-//!    for which it votes.
+//! 1. A partition is adopted only when all members have synced its `Join` as decided. So each can apply the
+//!    parts for which it votes.
 //! 2. Every `Join` is adopted or cancelled, as long as the members have a quorum.
-//! 3. A node never creates a shared log again that it has dropped, so it forgets no vote that could still count.
+//! 3. A node never creates a shared log again that it has dropped, so it forgets no vote that could still
+//!    count.
 //! 4. Nothing is shared below the feature level of [`Capability::SharedLogs`].
 
 use super::state::{Candidate, send};

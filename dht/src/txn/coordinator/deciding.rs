@@ -1,10 +1,11 @@
 //! The second phase of a commit: the decision, and the release of the locks.
 //!
-//! In the first phase, the other partitions have locked their keys, and stored the new values in the locks as *write intents*.
-//! Now one log entry in the *decision partition*, the *conclusion*, checks and writes that partition's keys, and commits. Other
-//! nodes may log an abort there, and only the first decision counts.
+//! In the first phase, the other partitions have locked their keys, and stored the new values in the locks as
+//! write intents. Now one log entry in the decision partition, the conclusion, checks and writes that
+//! partition's keys, and commits. Other nodes may log an abort there, and only the first decision counts.
 //!
-//! Each request (`decide`, `confirm`, `abort`, `unlock`) submits a round of operations, and an `on_*` function takes its results:
+//! Each request (`decide`, `confirm`, `abort`, `unlock`) submits a round of operations, and an `on_*`
+//! function takes its results:
 //!
 //! | case | rounds |
 //! |---|---|
@@ -12,14 +13,13 @@
 //! | the conclusion's outcome is unknown | `decide`, the reply "unknown", `abort` until it is answered, `unlock` |
 //! | the transaction has only read under locks | `confirm`, in place of `decide` |
 //!
-//! A client or a proxy may repeat a commit, and each copy is a *sending*. A commit may carry a *point*, a position in the
-//! decision partition's log, by which that partition recognises repetitions (`once`). Its conflict or failed condition is
-//! reported only after an entry there, a *fence*, has made the partition refuse later sendings. If the conclusion has found that
-//! conflict or condition, it is itself the fence (`is_fenced`).
+//! A commit may carry a point, by which the decision partition recognises repetitions (`once`). Its conflict
+//! or failed condition is reported only after a fence there has made the partition refuse later sendings. If
+//! the conclusion has found that conflict or condition, it is itself the fence (`is_fenced`).
 //!
-//! `self.log` is not a partition's log, but the record of what the transaction has read and written. The *steps* are the
-//! operations that the client has asked for, and a *run* is one attempt at them. A run ends in one of three ways: `end` replies
-//! with an outcome, `on_changed` reports a conflict, and `on_interrupted` usually asks for another run. Each leads to `unlock`.
+//! `self.log` is the transaction log, not a partition's log. A run ends in one of three ways: `end` replies
+//! with an outcome, `on_changed` reports a conflict, and `on_interrupted` usually asks for another run. Each
+//! leads to `unlock`.
 //!
 //! Invariant: locks are released only when the decision is known, or if none was proposed.
 

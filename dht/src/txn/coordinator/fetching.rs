@@ -1,10 +1,12 @@
-//! Reads a set of keys for a transaction's coordinator, without using more memory for values than it has reserved.
+//! Reads a set of keys for a transaction's coordinator, without using more memory for values than it has
+//! reserved.
 //!
-//! A *call* is one request of a transaction, and its *steps* are the operations in it. The coordinator starts a *round* of
-//! reads with `read`, passes each result to `on_fetch_result`, and gets all keys at once in `on_fetched`.
+//! The coordinator starts a *round* of reads with `read`, passes each result to `on_fetch_result`, and gets
+//! all keys at once in `on_fetched`.
 //!
-//! The size of a value is not known before it is read. So the first read of each key has a small limit, and a leader
-//! reports only the size of a larger value. Those values are read again once the memory for all of them is reserved.
+//! The size of a value is not known before it is read. So the first read of each key has a small limit, and a
+//! leader reports only the size of a larger value. Those values are read again once the memory for all of
+//! them is reserved.
 //!
 //! For example, a call reads `a` (100 bytes), `b` (1 MiB) and `c` (2 MiB). The first reads return `a` and two
 //! sizes. The coordinator reserves 3 MiB, and reads `b` and `c` with their sizes as limits. If `c` has grown

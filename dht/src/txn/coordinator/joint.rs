@@ -1,9 +1,10 @@
 //! Commits with one joint entry, in place of both phases, if all partitions of the transaction share a log.
 //!
-//! The coordinator sends the whole transaction to the leader of the decision partition. The result is handled like that of a
-//! conclusion without locks.
+//! The coordinator sends the whole transaction to the leader of the decision partition. The result is handled
+//! like that of a conclusion without locks.
 //!
-//! Invariant: a run takes locks only if it has asked for no joint entry, or the decision partition has logged its refusal.
+//! Invariant: a run takes locks only if it has asked for no joint entry, or the decision partition has logged
+//! its refusal.
 //!
 //! Source: `docs/design/transactions.md`, "Joint entries".
 

@@ -1,12 +1,10 @@
 //! The three kinds of commits, which differ in how they keep a repeated request from being applied twice.
 //!
-//! The `Coordinator` runs one request, or *call*, of a client's transaction. A client or a proxy may repeat a commit's request, and
-//! each copy is a *sending*. This file builds the two things that depend on the kind: the *conclusion*, which is the log entry
-//! that tries to commit, and the *denial*, which is the reply that the commit is not applied.
+//! This file builds the two things that depend on the kind: the conclusion and the denial.
 //!
-//! The conclusion is logged in the *decision partition*, which remembers the commit's id for a while. A *point* is a position that
-//! its log had reached before the first sending. If the partition has forgotten no id after the point, an unknown id is new.
-//! For example, with the point 100, an unknown id is new as long as only the ids of entries before 100 are forgotten.
+//! The conclusion is logged in the decision partition, which remembers the commit's id for a while. If the
+//! partition has forgotten no id after the commit's point, an unknown id is new. For example, with the point
+//! 100, an unknown id is new as long as only the ids of entries before 100 are forgotten.
 
 use super::resolving::OtherSendings;
 use super::{Coordinator, CoordinatorOutput};

@@ -1,22 +1,23 @@
-//! The first phase of a transaction's two-phase commit, at its coordinator. It ends with a lock and a write intent on each key
-//! outside the decision partition.
+//! The first phase of a transaction's two-phase commit, at its coordinator. It ends with a lock and a write
+//! intent on each key outside the decision partition.
 //!
-//! A *participant* is a partition with keys of the transaction. A *write intent* is a key's new value, which its lock stores
-//! until the decision. One participant, the *decision partition* (`decider`), usually needs no locks, because a single entry
-//! there, the *conclusion*, checks and writes its keys and commits. The *steps* are the operations in the client's request, and
-//! `self.call` is that request. `self.log` is no replicated log, but the transaction's record of what it has read and written.
+//! One participant, the decision partition (`decider`), usually needs no locks, because a single entry there,
+//! the conclusion, checks and writes its keys and commits. `self.call` is the client's request. `self.log` is
+//! the transaction log, not a replicated log.
 //!
-//! The coordinator works in *rounds*: it sends requests, and continues when all have a result. The stages are:
+//! The coordinator works in *rounds*: it sends requests, and continues when all have a result. The stages
+//! are:
 //!
-//! 1. `AllocatingId`: the transaction gets the id that its locks will carry, which also names the decision partition.
-//! 2. `Locking`: each partition locks its keys and computes their intents, such as the sum for an increment. Usually the
-//!    decision (`decide`, which sends the conclusion) follows at once.
-//! 3. `ReadingLocked`: if a partition could not compute its intents, the coordinator sets `locks_decider` and locks the
-//!    decision partition too. It then reads the missing values, and executes the steps itself.
+//! 1. `AllocatingId`: the transaction gets the id that its locks will carry, which also names the decision
+//!    partition.
+//! 2. `Locking`: each partition locks its keys and computes their intents, such as the sum for an increment.
+//!    Usually the decision (`decide`, which sends the conclusion) follows at once.
+//! 3. `ReadingLocked`: if a partition could not compute its intents, the coordinator sets `locks_decider` and
+//!    locks the decision partition too. It then reads the missing values, and executes the steps itself.
 //! 4. `WritingIntents`: it sends the resulting intents, and the decision follows.
 //!
-//! `locks_decider` is set from the start if a key has several changes, which no partition computes, and usually if nothing is
-//! written, because there is then no conclusion to check the decision partition's keys.
+//! `locks_decider` is set from the start if a key has several changes, which no partition computes, and
+//! usually if nothing is written, because there is then no conclusion to check the decision partition's keys.
 
 use super::plan::Participant;
 use super::{Coordinator, Fetched, Operations, Round, Stage, applied, not_applied};

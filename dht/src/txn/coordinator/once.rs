@@ -1,23 +1,22 @@
-//! The steps of a transaction's coordinator that are specific to a commit which is applied at most once, however often it is
-//! sent.
+//! The steps of a transaction's coordinator that are specific to a commit which is applied at most once,
+//! however often it is sent.
 //!
-//! A client or a proxy may send a commit several times, and each copy is a *sending*. All sendings have the same id and the
-//! same *point*: a partition, and a position that its log had reached before the first sending. That *decision partition*
-//! records the id with its outcome. It forgets old ids, but can tell from the point whether it may have forgotten this one.
+//! All sendings of a commit have the same id and the same point, which names the decision partition. That
+//! partition records the id with its outcome. It forgets old ids, but can tell from the point whether it may
+//! have forgotten this one.
 //!
-//! The *conclusion* is the log entry that tries to commit there. A *denial* is the reply that the commit is not applied, and a
-//! *fence* is an entry that only records a denial, so that later sendings are refused.
+//! For example, one sending finds a conflict while another is still on its way. The coordinator logs a fence
+//! before it reports the conflict, so the other sending cannot commit afterwards. If that one has committed
+//! first, the client gets that outcome instead. Commits without a point need timers and second reads for this
+//! (`resolving`).
 //!
-//! For example, one sending finds a conflict while another is still on its way. The coordinator logs a fence before it reports
-//! the conflict, so the other sending cannot commit afterwards. If that one has committed first, the client gets that outcome
-//! instead. Commits without a point need timers and second reads for this (`resolving`).
-//!
-//! Besides *plain keys*, such a commit may edit one *collection* (an etcd-like key space). The conclusion carries that edit.
+//! Besides plain keys, such a commit may edit one collection. The conclusion carries that edit.
 //!
 //! Invariants:
 //! 1. The point alone names the decision partition, so it is the same for all sendings.
-//! 2. A reply other than a failure has been decided there, by the conclusion or by a fence. The exception is a commit without
-//!    any key, which only gives up the keys that its client has reserved (`txn::reservations`).
+//! 2. A reply other than a failure has been decided there, by the conclusion or by a fence. The exception is
+//!    a commit without any key, which only gives up the keys that its client has reserved
+//!    (`txn::reservations`).
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,21 +1,21 @@
-//! Plans the two-phase commit of a transaction: groups its keys by partition, says how each key is locked, and chooses the
-//! partition that records the decision. It also computes the transaction's priority and the sessions that it needs.
+//! Plans the two-phase commit of a transaction: groups its keys by partition, says how each key is locked,
+//! and chooses the partition that records the decision. It also computes the transaction's priority and the
+//! sessions that it needs.
 //!
-//! A transaction consists of one or more *calls*, which are the client's requests. A call carries its operations, the *steps*,
-//! and the *client's log* (`self.log`), which lists what earlier calls have read and written. The partitions of the keys are
-//! the *participants*. One of them, the *decision partition* (`decider`), records the commit in its replicated log. The others
-//! lock their keys first. The decision partition usually takes no locks, because one entry checks its keys, writes them and
-//! decides. `locks_decider` is set if it has to lock like the others.
+//! One participant, the decision partition (`decider`), records the commit in its replicated log. The others
+//! lock their keys first. The decision partition usually takes no locks, because one entry checks its keys,
+//! writes them and decides. `locks_decider` is set if it has to lock like the others.
 //!
-//! A client may send a commit again, with the same *commit id*. The decision partition forgets old ids, so to recognise a commit
-//! as new it needs a position in its replicated log from before the commit was first sent (`docs/design/commits.md`). The client
-//! may have fetched such a position, the commit's *point*, whose partition then has to decide. Otherwise a *read point* serves:
-//! the position at which an earlier call has read. The plan therefore prefers a partition in which the transaction has read.
+//! A client may send a commit again, with the same *commit id*. The decision partition forgets old ids, so to
+//! recognise a commit as new it needs a position in its replicated log from before the commit was first sent
+//! (`docs/design/commits.md`). The client may have fetched such a position, the commit's point, whose
+//! partition then has to decide. Otherwise a read point serves. The plan therefore prefers a partition in
+//! which the transaction has read.
 //!
 //! Invariants:
 //! 1. A key that may be written is locked exclusively from the start, so no lock is ever upgraded.
-//! 2. The request alone fixes the decision partition of a commit with an id, so that all copies of the request meet in one log.
-//!    Nodes of all versions must choose the same partition.
+//! 2. The request alone fixes the decision partition of a commit with an id, so that all copies of the
+//!    request meet in one log. Nodes of all versions must choose the same partition.
 
 use super::Coordinator;
 use crate::gateway::{SessionKey, limits};

@@ -1,18 +1,21 @@
-//! The part of a transaction's coordinator that reads keys without locking them, and decides what follows those reads.
+//! The part of a transaction's coordinator that reads keys without locking them, and decides what follows
+//! those reads.
 //!
-//! A client runs a transaction as one or more *calls*, each with some operations, its *steps*. The transaction's *log* has the
-//! versions that it has read and the values that it will write. It travels with the client, so `request.log` is from the
-//! earlier calls, and `self.log` includes this one. `execute` evaluates the steps on that log.
+//! The transaction log travels with the client, so `request.log` is from the earlier calls, and `self.log`
+//! includes this one. `execute` evaluates the steps on that log.
 //!
-//! After the reads (`on_read`), a call that commits writes goes on to `lock`, which begins the two-phase commit. A transaction
-//! that only reads avoids locks by *validating*: it reads all its keys a second time (`on_validated`). For example, it reads
-//! `a` at version 5 and `b` at version 9, and then gets 5 and 9 again, so it can reply. If `b` is now at version 10, it starts
-//! again under locks, or reports a conflict if its steps have already used the old value.
+//! After the reads (`on_read`), a call that commits writes goes on to `lock`, which begins the two-phase
+//! commit. A transaction that only reads avoids locks by *validating*: it reads all its keys a second time
+//! (`on_validated`). For example, it reads `a` at version 5 and `b` at version 9, and then gets 5 and 9
+//! again, so it can reply. If `b` is now at version 10, it starts again under locks, or reports a conflict if
+//! its steps have already used the old value.
 //!
-//! A commit that carries an id can be *repeated*: the client sends it again after a lost reply. Some commits also name the
-//! partition that records their outcome, and so always *conclude* with a log entry there, even if they write nothing (`once`).
+//! A commit that carries an id can be *repeated*: the client sends it again after a lost reply. Some commits
+//! also name the partition that records their outcome, and so always *conclude* with a log entry there, even
+//! if they write nothing (`once`).
 //!
-//! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between the rounds.
+//! Invariant: if two consecutive rounds return the same versions, all keys had them at the instant between
+//! the rounds.
 
 use super::{Coordinator, Fetched, Stage};
 use messages::api::Failure;

@@ -1,15 +1,10 @@
 //! Answers a commit that its client has sent before, or that a proxy may have sent more than once.
 //!
-//! A transaction is a series of *calls*, each with some operations, its *steps*. The last call commits. Between calls, the
-//! client keeps the *transaction log* (`TxLog`) of what it has read and written. A key that a step names and that log lacks is
-//! a *new key*. The log also has a *read point* for each partition: the position in that partition's replicated log at which an
-//! earlier call has read. `request.log` is the log as the client has sent it, and `self.log` also has what this call's steps
-//! have added. `self.results`, the steps' results, is `Some` once they are executed.
+//! `request.log` is the transaction log as the client has sent it, and `self.log` also has what this call's
+//! steps have added. `self.results`, the steps' results, is `Some` once they are executed.
 //!
-//! Each copy of the commit request is a *sending*, and the client may *declare* one as a repetition. One written key's
-//! partition, the *decision partition*, records the commit's id, and forgets it after a minute or two. To *deny* a commit is to
-//! report that it was not applied, which must be true of all sendings. To *fence* an id is to log an entry that makes the
-//! partition refuse later sendings.
+//! The client may declare a sending as a repetition. One written key's partition, the decision partition,
+//! records the commit's id, and forgets it after a minute or two.
 //!
 //! For example, a client has read at position 100 of the decision partition's log, and has lost the reply to
 //! its commit X. It declares a repetition, which finds that a key has changed. The coordinator fences X:
@@ -22,12 +17,13 @@
 //!
 //! Invariants for a commit that is declared as a repetition:
 //! 1. It runs again only if a second application is impossible, however late it comes.
-//! 2. It is denied only after its id is fenced, and with proof that the id was not forgotten. The proof is the read point, or
-//!    without one a key that the commit would have written and that is still unchanged.
+//! 2. It is denied only after its id is fenced, and with proof that the id was not forgotten. The proof is
+//!    the read point, or without one a key that the commit would have written and that is still unchanged.
 //!
-//! A declared repetition that cannot run, or meets a conflict, goes through `resolve`, `on_resolved` and perhaps `on_reread`.
-//! Any other commit with an id is denied only after an [`Inquiry`] has asked the decision partition for that id (`deny_with_id`).
-//! The answer is reliable for as long as the partition keeps ids.
+//! A declared repetition that cannot run, or meets a conflict, goes through `resolve`, `on_resolved` and
+//! perhaps `on_reread`. Any other commit with an id is denied only after an [`Inquiry`] has asked the
+//! decision partition for that id (`deny_with_id`). The answer is reliable for as long as the partition keeps
+//! ids.
 
 use super::{Coordinator, CoordinatorOutput, Fetched, Round, Stage, applied};
 use crate::gateway::GatewayOp;
