@@ -1,6 +1,7 @@
 //! Turns a file's bytes into text: UTF-8, or UTF-16 if it has that byte order mark. The mark is removed.
 //!
-//! Invariant: decoding is never lossy, and no encoding is guessed. Invalid input is rejected with its line and the reason.
+//! Invariant: decoding is never lossy, and no encoding is guessed. Invalid input is rejected with its line
+//! and the reason.
 
 use encoding_rs::{DecoderResult, UTF_8, WINDOWS_1252, mem};
 

@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. A shell reads a quoted word as exactly the original text, and expands nothing in it.
 //! 2. A quoted word has no control characters.
-//! 3. Messages enclose a command in single quotes. If those are pasted with it, no part of the word runs either.
+//! 3. Messages enclose a command in single quotes. If those are pasted with it, no part of the word runs
+//!    either.
 
 use core::fmt::Write;
 use std::path::Path;
