@@ -1,6 +1,7 @@
 //! Steps through JSON text to one of its values, without validating or decoding the rest.
 //!
-//! A parser would read each document to its end, and most of a scan's time would go into documents that do not match.
+//! A parser would read each document to its end, and most of a scan's time would go into documents that do
+//! not match.
 //!
 //! Invariant: on valid JSON the results are exact. On other text they are arbitrary, but take no longer.
 

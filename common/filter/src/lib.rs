@@ -1,9 +1,11 @@
 //! Expressions that select documents by their fields, such as `city == "Oslo" and age >= 30`.
 //!
-//! A *document* is an object, or a string or bytes that hold a JSON object. No other value matches any expression.
+//! A *document* is an object, or a string or bytes that hold a JSON object. No other value matches any
+//! expression.
 //!
 //! Invariants:
-//! 1. A document matches in the same way whether it is typed or JSON text. Of two members with one name, the last counts.
+//! 1. A document matches in the same way whether it is typed or JSON text. Of two members with one name, the
+//!    last counts.
 //! 2. Each comparison takes time in proportion to the document's size, at most.
 //! 3. A parameter is a value, and is never parsed.
 //!

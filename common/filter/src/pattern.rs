@@ -1,6 +1,7 @@
 //! Regular expressions, compiled to automata that read each byte once.
 //!
-//! Invariant: the memory of a filter's automata is bounded, and so is the work of compiling them, which a leader does between requests.
+//! Invariant: the memory of a filter's automata is bounded, and so is the work of compiling them, which a
+//! leader does between requests.
 
 use regex_automata::Input;
 use regex_automata::dfa::{Automaton, StartKind, dense};
