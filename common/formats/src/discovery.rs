@@ -3,7 +3,8 @@
 //! An instance is a key `NAME/ADDRESS:PORT` in the collection [`COLLECTION`], attached to the lease of the
 //! process that registered it. The key exists while the instance is healthy. Its value holds the [`Details`].
 //!
-//! Failing instances, and those that are registered over HTTP, are [`records`] of a second collection. [`instance`] joins the two.
+//! Failing instances, and those that are registered over HTTP, are [`records`] of a second collection.
+//! [`instance`] joins the two.
 
 pub mod changes;
 mod details;

@@ -1,4 +1,5 @@
-//! What a key counts towards the limits of its collection. The server and `cli` both predict from this whether an undo will work.
+//! What a key counts towards the limits of its collection. The server and `cli` both predict from this
+//! whether an undo will work.
 
 const KEY_OVERHEAD_BYTES: usize = 148;
 /// What a deleted key counts towards the history, beyond what it counted towards the quota.

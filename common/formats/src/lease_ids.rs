@@ -1,7 +1,8 @@
 //! The IDs that a node chooses for leases.
 //!
-//! A lease that only gives keys a TTL ends with its last key, and the history of that key keeps only the lease's ID. So that
-//! an undo can give the key its TTL again, such an ID has a mark and the TTL in its upper bits:
+//! A lease that only gives keys a TTL ends with its last key, and the history of that key keeps only the
+//! lease's ID. So that an undo can give the key its TTL again, such an ID has a mark and the TTL in its upper
+//! bits:
 //!
 //! | bits | contents |
 //! |---|---|

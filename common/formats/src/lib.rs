@@ -1,4 +1,5 @@
-//! The formats on which the server and the command line must agree. Each is a pure conversion, and needs no node.
+//! The formats on which the server and the command line must agree. Each is a pure conversion, and needs no
+//! node.
 
 pub mod discovery;
 pub mod health;

@@ -1,4 +1,5 @@
-//! Bounded records of when something has changed. They also cover what no longer exists, and a clone takes constant time.
+//! Bounded records of when something has changed. They also cover what no longer exists, and a clone takes
+//! constant time.
 //!
 //! Invariant: they may report a change that has not happened, but never miss one.
 

@@ -1,4 +1,5 @@
-//! The heartbeat with which `kvnode agent` keeps its host alive, gets its checks and reports their results (`docs/design/registry.md`).
+//! The heartbeat with which `kvnode agent` keeps its host alive, gets its checks and reports their results
+//! (`docs/design/registry.md`).
 //!
 //! Invariant: a heartbeat can be repeated at any node, also after an unknown outcome.
 

@@ -1,4 +1,5 @@
-//! The records of the registry: what is registered over HTTP, and the health of instances (`docs/design/registry.md`).
+//! The records of the registry: what is registered over HTTP, and the health of instances
+//! (`docs/design/registry.md`).
 //!
 //! Data directories and backups contain them, so they are a stored format. The files in `golden` pin it.
 

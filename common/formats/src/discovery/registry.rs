@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. The instances depend only on the records, not on the order in which those were applied.
-//! 2. [`Registry::index_of`] rises whenever an instance of that service, or one of its checks, changes. A new output of a TTL check does not count.
+//! 2. [`Registry::index_of`] rises whenever an instance of that service, or one of its checks, changes. A new
+//!    output of a TTL check does not count.
 //! 3. Its size is bounded. A record that does not fit is left out, and the registry is then incomplete.
 //!
 //! A clone takes constant time.

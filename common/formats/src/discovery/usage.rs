@@ -1,4 +1,5 @@
-//! The space that each service takes in the registry. A user's part is that of the services which it may write, so no record needs an owner.
+//! The space that each service takes in the registry. A user's part is that of the services which it may
+//! write, so no record needs an owner.
 
 use rpds::RedBlackTreeMapSync;
 use store::Key;

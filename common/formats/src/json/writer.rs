@@ -1,4 +1,5 @@
-//! Writes the JSON text of a value straight from its encoding, without checking its strings again or allocating for its integers.
+//! Writes the JSON text of a value straight from its encoding, without checking its strings again or
+//! allocating for its integers.
 //!
 //! Invariant: the text is the one that serde_json writes for [`to_json`].
 
