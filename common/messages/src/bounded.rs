@@ -1,7 +1,8 @@
 //! A serde adapter that limits the memory and the nesting of what is deserialized.
 //!
-//! postcard has neither limit: an element of a few bytes may take over a hundred in memory, and a transaction nested a million
-//! times overflows the stack. The adapter forwards every call, and charges each element of a sequence or map with its size.
+//! postcard has neither limit: an element of a few bytes may take over a hundred in memory, and a transaction
+//! nested a million times overflows the stack. The adapter forwards every call, and charges each element of a
+//! sequence or map with its size.
 
 use core::cell::Cell;
 use core::fmt;

@@ -1,6 +1,7 @@
 //! Chains of backups: the position that files store, and what nodes exchange for a base or a delta.
 //!
-//! Invariant: the encoding of a position never changes within one [`POSITION_FORMAT`], and any bytes can be decoded without a panic.
+//! Invariant: the encoding of a position never changes within one [`POSITION_FORMAT`], and any bytes can be
+//! decoded without a panic.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 

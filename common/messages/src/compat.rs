@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Only this module orders protocols and levels. Other code asks for a [`Capability`].
-//! 2. Every variant that this release adds to a message or a command is classified, in `message::protocol` or `commands`.
+//! 2. Every variant that this release adds to a message or a command is classified, in `message::protocol` or
+//!    `commands`.
 //! 3. Everything of [`Protocol::OLDEST`] and [`Level::OLDEST`] is taken for granted, and has no capability.
 //!
 //! Source: `docs/design/compatibility.md`, "Feature levels".

@@ -1,5 +1,4 @@
-//! Snapshots for clients, and the cuts that they read. The same cuts serve
-//! the *links* of a chain of backups, which are its base and its deltas.
+//! Snapshots for clients, and the cuts that they read. The same cuts serve the links of a chain of backups.
 //!
 //! Source: `docs/design/cuts.md`, "Snapshots for clients".
 

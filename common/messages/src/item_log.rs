@@ -1,7 +1,7 @@
 //! What a transaction has read and written in its collection.
 //!
-//! The client keeps one entry for each key. It sends a call only the entries of that call's keys, and the commit all of them.
-//! No server keeps them between calls.
+//! The client keeps one entry for each key. It sends a call only the entries of that call's keys, and the
+//! commit all of them. No server keeps them between calls.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

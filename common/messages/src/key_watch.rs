@@ -1,7 +1,7 @@
 //! Watches over many partitions.
 //!
-//! A watch of [`WatchSource::Latest`] learns only which keys have changed. Its owner reads them, and those reads are linearizable,
-//! so no key goes back in time. A watch of a history gets the changes themselves.
+//! A watch of [`WatchSource::Latest`] learns only which keys have changed. Its owner reads them, and those
+//! reads are linearizable, so no key goes back in time. A watch of a history gets the changes themselves.
 //!
 //! Source: `docs/design/watches.md`.
 

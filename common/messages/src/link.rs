@@ -1,5 +1,5 @@
-//! The contract between the core and the links to its peers: which messages keep their order, how they share a link, and
-//! what a link reports.
+//! The contract between the core and the links to its peers: which messages keep their order, how they share
+//! a link, and what a link reports.
 //!
 //! Source: `docs/design/network.md`, "Flow control".
 

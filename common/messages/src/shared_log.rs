@@ -1,4 +1,5 @@
-//! What the members of a shared log exchange apart from its Paxos messages. Each is repeated until it has had its effect.
+//! What the members of a shared log exchange apart from its Paxos messages. Each is repeated until it has had
+//! its effect.
 //!
 //! Source: `docs/design/shared-logs.md`.
 

@@ -1,7 +1,7 @@
 //! Stale reads: what they ask for, and what a replica answers.
 //!
-//! The *age* of an answer bounds its staleness: it reflects every write that was acknowledged more than that long before
-//! the request was sent. An age of `None` is unknown, and exceeds every limit.
+//! The *age* of an answer bounds its staleness: it reflects every write that was acknowledged more than that
+//! long before the request was sent. An age of `None` is unknown, and exceeds every limit.
 //!
 //! Source: `docs/design/reads.md`, "Stale reads".
 

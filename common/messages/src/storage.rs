@@ -1,7 +1,7 @@
 //! What a durable node writes to its write-ahead log (WAL).
 //!
-//! The WAL is one sequence of batches. It holds the changes to the Paxos logs of all partitions, and also their
-//! snapshots: a *checkpoint* writes a partition's state again, after which its older records are obsolete.
+//! The WAL is one sequence of batches. It holds the changes to the Paxos logs of all partitions, and also
+//! their checkpoints. After a checkpoint, the partition's older records are obsolete.
 //!
 //! Invariants:
 //! 1. A batch is atomic: after a crash, all of its records exist or none.

@@ -4,8 +4,8 @@
 //! keeps it between calls. Operations execute against the log alone, and each sees the earlier ones.
 //!
 //! Invariants:
-//! 1. Every key in a client's log has been read. A commit is conditional on the versions read, so committing the
-//!    same log twice takes effect once.
+//! 1. Every key in a client's log has been read. A commit is conditional on the versions read, so committing
+//!    the same log twice takes effect once.
 //! 2. The version read of a key never changes. If a key is read again and differs, that is a conflict.
 //!
 //! Source: Scalaris' transaction log; `docs/design/transactions.md`.

@@ -1,4 +1,5 @@
-//! The conditions of readiness that follow from a node's status. The server and the simulator both judge by them.
+//! The conditions of readiness that follow from a node's status. The server and the simulator both judge by
+//! them.
 
 use super::{Closure, Impairment, NodeStatus, Phase};
 

@@ -1,4 +1,5 @@
-//! Executes the steps of a transaction against its log, and gives each the reply that it would get outside one.
+//! Executes the steps of a transaction against its log, and gives each the reply that it would get outside
+//! one.
 
 use super::{Failure, Reply, TxRequest};
 use crate::tx::{Step, TxLog, WriteTtl};

@@ -1,12 +1,14 @@
 //! The send queue of one connection. It has no IO, so the server and the simulator both run it.
 //!
-//! The driver asks for the [`SendQueue::next_class`] whenever its socket has room. Unless that class has a batch under way,
-//! it calls [`SendQueue::begin`]. It then writes one fragment of the batch, and calls [`SendQueue::advance`].
+//! The driver asks for the [`SendQueue::next_class`] whenever its socket has room. Unless that class has a
+//! batch under way, it calls [`SendQueue::begin`]. It then writes one fragment of the batch, and calls
+//! [`SendQueue::advance`].
 //!
 //! Invariants:
 //! 1. The messages of a lane leave in order, and the lanes of a class take turns.
 //! 2. Each class has at most one batch under way, which bounds what the receiver has to reassemble.
-//! 3. Control messages go first. The other classes share the link by weight, and snapshots get at least a ninth.
+//! 3. Control messages go first. The other classes share the link by weight, and snapshots get at least a
+//!    ninth.
 //! 4. A full queue refuses a message without a search, and never because of messages of a less urgent class.
 //!
 //! Source: Goyal, Vin, Cheng 1996, Start-time fair queueing.

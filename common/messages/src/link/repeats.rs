@@ -1,7 +1,7 @@
 //! Recognises a large answer that repeats one which the connection is still delivering.
 //!
-//! A node that asks cannot know how large the answer is, and asks again after its timeout. Without this filter each
-//! retry would put another copy behind the first.
+//! A node that asks cannot know how large the answer is, and asks again after its timeout. Without this
+//! filter each retry would put another copy behind the first.
 
 use super::PAYLOAD_BYTES_MIN;
 use crate::message::Message;

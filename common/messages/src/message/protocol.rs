@@ -1,8 +1,8 @@
 //! The peer protocol of each message.
 //!
-//! Only the variants that this release adds are named, and those that can contain one. The module
-//! `tests` fails for a new variant until it is listed there.
-//! The contents of a snapshot are not classified: they result from commands that the ring's level has allowed.
+//! Only the variants that this release adds are named, and those that can contain one. The module `tests`
+//! fails for a new variant until it is listed there. The contents of a snapshot are not classified: they
+//! result from commands that the ring's level has allowed.
 
 #![allow(clippy::wildcard_enum_match_arm, reason = "the other variants are those of the previous release")]
 
