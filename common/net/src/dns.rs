@@ -1,9 +1,10 @@
 //! Asks one name server one question, for the recursors. The caller sets the timeout.
 //!
 //! Invariants:
-//! 1. A response counts only if it comes from that server, and repeats the query's random id and its question (RFC 5452).
-//!    Only a failure may leave out the question.
-//! 2. A returned response has records, or says that there are none. Anything else is an error, so another server is asked.
+//! 1. A response counts only if it comes from that server, and repeats the query's random id and its question
+//!    (RFC 5452). Only a failure may leave out the question.
+//! 2. A returned response has records, or says that there are none. Anything else is an error, so another
+//!    server is asked.
 
 use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};

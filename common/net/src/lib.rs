@@ -1,8 +1,9 @@
 //! Resolves host names and opens TCP connections, for the program and the client.
 //!
 //! Invariants:
-//! 1. The static program never calls `getaddrinfo`. In glibc, that loads the modules of the host's `nsswitch.conf`, and with
-//!    them a second C library, which crashes the process unless it has the same version.
+//! 1. The static program never calls `getaddrinfo`. In glibc, that loads the modules of the host's
+//!    `nsswitch.conf`, and with them a second C library, which crashes the process unless it has the same
+//!    version.
 //! 2. No other crate resolves a name. `clippy.toml` forbids the functions that would.
 
 #[cfg(feature = "dns")]

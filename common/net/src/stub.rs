@@ -1,9 +1,11 @@
 //! A stub resolver that behaves like glibc with `hosts: files dns`.
 //!
-//! It reads its files for each lookup and has no cache, because container engines rewrite both files and records.
+//! It reads its files for each lookup and has no cache, because container engines rewrite both files and
+//! records.
 //!
-//! `hickory-resolver` reads the hosts file and asks each server. The order of names and servers is decided here: hickory would
-//! continue the search list after a silent domain, and let a faster second server deny a name that only the first one knows.
+//! `hickory-resolver` reads the hosts file and asks each server. The order of names and servers is decided
+//! here: hickory would continue the search list after a silent domain, and let a faster second server deny a
+//! name that only the first one knows.
 //!
 //! Source: hosts(5) and resolv.conf(5).
 
