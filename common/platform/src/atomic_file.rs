@@ -1,7 +1,8 @@
 //! Replaces a file atomically and durably.
 //!
 //! Invariants:
-//! 1. A reader, also after a power cut, finds the old or the new contents. Once the write has returned, it finds the new ones.
+//! 1. A reader, also after a power cut, finds the old or the new contents. Once the write has returned, it
+//!    finds the new ones.
 //! 2. The new contents are never readable by a user who could not read the finished file.
 
 use std::fs::{self, File, Permissions};

@@ -1,14 +1,16 @@
 //! Everything that kvnode does differently on Linux and on other Unix systems.
 //!
-//! `linux` and [`portable`] have the same items, and the root of the crate exports those of the target. Callers use only
-//! the root. `docs/reference/platforms.md` lists what the fallbacks cannot do. [`atomic_file`] builds on them.
+//! `linux` and [`portable`] have the same items, and the root of the crate exports those of the target.
+//! Callers use only the root. `docs/reference/platforms.md` lists what the fallbacks cannot do.
+//! [`atomic_file`] builds on them.
 //!
 //! Invariants:
-//! 1. No other crate of the program has a platform condition, or makes a call that macOS lacks. The exception is
-//!    `net::limit_retransmissions`, which the Rust client needs.
+//! 1. No other crate of the program has a platform condition, or makes a call that macOS lacks. The exception
+//!    is `net::limit_retransmissions`, which the Rust client needs.
 //! 2. The fallbacks also compile on Linux, where one suite of tests runs against both modules.
 //!
-//! Syncs need no fallback: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which flushes the drive's cache.
+//! Syncs need no fallback: on macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`, which flushes
+//! the drive's cache.
 
 pub mod atomic_file;
 #[cfg(target_os = "linux")]

@@ -1,7 +1,7 @@
 //! The descendants of this process, read from `ps`.
 //!
-//! An orphan becomes a child of init. It is still found if an earlier listing has shown it, or if it is in the process group
-//! of the followed command. Any other orphan is lost.
+//! An orphan becomes a child of init. It is still found if an earlier listing has shown it, or if it is in
+//! the process group of the followed command. Any other orphan is lost.
 
 use super::program::run;
 use crate::types::Process;
