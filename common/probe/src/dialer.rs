@@ -1,8 +1,8 @@
 //! Calls the target of a check on behalf of the user that registered it.
 //!
 //! Invariants:
-//! 1. No connection goes to a link-local address, where clouds serve a machine's credentials. A name is resolved once, and the addresses
-//!    that were judged are those that are called.
+//! 1. No connection goes to a link-local address, where clouds serve a machine's credentials. A name is
+//!    resolved once, and the addresses that were judged are those that are called.
 //! 2. A loopback address means the machine that registered the check, as it does for a Consul agent.
 //! 3. The node's certificate is never presented, because it would let the check act as a node.
 //! 4. The wait for other checks' name lookups does not count towards a check's timeout.

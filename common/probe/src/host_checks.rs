@@ -1,7 +1,8 @@
 //! Runs the checks of an agent's host, each in a task of its own.
 //!
 //! Invariants:
-//! 1. A result is part of every heartbeat until a reply shows that the ring has it, so a lost heartbeat loses nothing.
+//! 1. A result is part of every heartbeat until a reply shows that the ring has it, so a lost heartbeat loses
+//!    nothing.
 //! 2. Only a check that was registered through this agent calls its loopback addresses.
 
 use crate::check::Outcome;

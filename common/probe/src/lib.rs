@@ -1,7 +1,8 @@
 //! Health checks over HTTP, TCP and gRPC and by scripts, for `kvnode register`, agents and nodes.
 //!
-//! Invariant: a [`check`] uses the one connection that its caller opens, and reads a bounded part of the response. For the checks that
-//! users register, [`dialer`] decides which addresses are called, also after a redirect.
+//! Invariant: a [`check`] uses the one connection that its caller opens, and reads a bounded part of the
+//! response. For the checks that users register, [`dialer`] decides which addresses are called, also after a
+//! redirect.
 
 pub mod check;
 pub mod dialer;
