@@ -1,7 +1,7 @@
 //! The CA of a secret, and the certificates that its holders issue to themselves.
 //!
-//! A certificate's key is only ever in the memory of a process that also has the CA's key, so a short validity would protect
-//! nothing. The dates are chosen to tolerate wrong clocks instead.
+//! A certificate's key is only ever in the memory of a process that also has the CA's key, so a short
+//! validity would protect nothing. The dates are chosen to tolerate wrong clocks instead.
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{

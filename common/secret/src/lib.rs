@@ -1,4 +1,5 @@
-//! A ring's secret: one line with a CA, the root token and the key of the backups. A secret file has several during a rotation.
+//! A ring's secret: one line with a CA, the root token and the key of the backups. A secret file has several
+//! during a rotation.
 //!
 //! Invariants:
 //! 1. Every part is random. Nothing is derived from a passphrase or from another part.

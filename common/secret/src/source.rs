@@ -1,7 +1,7 @@
 //! Where a process gets its secrets, and the version that is in force while their file changes.
 //!
-//! Invariant: a version of the file that is unreadable or invalid changes nothing. At a node, neither does one that is unrelated to
-//! the version in force.
+//! Invariant: a version of the file that is unreadable or invalid changes nothing. At a node, neither does
+//! one that is unrelated to the version in force.
 
 use crate::SecretFile;
 use errors::{Diagnostic, FILE_UNREADABLE, SETTING_INVALID};
