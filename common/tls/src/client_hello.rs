@@ -1,8 +1,10 @@
 //! Tells from the first message of a handshake at the peer port that its sender is no member of any ring.
 //!
-//! A member of every release offers no server name, no application protocol, and only the cipher suites of rustls.
+//! A member of every release offers no server name, no application protocol, and only the cipher suites of
+//! rustls.
 //!
-//! Invariant: when in doubt, the sender may be a member. Nothing here is authenticated, so it must never grant access.
+//! Invariant: when in doubt, the sender may be a member. Nothing here is authenticated, so it must never
+//! grant access.
 
 use crate::identity::provider;
 use rustls::CipherSuite;

@@ -1,7 +1,8 @@
 //! Verifies the other side's certificate chain, and names the cause when it is rejected.
 //!
-//! rustls derives the alert for the other side from the verifier's error, and that error has no room for names. So the verifier
-//! returns its error unchanged, and leaves the diagnosis with the task that runs the handshake.
+//! rustls derives the alert for the other side from the verifier's error, and that error has no room for
+//! names. So the verifier returns its error unchanged, and leaves the diagnosis with the task that runs the
+//! handshake.
 
 use crate::certificate::secret_id;
 use crate::explain::from_rustls;

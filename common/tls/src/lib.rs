@@ -1,5 +1,5 @@
-//! TLS for nodes and clients. Builds rustls configurations from PEM files and a ring's secret, and explains failures with the
-//! names and dates involved.
+//! TLS for nodes and clients. Builds rustls configurations from PEM files and a ring's secret, and explains
+//! failures with the names and dates involved.
 //!
 //! Invariants:
 //! 1. Nodes use TLS 1.3 among themselves; clients may also use TLS 1.2. Every certificate is verified.

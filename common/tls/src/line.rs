@@ -1,6 +1,7 @@
 //! The text form that secrets and credentials share: `KIND-VERSION.FIELD.….CHECKSUM`.
 //!
-//! It needs no quotes in a shell, YAML or an HTTP header. The checksum detects a line that was cut or mistyped.
+//! It needs no quotes in a shell, YAML or an HTTP header. The checksum detects a line that was cut or
+//! mistyped.
 //!
 //! Invariant: no error repeats any part of a line.
 //!
