@@ -1,4 +1,5 @@
-//! The entries that a message carries. They are encoded like a `Vec`, and decoded with one allocation for each entry.
+//! The entries that a message carries. They are encoded like a `Vec`, and decoded with one allocation for
+//! each entry.
 
 use crate::entry::Entry;
 use core::fmt;

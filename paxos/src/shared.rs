@@ -1,8 +1,8 @@
 //! The state machine of a shared log, which hands out the indexes of its partitions, and the log's identity.
 //!
 //! Invariants:
-//! 1. A partition's index in the table never decreases, and its row is never removed. So a `Join` is adopted or
-//!    cancelled at most once, and a member that applies it late still finds where its own log resumes.
+//! 1. A partition's index in the table never decreases, and its row is never removed. So a `Join` is adopted
+//!    or cancelled at most once, and a member that applies it late still finds where its own log resumes.
 //! 2. An entry takes effect in all its partitions, or in none.
 //!
 //! Source: `docs/design/shared-logs.md`.

@@ -1,13 +1,16 @@
-//! A durable leader's announcement of its own vote, from which a follower learns a decision one round trip earlier.
+//! A durable leader's announcement of its own vote, from which a follower learns a decision one round trip
+//! earlier.
 //!
-//! If the quorum is at most two, an entry is decided once the leader and one follower have synced it under the same
-//! ballot and membership. The follower knows of its own sync, and the leader tells it of the other with `Synced`. It
-//! tells only the followers that wait for an entry, and only up to that entry, because its reads must then wait too.
+//! If the quorum is at most two, an entry is decided once the leader and one follower have synced it under
+//! the same ballot and membership. The follower knows of its own sync, and the leader tells it of the other
+//! with `Synced`. It tells only the followers that wait for an entry, and only up to that entry, because its
+//! reads must then wait too.
 //!
 //! Invariants:
 //! 1. A leader announces only what it has synced under its current ballot.
 //! 2. A follower counts its own vote only up to what it has synced under that ballot and membership.
-//! 3. [`Replica::highest_sent`] covers every announcement of this leader, also one to a member that has since restarted.
+//! 3. [`Replica::highest_sent`] covers every announcement of this leader, also one to a member that has since
+//!    restarted.
 //!
 //! Source: `docs/design/log.md`, "Writes".
 

@@ -1,7 +1,8 @@
-//! Bounds what a partition may have decided, from the votes of a quorum. It needs no leader and writes nothing.
+//! Bounds what a partition may have decided, from the votes of a quorum. It needs no leader and writes
+//! nothing.
 //!
-//! A decided entry was accepted by a quorum. If the votes of another quorum all end at or before an index, no later
-//! entry was decided before the earliest of those reports.
+//! A decided entry was accepted by a quorum. If the votes of another quorum all end at or before an index, no
+//! later entry was decided before the earliest of those reports.
 //!
 //! Source: `docs/design/reads.md`, "Stale reads".
 

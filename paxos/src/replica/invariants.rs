@@ -1,5 +1,5 @@
-//! Checks a replica's invariants while it runs. A peer or a disk could violate them, so a violation is reported
-//! instead of asserted.
+//! Checks a replica's invariants while it runs. A peer or a disk could violate them, so a violation is
+//! reported instead of asserted.
 
 use super::{Replica, Role};
 use crate::entry::{Entry, Index, Payload};

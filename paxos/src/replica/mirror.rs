@@ -1,14 +1,16 @@
 //! A partition's log while a shared log decides its entries, and the shared log's side of that.
 //!
-//! The joined log neither votes nor campaigns. It mirrors the shared log's leader, collects that leader's proposals
-//! for it, and is told which of them are decided. So its state machine cannot tell the two kinds of log apart.
-//! Catching up from another replica, by entries or by a snapshot, works as in any other membership.
+//! The joined log neither votes nor campaigns. It mirrors the shared log's leader, collects that leader's
+//! proposals for it, and is told which of them are decided. So its state machine cannot tell the two kinds of
+//! log apart. Catching up from another replica, by entries or by a snapshot, works as in any other
+//! membership.
 //!
 //! Invariants:
 //! 1. A log is joined exactly while `led_by` is [`Ballot::SHARED`], so snapshots carry that state.
 //! 2. Only the entry of a release ends it.
 //! 3. It has undecided entries only while it leads, and never writes them.
-//! 4. It does not write the parts either. The caller writes the shared log's update before any later one of this log.
+//! 4. It does not write the parts either. The caller writes the shared log's update before any later one of
+//!    this log.
 //!
 //! Source: `docs/design/shared-logs.md`.
 

@@ -9,8 +9,8 @@
 //! 2. The caller sends a message for which [`crate::PaxosBody::requires_sync`] holds only after it has synced
 //!    the replica's state at the time of that message.
 //! 3. An entry stays in memory until it is written.
-//! 4. `chosen_by_all` covers only what every member has synced as decided, so that a member which restarts can
-//!    catch up from the log.
+//! 4. `chosen_by_all` covers only what every member has synced as decided, so that a member which restarts
+//!    can catch up from the log.
 
 use super::{LogSnapshot, Outbox, Replica, Role};
 use crate::entry::{Ballot, Entry, Index, Payload};

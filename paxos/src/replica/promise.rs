@@ -1,8 +1,8 @@
 //! Promises (Paxos phase 1b), which travel in parts if they are too large for one message.
 //!
-//! The candidate pulls the parts: it repeats its `Prepare` with the end of the last part in place of its decided
-//! index. The acceptor keeps no state for this. While its promise stands, its log changes only by entries that are
-//! decided, so parts from different moments form a valid promise.
+//! The candidate pulls the parts: it repeats its `Prepare` with the end of the last part in place of its
+//! decided index. The acceptor keeps no state for this. While its promise stands, its log changes only by
+//! entries that are decided, so parts from different moments form a valid promise.
 //!
 //! Invariants:
 //! 1. A promise counts only when it is complete. A candidate would take the end of a part for the end of the

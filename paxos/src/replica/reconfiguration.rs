@@ -6,9 +6,10 @@
 //! 2. A quorum of the next membership consists of caught-up current members. As an exception, a sole member
 //!    may add a second one.
 //! 3. A removed member keeps its replica until the next membership has decided an entry.
-//! 4. A leader skips phase 1 in the next membership only if a majority of it has voted under its ballot in the previous
-//!    one. Promises outlast a membership, and those voters had accepted nothing in the next, so each such vote is an empty
-//!    promise. That state is not stored, so a ballot is never used again after a restart.
+//! 4. A leader skips phase 1 in the next membership only if a majority of it has voted under its ballot in
+//!    the previous one. Promises outlast a membership, and those voters had accepted nothing in the next, so
+//!    each such vote is an empty promise. That state is not stored, so a ballot is never used again after a
+//!    restart.
 
 use super::mirror::Mirror;
 use super::{ElectionDelay, Outbox, Replica, ReplicaEvent, Role};
