@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. `value_from_wire(value_to_wire(v))` is `v` for every value that the store accepts.
 //! 2. Client input never causes a panic: an invalid value is a [`WireError`].
-//! 3. No conversion builds a [`Data`] tree: the only tree is the protobuf message, whose size is known beforehand.
+//! 3. No conversion builds a [`Data`] tree: the only tree is the protobuf message, whose size is known
+//!    beforehand.
 
 use crate::scan::{MAP_FIRST_BYTES, MAP_NEXT_BYTES};
 use crate::v1;

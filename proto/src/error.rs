@@ -1,6 +1,8 @@
-//! An error for a client, and its two wire formats: a gRPC status, and the result of one operation of a batch.
+//! An error for a client, and its two wire formats: a gRPC status, and the result of one operation of a
+//! batch.
 //!
-//! Source: `google/rpc/error_details.proto` (ErrorInfo) and the comment of service Kv in `proto/kvnode/v1/kv.proto`.
+//! Source: `google/rpc/error_details.proto` (ErrorInfo) and the comment of service Kv in
+//! `proto/kvnode/v1/kv.proto`.
 
 use crate::v1;
 use errors::Diagnostic;

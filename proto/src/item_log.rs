@@ -1,4 +1,5 @@
-//! The encoding of the entries of a transaction's log in its collection, which the client carries from call to call.
+//! The encoding of the entries of a transaction's log in its collection, which the client carries from call
+//! to call.
 //!
 //! They need no authentication, for the same reason as the [log of plain keys](crate::transaction_log).
 

@@ -1,6 +1,7 @@
 //! The operations of a batch or transaction as one enum.
 //!
-//! A new variant of `v1::operation::Kind` would break the matches of released programs, so later kinds are fields beside it.
+//! A new variant of `v1::operation::Kind` would break the matches of released programs, so later kinds are
+//! fields beside it.
 
 use crate::client_api::WireError;
 use crate::v1::keep_ttl_request::Write;

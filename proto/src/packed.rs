@@ -1,6 +1,7 @@
 //! The messages of `kvnode.v1.Calls`, read and written in place.
 //!
-//! The generated types would allocate for each call, and need each request and response in a buffer of its own.
+//! The generated types would allocate for each call, and need each request and response in a buffer of its
+//! own.
 //!
 //! Source: `proto/kvnode/v1/calls.proto`, and the Protocol Buffers encoding.
 

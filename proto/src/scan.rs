@@ -1,13 +1,15 @@
 //! Measures a protobuf request before it is decoded.
 //!
-//! An empty element of a repeated field is two bytes on the wire and over a hundred in memory, so the length of a request does
-//! not bound what decoding it allocates. The scan walks the wire bytes with the schema from the descriptors, allocates nothing,
-//! and gives the counts that have limits and an estimate of the decoded size.
+//! An empty element of a repeated field is two bytes on the wire and over a hundred in memory, so the length
+//! of a request does not bound what decoding it allocates. The scan walks the wire bytes with the schema from
+//! the descriptors, allocates nothing, and gives the counts that have limits and an estimate of the decoded
+//! size.
 //!
 //! Invariants:
-//! 1. The scan visits every field that prost would decode. A message that it cannot walk must not be decoded: prost checks the
-//!    length of a nested message only after it has decoded the fields that overrun it.
-//! 2. Every repeated field of every request adds to the estimate, including fields that are added to the `.proto` files later.
+//! 1. The scan visits every field that prost would decode. A message that it cannot walk must not be decoded:
+//!    prost checks the length of a nested message only after it has decoded the fields that overrun it.
+//! 2. Every repeated field of every request adds to the estimate, including fields that are added to the
+//!    `.proto` files later.
 
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};

@@ -6,7 +6,8 @@
 //! Invariants:
 //! 1. Any client input decodes to a log or an error. Reserved keys are an error.
 //! 2. Values that were only read are included if they are small. Larger ones are read again when needed.
-//! 3. The trailer follows the entries, and may be absent. A release ignores further bytes, but rejects another version.
+//! 3. The trailer follows the entries, and may be absent. A release ignores further bytes, but rejects
+//!    another version.
 
 use crate::peer::PeerWireError;
 use messages::tx::{TxLog, TxLogTrailer};

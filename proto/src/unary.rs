@@ -1,7 +1,8 @@
 //! Type-erased unary calls, which the generated clients and servers use instead of tonic's.
 //!
 //! tonic monomorphizes its whole call path, from message to socket, for each pair of message types. Here only
-//! encoding and decoding know the types, and all methods share the rest through a boxed message and raw bytes.
+//! encoding and decoding know the types, and all methods share the rest through a boxed message and raw
+//! bytes.
 
 use crate::codec::{AnyMessage, Codec, Encoded, Outgoing, malformed};
 use core::marker::PhantomData;

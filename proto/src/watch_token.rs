@@ -1,7 +1,7 @@
 //! The position of a watch of every change, as the token that clients store and patch.
 //!
-//! A token has the cursors of one share of the partitions, so that tokens can be split and merged. Its checksum also covers the
-//! watched prefixes.
+//! A token has the cursors of one share of the partitions, so that tokens can be split and merged. Its
+//! checksum also covers the watched prefixes.
 //!
 //! Invariant: any bytes decode to a token or to `None`, and take memory in proportion to their length.
 

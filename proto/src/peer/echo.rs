@@ -1,11 +1,13 @@
-//! Decodes an *echo* without copying its values: an `Accept` that brings a follower the large write that it has forwarded itself.
+//! Decodes an *echo* without copying its values: an `Accept` that brings a follower the large write that it
+//! has forwarded itself.
 //!
-//! The follower keeps that write until it is answered, in order to repeat it. With the frame and a decoded copy, it would hold a
-//! value of 16 MiB three times. So it decodes only the message's *outline*, which leaves out long byte strings, and puts its own
-//! write in.
+//! The follower keeps that write until it is answered, in order to repeat it. With the frame and a decoded
+//! copy, it would hold a value of 16 MiB three times. So it decodes only the message's *outline*, which
+//! leaves out long byte strings, and puts its own write in.
 //!
 //! Invariants:
-//! 1. The result is used only if it encodes to exactly the bytes that were received. So it equals the ordinary decoding.
+//! 1. The result is used only if it encodes to exactly the bytes that were received. So it equals the
+//!    ordinary decoding.
 
 use messages::Message;
 use messages::bounded::DecodeBudget;
