@@ -18,8 +18,9 @@
 //!
 //! Assumes: node ids are never reused, and a node keeps one position for its lifetime.
 //!
-//! Source: Stoica et al. 2001, Chord; Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct;
-//! Shafaat, Ghodsi, Haridi 2009, Dealing with network partitions in structured overlay networks (merging).
+//! Source: Stoica et al. 2001, Chord; Zave 2017, Reasoning about Identifier Spaces: How to Make Chord
+//! Correct; Shafaat, Ghodsi, Haridi 2009, Dealing with network partitions in structured overlay networks
+//! (merging).
 
 mod backoff;
 mod fingers;

@@ -1,8 +1,8 @@
 //! A ring's layout: how many copies each partition has, and the rule that places them.
 //!
 //! Invariants:
-//! 1. Layouts are totally ordered, and a change makes a higher one. Nodes that keep the highest that they have seen
-//!    therefore agree, in whatever order they learn of the changes.
+//! 1. Layouts are totally ordered, and a change makes a higher one. Nodes that keep the highest that they
+//!    have seen therefore agree, in whatever order they learn of the changes.
 //! 2. The layout never affects a key's partition, which depends on the ring's [`Space`].
 
 use crate::space::Space;

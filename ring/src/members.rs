@@ -9,16 +9,18 @@
 //! 1. Tables merge by union. Of two entries for a node, the higher (incarnation, state) wins, so all tables
 //!    that communicate converge.
 //! 2. Only a node itself raises its incarnation. It does so when it is wrongly reported as dead or left.
-//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after a recent message or indirect ack.
+//! 3. Suspicion is local and not gossiped. Death is gossiped, but ignored after a recent message or indirect
+//!    ack.
 //! 4. Apart from digests, the cost per node and second does not grow with the ring.
 //! 5. The same inputs and seed give the same outputs.
-//! 6. Gossip from a member that does not answer is ignored, so it neither refutes its death nor reports others'.
+//! 6. Gossip from a member that does not answer is ignored, so it neither refutes its death nor reports
+//!    others'.
 //!
 //! Assumes: inputs arrive in time order, and live nodes lose at most a few consecutive messages.
 //!
-//! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard; `docs/design/health.md`.
-//! Unlike Scalaris, which runs one heartbeat process per monitored node, this is one detector with indirect
-//! probes.
+//! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard;
+//! `docs/design/health.md`. Unlike Scalaris, which runs one heartbeat process per monitored node, this is one
+//! detector with indirect probes.
 
 mod claims;
 mod condition;

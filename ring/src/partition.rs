@@ -1,7 +1,7 @@
 //! The partitions of the key space: P equal ranges of offsets, fixed when the ring is created.
 //!
-//! A key hashes to an offset, and the offset falls into one partition. In the scattered layout, a partition has one replica in
-//! each slot of the ring (symmetric replication).
+//! A key hashes to an offset, and the offset falls into one partition. In the scattered layout, a partition
+//! has one replica in each slot of the ring (symmetric replication).
 //!
 //! Invariants:
 //! 1. The partitions' extents tile the offsets: every offset is in exactly one.

@@ -1,10 +1,11 @@
-//! Replica placement. [`Placement`] has the rules that know zones and memory limits. This file has the hash ring, and
-//! the order of the members in a ring with at most R nodes, which chooses the preferred leaders.
+//! Replica placement. [`Placement`] has the rules that know zones and memory limits. This file has the hash
+//! ring, and the order of the members in a ring with at most R nodes, which chooses the preferred leaders.
 //!
-//! In that order, replica i of a partition belongs on the first live node clockwise from the partition's position in slot i
-//! that holds no other replica of the partition. A node's load is therefore the arc from its predecessor to
-//! itself, and a partition's replicas are all on different nodes. This *target placement* is a hint that each
-//! node computes from the members it knows. A partition's log is the authority on its actual members.
+//! In that order, replica i of a partition belongs on the first live node clockwise from the partition's
+//! position in slot i that holds no other replica of the partition. A node's load is therefore the arc from
+//! its predecessor to itself, and a partition's replicas are all on different nodes. This *target placement*
+//! is a hint that each node computes from the members it knows. A partition's log is the authority on its
+//! actual members.
 //!
 //! Invariants:
 //! 1. A partition is placed on min(R, N) distinct nodes.

@@ -4,7 +4,8 @@
 //! 1. The list is clockwise, excludes this node, and skips no node that the first successor reported.
 //! 2. A predecessor is replaced only by a closer one, or after it was found dead.
 //!
-//! Source: Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct, section 4 (stabilise, rectify).
+//! Source: Zave 2017, Reasoning about Identifier Spaces: How to Make Chord Correct, section 4 (stabilise,
+//! rectify).
 
 use super::peer::Peer;
 use crate::ident::NodeId;

@@ -1,7 +1,7 @@
 //! The partitions that a member leads, with their actual members, as it reports them in gossip.
 //!
-//! Claims change only with leaders and members, so an idle ring does not send them. They travel with every other change of
-//! their member's entry, and are therefore compact: about 160 bytes in a ring of three.
+//! Claims change only with leaders and members, so an idle ring does not send them. They travel with every
+//! other change of their member's entry, and are therefore compact: about 160 bytes in a ring of three.
 
 use crate::ident::NodeId;
 use crate::partition::PartitionId;

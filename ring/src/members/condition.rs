@@ -1,4 +1,5 @@
-//! One node's view of a member, and what follows from it: whether the member votes, takes replicas, should lead or is gone.
+//! One node's view of a member, and what follows from it: whether the member votes, takes replicas, should
+//! lead or is gone.
 //!
 //! Source: `docs/design/health.md`, "Health".
 

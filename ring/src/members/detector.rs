@@ -1,16 +1,18 @@
 //! Timing of the failure detector: when to ping, probe indirectly, suspect a member and declare it dead.
 //!
-//! A member is *being probed* from the first unanswered ping until there is contact again, or until it answers if it
-//! is neither monitored nor has a detour. Its silence counts from the last contact, but from at most three steps before
-//! probing began, so a member is never suspected for a period in which it was not pinged.
+//! A member is *being probed* from the first unanswered ping until there is contact again, or until it
+//! answers if it is neither monitored nor has a detour. Its silence counts from the last contact, but from at
+//! most three steps before probing began, so a member is never suspected for a period in which it was not
+//! pinged.
 //!
 //! Invariants:
 //! 1. A member is suspected only after unanswered direct probes, and unanswered indirect probes if there is
 //!    a relay. Only a suspected member is declared dead.
 //! 2. Time in which this node was stalled does not count as a member's silence.
-//! 3. Only an answer proves that a member is alive. Its other messages delay a suspicion for a bounded time, and a
-//!    large one for as long as it takes to arrive.
-//! 4. The configured timeouts are those of a round trip of zero. Each grows by a few round trips to the member.
+//! 3. Only an answer proves that a member is alive. Its other messages delay a suspicion for a bounded time,
+//!    and a large one for as long as it takes to arrive.
+//! 4. The configured timeouts are those of a round trip of zero. Each grows by a few round trips to the
+//!    member.
 //!
 //! Source: Das, Gupta, Motivala 2002, SWIM; Dadgar, Phillips, Currey 2018, Lifeguard (local health).
 

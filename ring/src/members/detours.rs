@@ -1,13 +1,14 @@
 //! Finds the members whose direct link is broken, and for each a relay that reaches it.
 //!
-//! A *detour* begins when a member is heard of through a relay. The member is then pinged directly. Its ack ends the
-//! detour, and without one the detour comes into use.
+//! A *detour* begins when a member is heard of through a relay. The member is then pinged directly. Its ack
+//! ends the detour, and without one the detour comes into use.
 //!
 //! Invariants:
 //! 1. Each end of a link decides by its own pings, so two nodes cannot keep each other on a detour.
 //! 2. A slow or far relay is replaced as soon as a better one answers.
 //!
-//! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network partitioning.
+//! Source: Alfatafta et al. 2020, Toward a generic fault tolerance technique for partial network
+//! partitioning.
 
 use super::round_trip::for_retries;
 use super::{Contact, Member, MemberState, Members};

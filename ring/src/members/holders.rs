@@ -1,11 +1,11 @@
 //! Which members hold replicas.
 //!
 //! Invariants:
-//! 1. A durable member that is *absent*, that is, declared dead, keeps its place for `replace_after`. That time starts
-//!    again whenever it gets further in reading its data directory. It ends for good when a durable member is leaving,
-//!    or when no partition has the absent one as a member.
-//! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then, absent
-//!    members keep their places for good, because only a durable node may replace a durable one.
+//! 1. A durable member that is absent (declared dead) keeps its place for `replace_after`. That time starts
+//!    again whenever it gets further in reading its data directory. It ends for good when a durable member is
+//!    leaving, or when no partition has the absent one as a member.
+//! 2. Memory-only nodes hold replicas only while the ring has fewer than R durable members. Until then,
+//!    absent members keep their places for good, because only a durable node may replace a durable one.
 //! 3. Gateways hold no replicas.
 //! 4. An impaired member that asks for it loses its place, if R unimpaired durable members stay.
 

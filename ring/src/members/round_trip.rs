@@ -1,10 +1,11 @@
 //! Measures the round trip to one member from pings and their acks.
 //!
-//! Timeouts follow the median of the latest samples. The *distance* is the minimum over several seconds, which queues and
-//! busy processes hardly raise.
+//! Timeouts follow the median of the latest samples. The *distance* is the minimum over several seconds,
+//! which queues and busy processes hardly raise.
 //!
 //! Invariants:
-//! 1. Samples do not overlap in time. A stall of either node therefore spoils one sample, which the median ignores.
+//! 1. Samples do not overlap in time. A stall of either node therefore spoils one sample, which the median
+//!    ignores.
 
 use crate::time::Time;
 use core::time::Duration;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Of two entries for a node, the higher (incarnation, state) wins, regardless of arrival order.
-//! 2. A death report is ignored if the member has sent a message or answered a relay too recently to be suspected.
+//! 2. A death report is ignored if the member has sent a message or answered a relay too recently to be
+//!    suspected.
 //! 3. There are at most `members_max` entries. A live node evicts the entry that has been gone the longest,
 //!    but never that of an absent member for which a partition may be waiting.
 

@@ -1,17 +1,19 @@
 //! Assigns replicas and leaders to nodes: consistent hashing with bounded loads. There are two rules.
 //!
-//! *Successors.* The partitions take turns. Each walks clockwise from its position, and takes the first nodes that are below
-//! their bounds and that the failure domains admit. A node therefore shares partitions only with the few nodes around it.
+//! *Successors.* The partitions take turns. Each walks clockwise from its position, and takes the first nodes
+//! that are below their bounds and that the failure domains admit. A node therefore shares partitions only
+//! with the few nodes around it.
 //!
-//! *Scattered.* Each node has a pseudo-random permutation of the partitions, derived from its id. The nodes take turns, at rates
-//! proportional to their shares. In its turn, a node takes a replica of the next partition in its permutation, if
-//! that partition lacks one and the failure domains admit the node. A node stops when it has reached its bound.
-//! The other nodes' turns are the same whether or not one node is present, so a join or leave changes little.
+//! *Scattered.* Each node has a pseudo-random permutation of the partitions, derived from its id. The nodes
+//! take turns, at rates proportional to their shares. In its turn, a node takes a replica of the next
+//! partition in its permutation, if that partition lacks one and the failure domains admit the node. A node
+//! stops when it has reached its bound. The other nodes' turns are the same whether or not one node is
+//! present, so a join or leave changes little.
 //!
 //! Nodes of one ring must compute the same result, so a released rule never changes.
 //!
-//! Source: Stoica et al. 2003, Chord (replicas on the successor list); Eisenbud et al. 2016, Maglev (turns and
-//! permutations); Mirrokni, Thorup and Zadimoghaddam 2018, Consistent hashing with bounded loads.
+//! Source: Stoica et al. 2003, Chord (replicas on the successor list); Eisenbud et al. 2016, Maglev (turns
+//! and permutations); Mirrokni, Thorup and Zadimoghaddam 2018, Consistent hashing with bounded loads.
 
 use super::domains::{Domains, ONE_REPLICA};
 use super::mix;

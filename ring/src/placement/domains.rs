@@ -1,11 +1,12 @@
-//! Failure domains: which nodes may hold replicas of one partition together, and each node's fair share of all
-//! replicas under that constraint.
+//! Failure domains: which nodes may hold replicas of one partition together, and each node's fair share of
+//! all replicas under that constraint.
 //!
 //! Zones contain processes, and processes contain nodes. A process without a zone is a zone of its own.
 //!
 //! Invariants:
 //! 1. No process has more replicas of a partition than the number of processes makes necessary.
-//! 2. Within that limit, the replica counts of two zones differ by at most one, unless the smaller has no node left.
+//! 2. Within that limit, the replica counts of two zones differ by at most one, unless the smaller has no
+//!    node left.
 //! 3. Any set of fewer than R admitted nodes can be completed to R.
 
 use crate::ident::NodeId;

@@ -1,8 +1,8 @@
 //! Chooses the position of a joining node. It splits one arc between two nodes.
 //!
-//! `jitter` picks among arcs that are about equally good, and shifts the position slightly, so that two nodes that join at
-//! once never get the same one. They may split the same arc. The arcs are more even if one member chooses for all nodes that
-//! join through it, and includes those that are still joining.
+//! `jitter` picks among arcs that are about equally good, and shifts the position slightly, so that two nodes
+//! that join at once never get the same one. They may split the same arc. The arcs are more even if one
+//! member chooses for all nodes that join through it, and includes those that are still joining.
 //!
 //! Invariant: a joining node gets a position that no holder of replicas has.
 //!

@@ -1,8 +1,10 @@
 //! The target placement of all partitions, as a function of the nodes that hold replicas.
 //!
 //! Invariants:
-//! 1. It depends only on the layout, the current nodes, their positions and their profiles, so nodes with the same member table agree on it.
-//! 2. For nodes that all hold every partition, and while no profile is known, it is that of [`compute_placement`].
+//! 1. It depends only on the layout, the current nodes, their positions and their profiles, so nodes with the
+//!    same member table agree on it.
+//! 2. For nodes that all hold every partition, and while no profile is known, it is that of
+//!    [`compute_placement`].
 //! 3. An override never makes a partition's members share more failure domains than the computed ones do.
 
 use super::assignment::assign;
