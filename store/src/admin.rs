@@ -1,11 +1,9 @@
-//! The logged commands by which an operator deletes or restores a whole collection, or sets its quotas. `records::admin`
-//! applies them.
+//! The logged commands by which an operator deletes or restores a whole collection, or sets its quotas.
+//! `records::admin` applies them.
 //!
-//! A *collection* is a named set of ordered keys with revisions and leases, as in etcd. A step that needs *feature level* 7 may
-//! be logged only once all nodes of the cluster understand that version of the command set.
-//!
-//! A backup is too large for one log entry, so the restore of a collection takes several steps. `BeginRestore` creates a *staged
-//! copy* that clients cannot see, `Load` fills it, and `FinishKeepingLocks` puts it in the collection's place in one entry.
+//! A backup is too large for one log entry, so the restore of a collection takes several steps.
+//! `BeginRestore` creates a staged copy that clients cannot see, `Load` fills it, and `FinishKeepingLocks`
+//! puts it in the collection's place in one entry.
 
 use crate::backup::BackupEntry;
 use crate::record::Index;

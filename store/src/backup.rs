@@ -1,9 +1,6 @@
 //! The entries and pages of a backup. `records::backup` produces them.
 //!
-//! A backup first *pins* each partition: the replica then keeps its state of that moment readable, while writes continue. The pinned
-//! state is read in pages of entries.
-//!
-//! A partition has *plain keys*, and *collections*: named key spaces like etcd's, each with its keys (*items*), leases and quota.
+//! A backup first pins each partition. The pinned state is read in pages of entries.
 
 use crate::collection::{CollectionItem, CollectionQuota, LeaseId};
 use crate::key::Key;

@@ -1,13 +1,9 @@
-//! The types with which an incremental backup is read: where a partition stood at the last backup, and how far the reading of
-//! its changes has come. `records::backup` produces them.
+//! The types with which an incremental backup is read: where a partition stood at the last backup, and how
+//! far the reading of its changes has come. `records::backup` produces them.
 //!
-//! A *chain* is a full backup followed by *deltas*. Each delta has the changes between two *cuts*, which are consistent states
-//! of the whole ring. At each cut, the backup stores a `PartitionMark` for every partition. The next delta is read from that
-//! mark, one page at a time (`DeltaPageBuilder`), and each page ends with a `DeltaCursor`. A *probe* only asks whether anything
-//! has changed since the last cut.
-//!
-//! *Plain keys* are those outside collections. A key's *version* is that of the log entry which wrote it, and rises with the
-//! index.
+//! At each cut, a backup stores a `PartitionMark` for every partition. The next delta is read from that mark,
+//! one page at a time (`DeltaPageBuilder`), and each page ends with a `DeltaCursor`. A *probe* only asks
+//! whether anything has changed since the last cut.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 

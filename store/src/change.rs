@@ -1,12 +1,12 @@
 //! Single-key write operations, each a function from the key's current value to its next value.
 //!
-//! [`Change::apply`] computes that next value, or the reason for a refusal. The caller stores it. The other methods describe a
-//! change without applying it, for the limits on memory and work, and for the expiry timers.
+//! [`Change::apply`] computes that next value, or the reason for a refusal. The caller stores it. The other
+//! methods describe a change without applying it, for the limits on memory and work, and for the expiry
+//! timers.
 //!
-//! A [`Change`] is an entry in a replicated log, and old logs are replayed, so the effect of a variant must never be altered.
-//! New behaviour gets a new variant instead, which is why some differ only in what they do to the key's TTL ([`TtlEffect`]). A
-//! new variant is used only from some *feature level* on, which is the version of the command set that all nodes of the cluster
-//! understand.
+//! A [`Change`] is an entry in a replicated log, and old logs are replayed, so the effect of a variant must
+//! never be altered. New behaviour gets a new variant instead, which is why some differ only in what they do
+//! to the key's TTL ([`TtlEffect`]). A new variant is used only from some feature level on.
 //!
 //! Source: Scalaris' single-key operations.
 

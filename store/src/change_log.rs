@@ -1,17 +1,18 @@
 //! The names of the keys that a replica has changed lately, by log index.
 //!
-//! There are two logs. The first has the changed *plain keys*, those outside collections. Watches of them are served from it.
-//! They leave no tombstones, so incremental backups also learn from it which were removed.
+//! There are two logs. The first has the changed plain keys. Watches of them are served from it. They leave
+//! no tombstones, so incremental backups also learn from it which were removed.
 //!
-//! A *collection* is an etcd-style key space, which keeps the history of its own keys. So the second log has only what that
-//! history does not show, such as leases.
+//! A collection keeps the history of its own keys. So the second log has only what that history does not
+//! show, such as leases.
 //!
-//! Both logs are trimmed from their start, and the *floor* of each is the last entry whose changes it may lack. Both are local
-//! to the replica: no command depends on them, and no snapshot has them.
+//! Both logs are trimmed from their start, and the floor of each is the last entry whose changes it may lack.
+//! Both are local to the replica: no command depends on them, and no snapshot has them.
 //!
-//! Invariant: each of the two logs has every change of the entries after its floor, under the index of the entry that applied
-//! the change. The key's version would not do: a transaction that locks a key in entry 5 and writes it in entry 9 gives it the
-//! version of entry 5, and a reader that is at entry 7 would miss the change.
+//! Invariant: each of the two logs has every change of the entries after its floor, under the index of the
+//! entry that applied the change. The key's version would not do: a transaction that locks a key in entry 5
+//! and writes it in entry 9 gives it the version of entry 5, and a reader that is at entry 7 would miss the
+//! change.
 
 use crate::collection::LeaseId;
 use crate::key::Key;

@@ -1,11 +1,11 @@
 //! A collection: a named, ordered MVCC key space that lives in one partition.
 //!
-//! This file has the `Collection` struct, the edits that log entries apply to it, and the accounting of its size. The
-//! submodules have its reads, transactions, leases and snapshots.
+//! This file has the `Collection` struct, the edits that log entries apply to it, and the accounting of its
+//! size. The submodules have its reads, transactions, leases and snapshots.
 //!
-//! Applying one log entry must not take long, so two kinds of work are *deferred*: a large deletion stores its tombstones
-//! later, and compacted history is freed later. For that, log entries first *purge* the compacted revisions, that is, hand them
-//! over to be freed in batches. The replica does deferred work in bounded slices, and a collection without any is *settled*.
+//! Applying one log entry must not take long, so two kinds of work are deferred: a large deletion stores its
+//! tombstones later, and compacted history is freed later. For that, log entries first purge the compacted
+//! revisions. The replica does deferred work in bounded slices, until the collection is settled.
 //!
 //! The collection's revision is the index of the log entry that last changed it. Earlier revisions stay
 //! readable until they are compacted, and so do their events, from which watches are served.

@@ -1,18 +1,18 @@
-//! The collections of one partition by name: creates and drops them, and keeps the totals of their keys and memory.
+//! The collections of one partition by name: creates and drops them, and keeps the totals of their keys and
+//! memory.
 //!
-//! A *collection* is a named key space with revisions and leases, as in etcd. A *staged copy* is the hidden collection into
-//! which a restore loads its keys. The *ring's own collection* is a hidden one with the cluster's users and settings. A
-//! collection is *unsettled* while it has tombstones left to store or history left to free.
-//!
-//! A collection is created by its first write, and is *dropped* when it has no keys, leases, history or quota. New collections
-//! start at the highest revision of any dropped one. For example, if `a` is dropped at revision 40, a collection that is created
-//! later continues from 40, whatever its name. Before the first drop, they start at the *first version*, a number that was chosen
-//! when the cluster (the *ring*) was created. All the ring's writes get higher revisions.
+//! A collection is created by its first write, and is *dropped* when it has no keys, leases, history or
+//! quota. New collections start at the highest revision of any dropped one. For example, if `a` is dropped at
+//! revision 40, a collection that is created later continues from 40, whatever its name. Before the first
+//! drop, they start at the first version, which was chosen when the ring was created. All the ring's writes
+//! get higher revisions.
 //!
 //! Invariants:
 //! 1. An empty collection may be dropped. If it is created again, its revision never goes back.
-//! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor counted.
-//! 3. The ring's own collection is not counted either, and is not part of a backup's entries. A restore of the ring spares it.
+//! 2. The staged copy of a restore counts towards memory, but its keys and leases are neither listed nor
+//!    counted.
+//! 3. The ring's own collection is not counted either, and is not part of a backup's entries. A restore of
+//!    the ring spares it.
 
 use crate::collection::{
     Collection, CollectionMetadata, KeyRange, Lease, LeaseId, Observer, PageBudget, RangeQuery,

@@ -1,26 +1,24 @@
 //! The commands in a partition's log, and their results.
 //!
-//! A partition's state machine has *plain keys*, each with one value and a version, and *collections*, which are etcd-style key
-//! spaces with revisions and leases. This file defines every [`Command`] that changes them and every [`CommandResult`], with
-//! the estimates of their sizes. `Records::apply` executes the commands.
+//! This file defines every [`Command`] that changes a partition and every [`CommandResult`], with the
+//! estimates of their sizes. `Records::apply` executes the commands.
 //!
 //! A command carries every input that could differ between replicas, so applying it is deterministic. The
 //! meaning of a command never changes: new behaviour needs a new command.
 //!
-//! A client's write is an [`Action`]. Its *gateway*, the node that received the request, wraps it in a [`Command::Execute`]
-//! with a session and a sequence number, so that a retry is not applied twice. The other commands manage those sessions, finish
-//! transactions, or come from the leader's timers. A *feature level* is the version of the command set that the whole ring may
-//! use.
+//! A client's write is an [`Action`]. Its gateway wraps it in a [`Command::Execute`] with a session and a
+//! sequence number, so that a retry is not applied twice. The other commands manage those sessions, finish
+//! transactions, or come from the leader's timers.
 //!
-//! A transaction over several partitions, its *participants*, is a two-phase commit:
+//! A transaction over several partitions is a two-phase commit:
 //!
-//! 1. [`Action::Prepare`] locks its keys, and stores each new value in the lock as a *write intent*.
-//! 2. [`Action::Conclude`], the *conclusion*, records the decision in one partition.
+//! 1. [`Action::Prepare`] locks its keys, and stores each new value in the lock as a write intent.
+//! 2. [`Action::Conclude`], the conclusion, records the decision in one partition.
 //! 3. [`Command::FinishTx`] applies the intents and releases the locks.
 //!
-//! A client may send a commit several times, under one *commit ID*. A *fence* records that ID as *denied*, so that a delayed
-//! copy is not applied. Partitions forget old IDs. A commit with a *point* therefore carries a log position from before it was
-//! first sent, which shows whether its ID can have been forgotten (`records::once`).
+//! A client may send a commit several times, under one commit ID. A fence records that ID as denied, so that
+//! a delayed copy is not applied. Partitions forget old IDs. A commit may therefore carry a point, which
+//! shows whether its ID can have been forgotten (`records::once`).
 
 mod locks;
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! Moves the keys and values of a partition to other blocks of the heap, so that the allocator can free half-empty pages.
+//! Moves the keys and values of a partition to other blocks of the heap, so that the allocator can free
+//! half-empty pages.
 //!
-//! This crate knows nothing about the allocator. `defragment_pass` visits the keys in order, in bounded *steps*, and offers
-//! each of their allocations to a [`Heap`], which decides whether it is moved. This file has that trait, and the two functions
-//! that move one allocation.
+//! This crate knows nothing about the allocator. `defragment_pass` visits the keys in order, in bounded
+//! *steps*, and offers each of their allocations to a [`Heap`], which decides whether it is moved. This file
+//! has that trait, and the two functions that move one allocation.
 //!
 //! Invariants:
 //! 1. Only addresses change. No content, size or effect depends on whether a block was moved.

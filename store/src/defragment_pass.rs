@@ -1,7 +1,8 @@
 //! Takes a pass of [`crate::defragment`] through the keys of one partition.
 //!
-//! A *pass* offers each allocation of the partition to a `Heap`, which may have it copied so that the allocator can free
-//! half-empty pages. The pass runs in bounded steps, and a cursor keeps its position between them.
+//! A *pass* offers each allocation of the partition to a `Heap`, which may have it copied so that the
+//! allocator can free half-empty pages. The pass runs in bounded steps, and a cursor keeps its position
+//! between them.
 
 use crate::defragment::Heap;
 use crate::key::Key;

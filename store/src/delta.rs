@@ -1,14 +1,16 @@
 //! The kinds of change of which an incremental backup consists.
 //!
-//! A *cut* is the state of all partitions at one instant, and a *delta* is an incremental backup from one cut to the next. If
-//! the deletions in some scope are not known, the delta *lists* that scope: whatever it does not name there counts as deleted.
+//! If the deletions in some scope are not known, the delta *lists* that scope: whatever it does not name
+//! there counts as deleted.
 //!
-//! For example, the keys `a`, `b` and `c` existed at the earlier cut. Since then, `a` was overwritten and `b` was deleted. The
-//! delta is `Put(a)`, `Delete(b)`. If the deletion is no longer on record, it is `List`, `Put(a)`, `Keep(c)`.
+//! For example, the keys `a`, `b` and `c` existed at the earlier cut. Since then, `a` was overwritten and `b`
+//! was deleted. The delta is `Put(a)`, `Delete(b)`. If the deletion is no longer on record, it is `List`,
+//! `Put(a)`, `Keep(c)`.
 //!
-//! An *entry* is a *plain key*, or a key, lease or quota of a *collection* (an etcd-like key space). A *position* names an entry.
+//! An *entry* is a plain key, or a key, lease or quota of a collection. A *position* names an entry.
 //!
-//! Invariant: the changes of one delta are in no particular order, and at most one of them names a given key, lease or quota.
+//! Invariant: the changes of one delta are in no particular order, and at most one of them names a given key,
+//! lease or quota.
 //!
 //! Source: `docs/design/cuts.md`, "Deltas".
 

@@ -1,21 +1,24 @@
-//! Hashes the state that all replicas of a partition must share, one bounded slice at a time. The leader compares these hashes
-//! to find a replica that bad memory or a bug has changed.
+//! Hashes the state that all replicas of a partition must share, one bounded slice at a time. The leader
+//! compares these hashes to find a replica that bad memory or a bug has changed.
 //!
-//! The state is written as one ordered sequence of *items*, in *sections* of one kind each. An item has a name, which is a key
-//! and three numbers (`id`), and contents, which are further numbers and a value. `NO_KEY`, `NO_ID` and `NO_VALUE` fill the
-//! unused parts. A *cursor* names an item, and a *slice* is the items from a cursor on that fit a budget. If the hashes of a
-//! slice differ, a *listing* of its items shows where.
+//! The state is written as one ordered sequence of *items*, in *sections* of one kind each. An item has a
+//! name, which is a key and three numbers (`id`), and contents, which are further numbers and a value.
+//! `NO_KEY`, `NO_ID` and `NO_VALUE` fill the unused parts. A *cursor* names an item, and a *slice* is the
+//! items from a cursor on that fit a budget. If the hashes of a slice differ, a *listing* of its items shows
+//! where.
 //!
-//! Most of this file is one function for each section. The state includes *plain keys*, which have only their latest value,
-//! and *collections*, named sets of keys with revisions and leases as in etcd.
+//! Most of this file is one function for each section.
 //!
-//! These parts are left out, because they depend on when a replica received its snapshot or on how much memory it has:
-//! the contents of cached results, the order of events within a revision, compacted history that is not purged yet, and
-//! the revisions that follow from the moment at which an emptied collection was dropped.
+//! These parts are left out, because they depend on when a replica received its snapshot or on how much
+//! memory it has: the contents of cached results, the order of events within a revision, compacted history
+//! that is not purged yet, and the revisions that follow from the moment at which an emptied collection was
+//! dropped.
 //!
 //! Invariants:
-//! 1. At one log index, the same cursor and size give the same hash and the same next cursor at every replica.
-//! 2. The hashes are part of the peer protocol. State that a later release adds must be hashed only where it exists.
+//! 1. At one log index, the same cursor and size give the same hash and the same next cursor at every
+//!    replica.
+//! 2. The hashes are part of the peer protocol. State that a later release adds must be hashed only where it
+//!    exists.
 //!
 //! Source: `docs/design/comparison.md`.
 

@@ -1,9 +1,10 @@
 //! Encodes a partition's state into a CRC-32, by which replicas find out whether they have diverged.
 //!
-//! [`crate::digest`] walks the state as an ordered sequence of named *items*, such as a key with its value, and passes each to
-//! a `DigestWriter`. The writer takes items until its budget of bytes is used up. Those items are one *slice*, and the name of
-//! the next item is the *cursor* at which the next slice begins. If the replicas' hashes of a slice differ, the slice is walked
-//! again for a *listing*, which has the name and the state of each item.
+//! [`crate::digest`] walks the state as an ordered sequence of named items, such as a key with its value, and
+//! passes each to a `DigestWriter`. The writer takes items until its budget of bytes is used up. Those items
+//! are one slice, and the name of the next item is the *cursor* at which the next slice begins. If the
+//! replicas' hashes of a slice differ, the slice is walked again for a *listing*, which has the name and the
+//! state of each item.
 
 use crate::key::Key;
 use crate::value::Value;

@@ -1,30 +1,34 @@
-//! Expiry timers of a partition: for leases, keys with a TTL, abandoned restores, and the history of collections.
+//! Expiry timers of a partition: for leases, keys with a TTL, abandoned restores, and the history of
+//! collections.
 //!
-//! A *collection* is an etcd-style key space with leases and a history of revisions, and a *plain key* is a key outside the
-//! collections. The partition's leader owns an [`ExpiryTimers`], asks it what is due, and proposes the commands that it
+//! The partition's leader owns an [`ExpiryTimers`], asks it what is due, and proposes the commands that it
 //! returns:
 //!
-//! - [`ExpiryTimers::expiries`] deletes plain keys, ends leases, and discards the half-loaded (*staged*) copy of a collection
+//! - [`ExpiryTimers::expiries`] deletes plain keys, ends leases, and discards the staged copy of a collection
 //!   whose restore has stalled.
-//! - [`ExpiryTimers::checkpoints`] logs the remaining times, in entries called *checkpoints*. The periodic ones cover only the
-//!   *long* TTLs, those above the interval between checkpoints.
-//! - [`ExpiryTimers::compactions`] compacts history that is older than the *retention* period, and *purges* (frees) it batch by
-//!   batch. Revisions have no timestamps, so the leader *samples* each collection's revision as time passes.
+//! - [`ExpiryTimers::checkpoints`] logs the remaining times, in entries called *checkpoints*. The periodic
+//!   ones cover only the *long* TTLs, those above the interval between checkpoints.
+//! - [`ExpiryTimers::compactions`] compacts history that is older than the retention period, and purges it
+//!   batch by batch. Revisions have no timestamps, so the leader *samples* each collection's revision as time
+//!   passes.
 //!
 //! A *round* is one bounded batch of expiries or checkpoints.
 //!
-//! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts the
-//! timer of a lease from its last logged remaining time, or in full if there is none. It continues those of plain keys and
-//! TTL leases from what its replica knows (`starts`). So nothing expires early after a failover or a stall. The exception
-//! is a forward jump of a clock that is too short to detect (under a second), which counts as running time.
+//! Only the leader has timers. When one fires, it proposes the expiry as a log entry. A new leader restarts
+//! the timer of a lease from its last logged remaining time, or in full if there is none. It continues those
+//! of plain keys and TTL leases from what its replica knows (`starts`). So nothing expires early after a
+//! failover or a stall. The exception is a forward jump of a clock that is too short to detect (under a
+//! second), which counts as running time.
 //!
-//! Each timer has a *check* in a queue that is ordered by time. A renewal moves only the timer's deadline, so that it is cheap. For
-//! example, a lease of 10 s that is granted at 0 s and renewed at 7 s keeps its check at 10 s. That check finds the deadline of
-//! 17 s, and is queued again for then. A check whose key or lease is gone removes its timer.
+//! Each timer has a *check* in a queue that is ordered by time. A renewal moves only the timer's deadline, so
+//! that it is cheap. For example, a lease of 10 s that is granted at 0 s and renewed at 7 s keeps its check
+//! at 10 s. That check finds the deadline of 17 s, and is queued again for then. A check whose key or lease
+//! is gone removes its timer.
 //!
 //! Invariants:
 //! 1. Nothing expires before its TTL has passed since it was created or its last renewal was acknowledged.
-//! 2. If the remaining time of a lease was proposed, its next renewal is acknowledged only once that is logged too.
+//! 2. If the remaining time of a lease was proposed, its next renewal is acknowledged only once that is
+//!    logged too.
 //! 3. Every command is bounded in bytes, and so is one round of expiries.
 
 pub mod starts;

@@ -1,12 +1,13 @@
 //! Chooses the version from which a ring counts when it is new, is restored from a backup, or is salvaged.
 //!
-//! In all three cases, versions that were issued earlier may be unknown. Clients can still hold those versions, for example as
-//! fencing tokens, so they must not be issued again. The first version is therefore derived from the wall clock, at a rate
-//! that a partition's writes do not keep up. For example, a ring that is created one second after another starts 65,536
-//! versions higher.
+//! In all three cases, versions that were issued earlier may be unknown. Clients can still hold those
+//! versions, for example as fencing tokens, so they must not be issued again. The first version is therefore
+//! derived from the wall clock, at a rate that a partition's writes do not keep up. For example, a ring that
+//! is created one second after another starts 65,536 versions higher.
 //!
 //! Invariants:
-//! 1. Until 2048, the sum of two versions of a new ring is below 10^14, which Lua prints exactly. Consul's index is such a sum.
+//! 1. Until 2048, the sum of two versions of a new ring is below 10^14, which Lua prints exactly. Consul's
+//!    index is such a sum.
 //! 2. Data keeps its [`VersionScale`] through restores and salvages.
 
 use crate::record::Index;

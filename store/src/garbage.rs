@@ -1,8 +1,8 @@
 //! Frees large structures a few items at a time, because dropping one at once would stall the event loop.
 //!
-//! The owner of a map that is no longer needed passes its `into_iter()` to [`Garbage::add`]. Each later call of
-//! [`Garbage::free`] advances that iterator and drops the items, within a budget of *steps*. A step takes about as long as
-//! writing one key.
+//! The owner of a map that is no longer needed passes its `into_iter()` to [`Garbage::add`]. Each later call
+//! of [`Garbage::free`] advances that iterator and drops the items, within a budget of *steps*. A step takes
+//! about as long as writing one key.
 
 use core::fmt;
 

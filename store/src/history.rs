@@ -1,17 +1,20 @@
-//! The history of a partition: the recent changes of selected keys, from which a watcher can resume without missing any.
+//! The history of a partition: the recent changes of selected keys, from which a watcher can resume without
+//! missing any.
 //!
-//! An operator's *rule* selects by a prefix either *plain keys* or, by their names, *collections* (named sets of ordered keys).
-//! That choice is its *scope*. A rule *covers* everything in its scope that begins with its prefix. Each rule has a *queue* of
-//! changes, the *events*. A *trim* discards old events. The *floor* is the log index after which a queue is complete, so a watcher
-//! can resume only from there on. A key that has lost more events than the others has its own, higher floor.
+//! An operator's rule covers everything in its *scope* that begins with its prefix. The scope is either the
+//! plain keys or the names of collections. Each rule has a queue of events, and a watcher can resume only
+//! from the queue's floor on. A key that has lost more events than the others has its own, higher floor.
 //!
-//! The rules are set for the whole ring, and each new set of them has a higher *revision*. While a partition applies its log, it
-//! calls `record` for each change that a rule covers, and `apply` for each [`HistoryStep`].
+//! The rules are set for the whole ring, and each new set of them has a higher revision. While a partition
+//! applies its log, it calls `record` for each change that a rule covers, and `apply` for each
+//! [`HistoryStep`].
 //!
-//! The history is replicated state, so it is in snapshots and in the digests by which replicas are compared. It is in no backup.
+//! The history is replicated state, so it is in snapshots and in the digests by which replicas are compared.
+//! It is in no backup.
 //!
 //! Invariants:
-//! 1. A rule's queue has one event for each change that the entries after the key's floor have applied, in that order.
+//! 1. A rule's queue has one event for each change that the entries after the key's floor have applied, in
+//!    that order.
 //! 2. Only a log entry discards events. Those of one key in one entry are kept or discarded together.
 //! 3. A floor never falls. A trim raises it only to the last event that it discards.
 //! 4. The rules are replaced only by those of a higher revision, and none covers another.

@@ -1,17 +1,20 @@
 //! Tracks approximately how long ago the TTL of each key began, without storing a time for each key.
 //!
-//! A partition's leader logs these *ages* now and then, so that its successor can resume the TTLs instead of restarting them.
-//! Later writes have higher versions, so a short list of *steps* is enough: each step covers a range of versions, and has a
-//! time by which all their TTLs had begun. An age may be too low, which only delays an expiry, but never too high.
+//! A partition's leader logs these *ages* now and then, so that its successor can resume the TTLs instead of
+//! restarting them. Later writes have higher versions, so a short list of *steps* is enough: each step covers
+//! a range of versions, and has a time by which all their TTLs had begun. An age may be too low, which only
+//! delays an expiry, but never too high.
 //!
-//! With the steps `(up to version 10, at 1 s)` and `(up to version 25, at 4 s)`, the key with version 12 is at least 2 s old at 6 s.
-//! Merging the two leaves only the second, so the keys up to version 10 then seem 3 s younger.
+//! With the steps `(up to version 10, at 1 s)` and `(up to version 25, at 4 s)`, the key with version 12 is
+//! at least 2 s old at 6 s. Merging the two leaves only the second, so the keys up to version 10 then seem 3
+//! s younger.
 //!
 //! Neighbouring steps are merged as they age, so their number grows with the logarithm of the oldest age.
 //!
 //! Invariants:
 //! 1. No key up to a step's version began later than that step. Versions ascend, and times do not descend.
-//! 2. A merge takes at most one part in [`PRECISION`] from a key's age, unless the steps would not fit into a log entry.
+//! 2. A merge takes at most one part in [`PRECISION`] from a key's age, unless the steps would not fit into a
+//!    log entry.
 //!
 //! Source: Datar et al. 2002, Maintaining stream statistics over sliding windows (exponential histograms).
 

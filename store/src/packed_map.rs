@@ -1,12 +1,14 @@
-//! An ordered map from keys to values with a few fixed fields, built to take little memory. A key can have several versions.
+//! An ordered map from keys to values with a few fixed fields, built to take little memory. A key can have
+//! several versions.
 //!
-//! It stores the keys of a partition and of each collection. A `BTreeMap` leaves a third to a half of its slots empty, and each
-//! value would be an allocation with two reference counts. This map is a tree whose [`Leaf`]s are no larger than their entries,
-//! and keep their small values in one buffer. Each subtree has a [`Summary`] with its number of entries and its newest
-//! revision, so that a scan can count or skip it without a visit.
+//! It stores the keys of a partition and of each collection. A `BTreeMap` leaves a third to a half of its
+//! slots empty, and each value would be an allocation with two reference counts. This map is a tree whose
+//! [`Leaf`]s are no larger than their entries, and keep their small values in one buffer. Each subtree has a
+//! [`Summary`] with its number of entries and its newest revision, so that a scan can count or skip it
+//! without a visit.
 //!
-//! An *entry* is a key with its versions. A version without a value is a deletion, and an entry is *live* if its last version has
-//! a value.
+//! An *entry* is a key with its versions. A version without a value is a deletion, and an entry is *live* if
+//! its last version has a value.
 
 mod cursor;
 mod leaf;

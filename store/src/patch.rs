@@ -1,11 +1,13 @@
 //! Changes to a part of a document: JSON Merge Patch and JSON Patch, applied to the encoding of a value.
 //!
-//! No library is used, for three reasons. The effect of a logged command must never change. Values have bytes and integers
-//! of any size, which JSON libraries lack. And a decoded tree takes up to 200 times the memory of its encoding.
+//! No library is used, for three reasons. The effect of a logged command must never change. Values have bytes
+//! and integers of any size, which JSON libraries lack. And a decoded tree takes up to 200 times the memory
+//! of its encoding.
 //!
 //! Invariants:
 //! 1. A patch is applied completely or not at all, and its result is a valid value.
-//! 2. Its work is bounded by [`WORK_BYTES_MAX`], and it grows a document by at most its own size and [`COPIED_BYTES_MAX`].
+//! 2. Its work is bounded by [`WORK_BYTES_MAX`], and it grows a document by at most its own size and
+//!    [`COPIED_BYTES_MAX`].
 //!
 //! Source: RFC 7396, RFC 6902 and RFC 6901.
 

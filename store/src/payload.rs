@@ -1,6 +1,7 @@
 //! Tells the Paxos log how large a [`Command`] is: encoded (`size_bytes`), and in memory (`heap_bytes`).
 //!
-//! The memory is estimated as the encoded size plus the vectors of keys, comparisons and operations in a client's write.
+//! The memory is estimated as the encoded size plus the vectors of keys, comparisons and operations in a
+//! client's write.
 
 use crate::collection::{CollectionEdit, Op, Txn};
 use crate::command::{Action, Command};

@@ -1,5 +1,5 @@
-//! The version and value of a *plain key*, in an owned and a borrowed form. A plain key keeps only its latest value, unlike
-//! the keys of a collection, which have a history as in etcd.
+//! The version and value of a plain key, in an owned and a borrowed form. A plain key keeps only its latest
+//! value, unlike the keys of a collection, which have a history as in etcd.
 
 use crate::packed_map::Stored;
 use crate::value::{Value, ValueRef};

@@ -1,27 +1,22 @@
 //! The state machine of one partition: its keys, collections, client sessions and transaction state.
 //!
-//! A replica passes each decided log entry to `Records::apply`. This file has the state, its read accessors, the dispatch of
-//! all commands, and the writes of *plain keys*, which are those outside collections. The submodules apply the other commands.
+//! A replica passes each decided log entry to `Records::apply`. This file has the state, its read accessors,
+//! the dispatch of all commands, and the writes of plain keys. The submodules apply the other commands.
 //!
-//! A *gateway* is the node that has received a client's request. It numbers its writes in a *client session*, so that its
-//! retries are recognised. A client's own retry of a commit is recognised by a *commit ID*. A transaction across partitions
-//! *locks* its keys, each with the *intent* to keep, write or delete it, and one partition records its *decision* to commit or
-//! abort (`crate::transaction`). A *pin* is a copy-on-write view that a backup or a client's snapshot reads
-//! (`records::backup`). A *restore* loads a backup, and *closes* the partition to clients meanwhile.
-//!
-//! Only the leader has timers for TTLs. It proposes the expiries, and from time to time logs the *ages* of the TTLs, so that
-//! its successor knows how much of each is left.
+//! Only the leader has timers for TTLs. It proposes the expiries, and from time to time logs the *ages* of
+//! the TTLs, so that its successor knows how much of each is left.
 //!
 //! Invariants:
 //! 1. The same commands in the same order give the same state and the same results at every replica.
 //! 2. A record's version is the index of the entry that wrote it, or that locked the key for the write, plus
-//!    an offset, which is raised so that no version is used twice, for example by a restore ([`crate::restore`]).
+//!    an offset, which is raised so that no version is used twice, for example by a restore
+//!    ([`crate::restore`]).
 //! 3. Each sequence number of a client session is applied at most once; see [`crate::sessions`].
 //! 4. Every command respects transaction locks, even if it takes none itself.
 //! 5. Entries are applied once, in order.
 //!
-//! A command or a snapshot that breaks an invariant of this crate never panics, since it would do so at every replica
-//! and at every start. It sets [`Records::violation`].
+//! A command or a snapshot that breaks an invariant of this crate never panics, since it would do so at every
+//! replica and at every start. It sets [`Records::violation`].
 //!
 //! Source: `docs/design/log.md`, "Client sessions"; `docs/design/transactions.md`.
 

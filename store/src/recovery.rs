@@ -1,7 +1,7 @@
 //! What the upper bits of a log index say about forced recoveries.
 //!
-//! In a *forced recovery*, an operator restarts a partition that has lost its quorum from what is left, which may lack the last
-//! entries. So that their indexes are not used again, the log continues at a far higher index:
+//! After a forced recovery, a partition may lack its last entries. So that their indexes are not used again,
+//! the log continues at a far higher index:
 //!
 //! | bits | meaning |
 //! |---|---|
@@ -9,7 +9,7 @@
 //! | 44 to 51 | a random number, which tells two concurrent recoveries apart |
 //! | 0 to 43 | the count of entries |
 //!
-//! The epoch and the random number together are the *recovery ID*.
+//! The epoch and the random number together are the recovery ID.
 
 use crate::record::Index;
 

@@ -1,13 +1,14 @@
-//! The logged steps that load a backup into a partition, and the states that they lead to. `records::restore` applies them.
+//! The logged steps that load a backup into a partition, and the states that they lead to. `records::restore`
+//! applies them.
 //!
-//! `Begin` closes a partition to clients, any number of `Load` steps fill it, and `Finish` opens it again. A restore also raises the
-//! partition's versions above those in the backup, so that no version or fencing token is issued twice.
+//! `Begin` closes a partition to clients, any number of `Load` steps fill it, and `Finish` opens it again. A
+//! restore also raises the partition's versions above those in the backup, so that no version or fencing
+//! token is issued twice.
 //!
-//! A *version* is the index of a log entry plus the partition's offset, so raising the versions means raising that offset.
+//! A version is the index of a log entry plus the partition's offset, so raising the versions means raising
+//! that offset.
 //!
-//! A *standby* is a ring that stays closed to clients and keeps applying another ring's backups. It logs that work as restore
-//! steps too. Each attempt to reach a later backup is a numbered *stage* (`crate::standby`). A *feature level* is the version
-//! of the command set that all nodes of the ring support.
+//! A standby logs its work as restore steps too (`crate::standby`).
 
 use crate::backup::BackupEntry;
 use crate::record::Index;

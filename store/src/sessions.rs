@@ -1,21 +1,24 @@
 //! Client sessions, which make retried operations idempotent. Each gateway has its own in each partition.
 //!
-//! A *gateway* is the node that has received a client's request and forwards it to the partition's leader. It numbers its
-//! operations within its session, and *acknowledges* the results that it has received, so that the partition can drop them.
+//! A gateway numbers its operations within its session, and acknowledges the results that it has received, so
+//! that the partition can drop them.
 //!
-//! For example, a gateway sends operation 5, and the reply is lost. Its retry gets the cached result. It later sends operation
-//! 6 with `acked_up_to: 5`, which drops that result, and a delayed copy of operation 5 is refused from then on.
+//! For example, a gateway sends operation 5, and the reply is lost. Its retry gets the cached result. It
+//! later sends operation 6 with `acked_up_to: 5`, which drops that result, and a delayed copy of operation 5
+//! is refused from then on.
 //!
-//! A session's ID is either the index of the log entry that opened it, or chosen by the gateway. The second kind is a *named*
-//! session, whose name is recorded as *spent* when it is closed ([`named`]).
+//! A session's ID is either the index of the log entry that opened it, or chosen by the gateway. The second
+//! kind is a *named* session, whose name is recorded as *spent* when it is closed ([`named`]).
 //!
 //! Invariants:
 //! 1. A sequence number is applied once. Retries get the cached result until the gateway acknowledges it.
 //! 2. No operation at or below the acknowledged sequence number is applied.
-//! 3. A closed session never reopens, because its ID is the index of the entry that opened it, or its [name](named) is spent.
-//! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result that does not fit
-//!    is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no data depends on it. The result of
-//!    locking or committing a transaction's plain keys is never truncated, because it has at most 4 KiB of values.
+//! 3. A closed session never reopens, because its ID is the index of the entry that opened it, or its
+//!    [name](named) is spent.
+//! 4. The cached results of a partition take at most [`RESULTS_BYTES_MAX`], apart from small ones. A result
+//!    that does not fit is cached truncated, see [`CommandResult::truncated`]. Only a retry can tell, and no
+//!    data depends on it. The result of locking or committing a transaction's plain keys is never truncated,
+//!    because it has at most 4 KiB of values.
 //!
 //! Source: Lee et al. 2015, Implementing linearizability at large scale and low latency (RIFL).
 

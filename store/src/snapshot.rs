@@ -1,11 +1,11 @@
 //! Snapshots of a partition, sent in chunks while writes continue.
 //!
-//! A snapshot copies a replica to another node, or to disk. The sender calls `next_chunk` until a chunk `is_last`, and
-//! `IncomingSnapshot` rebuilds the replica from the chunks. They carry, in this order:
+//! A snapshot copies a replica to another node, or to disk. The sender calls `next_chunk` until a chunk
+//! `is_last`, and `IncomingSnapshot` rebuilds the replica from the chunks. They carry, in this order:
 //!
-//! 1. The *plain keys*, each of which has one record.
-//! 2. The keys of *collections*, which are etcd-like key spaces. Each has a *history*: the list of its versions.
-//! 3. The *metadata*, which is all other state: the *events* (changes that are kept for watchers), leases, sessions and locks.
+//! 1. The plain keys, each of which has one record.
+//! 2. The keys of collections, each with the list of its versions.
+//! 3. The metadata, which is all other state: events, leases, sessions and locks.
 //!
 //! Large metadata is sent in *parts*, and a *round* of parts carries what has changed since the round before
 //! (`snapshot_metadata`).
@@ -23,8 +23,8 @@
 //! | 2 | `d`, the metadata | |
 //!
 //! Invariants:
-//! 1. After the last chunk, the receiver has the sender's state at that moment. Only a cached result that is too large
-//!    for a chunk arrives truncated.
+//! 1. After the last chunk, the receiver has the sender's state at that moment. Only a cached result that is
+//!    too large for a chunk arrives truncated.
 //! 2. Chunks are applied once and in order, so a late duplicate cannot restore old data.
 //! 3. A chunk exceeds its budget by at most one version of one key, and the limit on metadata.
 

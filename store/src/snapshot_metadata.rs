@@ -1,26 +1,23 @@
-//! A partition's *metadata*, which is its state other than keys and values, and the two ways in which a snapshot carries it.
+//! A partition's metadata, which is its state other than keys and values, and the two ways in which a
+//! snapshot carries it.
 //!
-//! A snapshot copies a replica to another node in chunks (`crate::snapshot`). Small metadata travels *whole* in the last chunk,
-//! which every release can read. Otherwise the metadata becomes a *table* of named items, and travels in *parts*, one in each
-//! chunk. The state keeps changing meanwhile, so the sender works in *rounds*. In each round, it compares the current table
-//! with the one that it has sent, and sends the difference. The snapshot ends when a difference is small enough for the last
-//! chunk.
+//! Small metadata travels *whole* in the snapshot's last chunk (`crate::snapshot`), which every release can
+//! read. Otherwise the metadata becomes a *table* of named items, and travels in *parts*, one in each chunk.
+//! The state keeps changing meanwhile, so the sender works in *rounds*. In each round, it compares the
+//! current table with the one that it has sent, and sends the difference. The snapshot ends when a difference
+//! is small enough for the last chunk.
 //!
-//! For example, a first round sends 100,000 items in many parts. Meanwhile 20 of them change. The second round finds those 20,
-//! which fit into one chunk, so they are the last part.
+//! For example, a first round sends 100,000 items in many parts. Meanwhile 20 of them change. The second
+//! round finds those 20, which fit into one chunk, so they are the last part.
 //!
-//! Leases are a special case. The sender lists them in its table, unless there are so many that `crate::snapshot` streams them
-//! like keys. The receiver installs each lease in its collection on arrival, so its table never has a lease, and invariant 1 is
-//! about the other items.
-//!
-//! A *collection* is a named key space with etcd's revisions and leases, and *plain keys* are those outside collections. A
-//! *session* caches the results of a node's writes, so that retries are not applied twice (`sessions`). `transaction` explains
-//! locks, decisions and commit IDs.
+//! Leases are a special case. The sender lists them in its table, unless there are so many that
+//! `crate::snapshot` streams them like keys. The receiver installs each lease in its collection on arrival,
+//! so its table never has a lease, and invariant 1 is about the other items.
 //!
 //! Invariants:
 //! 1. After the last part, the receiver's table equals the sender's at the moment when that part was built.
-//! 2. Parts are used only if the metadata or a collection is large, or for state that the whole form cannot encode
-//!    (`Whole::needs_parts`).
+//! 2. Parts are used only if the metadata or a collection is large, or for state that the whole form cannot
+//!    encode (`Whole::needs_parts`).
 
 use crate::collection::{CollectionMetadata, CollectionQuota, LeaseId};
 use crate::command::CommandResult;

@@ -1,10 +1,10 @@
 //! How far an outgoing snapshot has got. Writes update it, and [`crate::snapshot`] builds chunks from it.
 //!
-//! A snapshot copies a partition's replica to another node or to the disk. It sends keys in order while writes continue. A
-//! write to a key that was sent already *marks* that key as changed, and the snapshot then sends it again.
+//! A snapshot sends keys in order while writes continue. A write to a key that was sent already *marks* that
+//! key as changed, and the snapshot then sends it again.
 //!
-//! The *plain keys* come first, and then the keys of *collections*, which are named key spaces with revisions and leases. The
-//! *metadata*, such as sessions, locks and leases, follows the keys.
+//! The plain keys come first, and then the keys of collections. The metadata, such as sessions, locks and
+//! leases, follows the keys.
 
 use crate::collection::{Collection, IMMEDIATE_KEYS_MAX, LeaseId};
 use crate::garbage::Garbage;

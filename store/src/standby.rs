@@ -1,14 +1,13 @@
 //! The logged steps and the states of a partition in a standby. `records::standby` applies them.
 //!
-//! A *standby* is a ring that stays closed to clients and applies the backups of another ring, its *source*, until it is
-//! *promoted*. A *point* is the source's state in one of those backups.
+//! A *point* is the source's state in one of its backups.
 //!
-//! A *stage* is one attempt to take the standby to another point. Stages are numbered in ascending order, and a point has the
-//! number of the stage that has led to it. A step is logged together with its stage's number (in `RestoreId::run`).
+//! Stages are numbered in ascending order, and a point has the number of the stage that has led to it. A step
+//! is logged together with its stage's number (in `RestoreId::run`).
 //!
-//! For example, stage 1 loads a full backup with `Reset`, `Stage` and `Apply`, which gives point 1. Stage 2 is `Begin`, then
-//! `Stage` with the changes up to the next backup, which leave the data as it is, and then `Apply` until all are installed.
-//! That gives point 2, at which `Promote` may open the partition.
+//! For example, stage 1 loads a full backup with `Reset`, `Stage` and `Apply`, which gives point 1. Stage 2
+//! is `Begin`, then `Stage` with the changes up to the next backup, which leave the data as it is, and then
+//! `Apply` until all are installed. That gives point 2, at which `Promote` may open the partition.
 
 use crate::backup::{BackupEntry, BackupPosition};
 use crate::record::Index;

@@ -1,21 +1,21 @@
 //! The state that two-phase commit keeps in a partition: locks and decisions.
 //!
-//! The *coordinator* is the node that runs a transaction, and the *participants* are the partitions of its keys. A *write
-//! intent* is the write that a key gets if the transaction commits. The *decision* is the record that it has committed or
-//! aborted.
+//! A lock carries the write intent and names the partition that records the decision, so any node that meets
+//! it can finish the transaction without its coordinator. On commit, the key's version becomes the index of
+//! the log entry that took the lock, which is safe because the key has no other writer until the lock is
+//! released.
 //!
-//! A lock carries the write intent and names the partition that records the decision, so any node that meets it can finish the
-//! transaction without its coordinator. On commit, the key's version becomes the index of the log entry that took the lock,
-//! which is safe because the key has no other writer until the lock is released.
-//!
-//! For example, a transaction writes `a` in partition 1 and `b` in partition 2, and partition 1 records its decision:
+//! For example, a transaction writes `a` in partition 1 and `b` in partition 2, and partition 1 records its
+//! decision:
 //!
 //! 1. `Action::Prepare` locks `b`, and stores its new value as the intent.
-//! 2. One log entry of partition 1, the *conclusion*, writes `a` and records the decision. The transaction has now committed.
+//! 2. One log entry of partition 1, the conclusion, writes `a` and records the decision. The transaction has
+//!    now committed.
 //! 3. `Command::FinishTx` writes `b` and releases its lock.
 //!
 //! Invariants:
-//! 1. A transaction is decided once, and before that none of its writes is applied and none of its locks is released.
+//! 1. A transaction is decided once, and before that none of its writes is applied and none of its locks is
+//!    released.
 //! 2. A commit decision is kept until every participant has applied it. An abort decision is kept as long as
 //!    a commit could still arrive.
 //!

@@ -1,11 +1,13 @@
 //! The checkpoints of running TTLs, which a leader writes to its partition's log.
 //!
-//! Only the leader has timers for the TTLs of keys and leases. Without checkpoints, each new leader would restart them in full.
+//! Only the leader has timers for the TTLs of keys and leases. Without checkpoints, each new leader would
+//! restart them in full.
 //!
-//! Each lease needs a checkpoint of its own, because nothing else in the log shows when it was renewed. A key's TTL restarts
-//! only with a write, which gives the key a higher version. So a short list that maps versions to ages covers any number of
-//! keys. For example, take the list `[(up to 100, 60 s), (up to 250, 20 s)]`. A key with version 180 has used at least 20 s of
-//! its TTL, and one with version 300 counts as new.
+//! Each lease needs a checkpoint of its own, because nothing else in the log shows when it was renewed. A
+//! key's TTL restarts only with a write, which gives the key a higher version. So a short list that maps
+//! versions to ages covers any number of keys. For example, take the list
+//! `[(up to 100, 60 s), (up to 250, 20 s)]`. A key with version 180 has used at least 20 s of its TTL, and
+//! one with version 300 counts as new.
 //!
 //! Invariants:
 //! 1. A recorded age is never above the true one, and a recorded remaining time never below.

@@ -1,4 +1,5 @@
-//! The times at which a replica's TTLs began, as its records hold them. `crate::expiry::starts` maintains and reads them.
+//! The times at which a replica's TTLs began, as its records hold them. `crate::expiry::starts` maintains and
+//! reads them.
 
 use crate::key_ages::KeyStarts;
 use crate::record::Index;

@@ -1,6 +1,7 @@
 //! Measures ranges of keys by the summaries of their tree, so that the work hardly depends on their number.
 //!
-//! Invariant: a key counts what it counts towards the quota of a collection, which is the same in all releases.
+//! Invariant: a key counts what it counts towards the quota of a collection, which is the same in all
+//! releases.
 
 use crate::key::Key;
 use crate::packed_map::{Cursor, Direction, Passed, Summary};

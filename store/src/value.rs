@@ -1,12 +1,12 @@
 //! Typed values with a canonical encoding: equal values have equal bytes.
 //!
-//! The store keeps a value encoded, as one byte string whatever its shape. Only operations that need the contents (adding to a
-//! number, editing a list) look inside. [`Value`] is the encoded form and [`Data`] the decoded one. The submodules read and
-//! build encodings without decoding them.
+//! The store keeps a value encoded, as one byte string whatever its shape. Only operations that need the
+//! contents (adding to a number, editing a list) look inside. [`Value`] is the encoded form and [`Data`] the
+//! decoded one. The submodules read and build encodings without decoding them.
 //!
-//! The first byte is the type tag. A scalar's content follows it and runs to the end, so it needs no length. Each element of a
-//! list is preceded by its length, as are the name and the value of each member of an object. So
-//! `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`.
+//! The first byte is the type tag. A scalar's content follows it and runs to the end, so it needs no length.
+//! Each element of a list is preceded by its length, as are the name and the value of each member of an
+//! object. So `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`.
 //!
 //! Invariants:
 //! 1. `decode(encode(d))` returns `d`, and equal data have equal encodings: object members are sorted,

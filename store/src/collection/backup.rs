@@ -1,13 +1,12 @@
 //! Reading a collection for a backup, and loading one from it.
 //!
-//! A *collection* is an MVCC key space with leases, as in etcd. A restore loads the backup's keys and leases into a new
-//! collection, which then replaces the former one (`records::admin`).
+//! A restore loads the backup's keys and leases into a new collection, which then replaces the former one
+//! (`records::admin`).
 //!
-//! An *event* is a change as watchers get it. Loaded keys have none, so they must lie before the first revision that can be
-//! watched.
+//! Loaded keys have no events, so they must lie before the first revision that can be watched.
 //!
-//! A lease is *revived* if it had ended and the restore brings it back. It keeps its keys, but a commit that requires the lease
-//! to be held is refused, because its holder had already lost it.
+//! A lease is *revived* if it had ended and the restore brings it back. It keeps its keys, but a commit that
+//! requires the lease to be held is refused, because its holder had already lost it.
 
 use super::history::KeyTotals;
 use super::lease::REVIVED;

@@ -1,9 +1,10 @@
-//! The conditions of a transaction on a collection, which is a key space with revisions and leases like that of etcd.
+//! The conditions of a transaction on a collection.
 //!
-//! They are the comparisons of etcd's `Txn`, and every replica evaluates them when it applies the transaction. A leader checks
-//! a comparison of a large range in advance, and adds a *note* on how far it holds (see `compare_scan`). For example, the note
-//! `{ revision: 10, rest: n }` says that it held for the keys before `n` at revision 10. Replicas then visit only the keys from
-//! `n` on, and those that have changed after revision 10.
+//! They are the comparisons of etcd's `Txn`, and every replica evaluates them when it applies the
+//! transaction. A leader checks a comparison of a large range in advance, and adds a *note* on how far it
+//! holds (see `compare_scan`). For example, the note `{ revision: 10, rest: n }` says that it held for the
+//! keys before `n` at revision 10. Replicas then visit only the keys from `n` on, and those that have changed
+//! after revision 10.
 
 mod note;
 

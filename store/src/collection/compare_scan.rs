@@ -1,15 +1,16 @@
 //! Checks a transaction's comparisons of key ranges ahead of its log entry, a bounded amount at a time.
 //!
-//! As in etcd, a *comparison* is a condition that chooses a transaction's branch, and may have to hold for every key of a
-//! range. The leader calls [`Collection::check_compares`] (from `dht::replication::compares`) until that returns true.
+//! As in etcd, a comparison may have to hold for every key of a range. The leader calls
+//! [`Collection::check_compares`] (from `dht::replication::compares`) until that returns true.
 //!
-//! Applying a log entry must not take long. So before a leader proposes a transaction, it checks a comparison of many keys in
-//! *slices* of bounded work, and adds a *note* to the transaction on how far the comparison holds. Applying the transaction
-//! then visits only the keys that have changed since.
+//! Applying a log entry must not take long. So before a leader proposes a transaction, it checks a comparison
+//! of many keys in slices of bounded work, and adds a *note* to the transaction on how far the comparison
+//! holds. Applying the transaction then visits only the keys that have changed since.
 //!
 //! For example, a comparison covers the keys `a` to `z`. A slice at revision 10 checks `a` to `m`, and notes
-//! `{ revision: 10, rest: n }`. The next slice, at revision 12, checks `n` to `z` and the keys that revisions 11 and 12 have
-//! changed, and notes `{ revision: 12, rest: None }`. Applied at revision 13, the transaction visits what that revision changed.
+//! `{ revision: 10, rest: n }`. The next slice, at revision 12, checks `n` to `z` and the keys that revisions
+//! 11 and 12 have changed, and notes `{ revision: 12, rest: None }`. Applied at revision 13, the transaction
+//! visits what that revision changed.
 //!
 //! Invariant: such a note changes the work of a transaction, and never its result.
 

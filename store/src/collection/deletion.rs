@@ -1,19 +1,19 @@
 //! Deletes many keys in one revision, without visiting their histories in one step.
 //!
-//! Applying a log entry must not take long. So a deletion of more than `IMMEDIATE_KEYS_MAX` keys only records their range or
-//! their lease, and reads treat those keys as deleted from then on. The replica stores their tombstones later, in slices of
-//! bounded work, or when a key is written again. Until then, the deletion is *deferred*.
+//! Applying a log entry must not take long. So a deletion of more than `IMMEDIATE_KEYS_MAX` keys only records
+//! their range or their lease, and reads treat those keys as deleted from then on. The replica stores their
+//! tombstones later, in slices of bounded work, or when a key is written again. Until then, the deletion is
+//! deferred.
 //!
-//! For example, revision 50 deletes the 10,000 keys under `a/`, and stores only the first tombstone. If revision 51 writes
-//! `a/x`, it first stores that key's tombstone of revision 50. `continue_deletions` stores all others in the background.
-//!
-//! A *tombstone* is the version in a key's history that marks its deletion. The *log of revisions* lists the keys that each
-//! revision has changed, ordered by *sub-revision* (the number of the change within the revision) and then by key.
+//! For example, revision 50 deletes the 10,000 keys under `a/`, and stores only the first tombstone. If
+//! revision 51 writes `a/x`, it first stores that key's tombstone of revision 50. `continue_deletions` stores
+//! all others in the background.
 //!
 //! Invariants:
 //! 1. No result of a command or a read depends on how many of the tombstones are stored.
 //! 2. The first tombstone of a deletion is stored at once, so its revision is in the log of revisions.
-//! 3. The other tombstones share one sub-revision. Their events are thus in key order, as those of an immediate deletion are.
+//! 3. The other tombstones share one sub-revision. Their events are thus in key order, as those of an
+//!    immediate deletion are.
 
 use super::history::{DeletedKeys, Deletion, KeyTotals};
 use super::write::{Observer, PendingRevision};

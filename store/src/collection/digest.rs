@@ -1,13 +1,13 @@
-//! Feeds a collection into the hash by which replicas check that they are equal. [`crate::digest`] calls the three functions
-//! here: for the collection's totals, its leases, and the versions of its keys.
+//! Feeds a collection into the hash by which replicas check that they are equal. [`crate::digest`] calls the
+//! three functions here: for the collection's totals, its leases, and the versions of its keys.
 //!
-//! Replicas hash their state as a sequence of *items*, in *slices* of bounded size. The cursor `from` names the item at which a
-//! slice begins. `to.item` takes an item's key, three numbers that order the items of one key (`from.id` in a cursor), its
-//! numeric fields and its value. It returns `SliceEnd` when the slice is full. `to.skip` hashes nothing, but counts what was
-//! passed over, which bounds the work of a slice.
+//! The cursor `from` names the item at which a slice begins. `to.item` takes an item's key, three numbers
+//! that order the items of one key (`from.id` in a cursor), its numeric fields and its value. It returns
+//! `SliceEnd` when the slice is full. `to.skip` hashes nothing, but counts what was passed over, which bounds
+//! the work of a slice.
 //!
-//! State that may differ between healthy replicas must be left out. Nodes of different releases compare their hashes, so a
-//! newer field is hashed only where it is set.
+//! State that may differ between healthy replicas must be left out. Nodes of different releases compare their
+//! hashes, so a newer field is hashed only where it is set.
 
 use super::{Collection, LeaseId};
 use crate::digest_writer::{DigestCursor, DigestWriter, SliceEnd};

@@ -1,14 +1,16 @@
 //! Reads the events of a collection's revisions, from which watches are served.
 //!
-//! As in etcd, each write makes a *revision*, with one *event* for each key that it has changed. Events are not stored. They
-//! are built from two fields. `self.changes` has one *change* for each revision and key, ordered within a revision by its
-//! *sub-revision*, and `self.histories` has the versions of each key. Revisions before `compacted` are gone.
+//! Events are not stored. They are built from two fields. `self.changes` has one *change* for each revision
+//! and key, ordered within a revision by its sub-revision, and `self.histories` has the versions of each key.
+//! Revisions before `compacted` are gone.
 //!
-//! A big deletion takes effect at once, but stores its keys' tombstones later, in the background (`deletion`). Its events cannot
-//! be built while some are *unstored*. A revision is *large* in that time, or if it has many events. There are three ways to read:
+//! A big deletion takes effect at once, but stores its keys' tombstones later, in the background
+//! (`deletion`). Its events cannot be built while some are unstored. A revision is *large* in that time, or
+//! if it has many events. There are three ways to read:
 //!
 //! - The method `changes` returns whole revisions, and stops before a large one.
-//! - `large_revision_after` and repeated calls of `read_events` then collect that one in bounded steps, for a single reply.
+//! - `large_revision_after` and repeated calls of `read_events` then collect that one in bounded steps, for a
+//!   single reply.
 //! - `revision_part` instead returns a revision's keys in several replies, and keeps no state between them.
 
 use super::history::JOINT_BIT;

@@ -1,5 +1,5 @@
-//! Predicts whether an edit would add to a collection's data, so that the leader can admit it although the quota in bytes is
-//! reached. It changes nothing, and no logged command depends on it.
+//! Predicts whether an edit would add to a collection's data, so that the leader can admit it although the
+//! quota in bytes is reached. It changes nothing, and no logged command depends on it.
 //!
 //! Invariants:
 //! 1. The prediction holds for every branch, so it does not depend on the keys that the edit only compares.

@@ -1,16 +1,14 @@
 //! Stores the versions of a collection's keys (MVCC), and finds the one that a read at a given revision sees.
 //!
-//! A *collection* is a named set of ordered keys with etcd's data model: each write has a *revision*, watchers get its changes as
-//! *events*, and keys can be attached to a *lease*. [`KeyVersion`] is one version, and [`KeyHistory`] is a view of one key's
-//! versions. [`Histories`] has all keys in a `PackedMap`, a tree whose entries (`Stored`) have a key's oldest version and its
-//! `newer` ones.
+//! [`KeyVersion`] is one version, and [`KeyHistory`] is a view of one key's versions. [`Histories`] has all
+//! keys in a `PackedMap`, a tree whose entries (`Stored`) have a key's oldest version and its `newer` ones.
 //!
-//! For example, a key is put at the revisions 3 and 5, and deleted at 8, which gives it a *tombstone*: a version without a value.
-//! A read at 6 sees the version of 5. A *purge* at 6 frees the version of 3, which no read from 6 on can see. A purge at 9 frees
-//! all of them, and the key. A key is *live* if its last version is no tombstone.
+//! For example, a key is put at the revisions 3 and 5, and deleted at 8, which gives it a tombstone. A read
+//! at 6 sees the version of 5. A purge at 6 frees the version of 3, which no read from 6 on can see. A purge
+//! at 9 frees all of them, and the key.
 //!
-//! A large deletion is *deferred*: it records only which keys it selects, and stores their tombstones later (see `deletion`).
-//! Until then, `KeyHistory` shows each such key with its *unstored* tombstone, as if that were its last version.
+//! A deferred deletion stores its tombstones later (see `deletion`). Until then, `KeyHistory` shows each of
+//! its keys with the unstored tombstone, as if that were the key's last version.
 //!
 //! Invariant: a stored history has at least one version, and its versions have strictly ascending revisions.
 

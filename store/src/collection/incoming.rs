@@ -1,12 +1,12 @@
 //! Builds a collection from the chunks of a snapshot, for `snapshot::incoming`.
 //!
-//! The versions of the keys arrive first, then the leases, and `finish` gets the metadata. The sender keeps taking writes, so a
-//! key or a lease that changes meanwhile arrives again, and replaces what was installed.
+//! The versions of the keys arrive first, then the leases, and `finish` gets the metadata. The sender keeps
+//! taking writes, so a key or a lease that changes meanwhile arrives again, and replaces what was installed.
 //!
-//! A snapshot lacks the state that can be derived from the keys. That state is built as they arrive, so that the last chunk
-//! takes no longer than the others. It is the size counters, the keys of each lease, and the *log of revisions* (`changes`),
-//! which lists the keys that each revision has changed. Watches read that log from the *compaction revision* on, the oldest
-//! readable one. *Purges* use its earlier part to find the replaced versions and tombstones that they have to free.
+//! A snapshot lacks the state that can be derived from the keys. That state is built as they arrive, so that
+//! the last chunk takes no longer than the others. It is the size counters, the keys of each lease, and the
+//! log of revisions (`changes`). Watches read that log from the compaction revision on. Purges use its
+//! earlier part to find the replaced versions and tombstones that they have to free.
 
 use super::history::KeyTotals;
 use super::revision_log::ChangedKey;

@@ -1,5 +1,5 @@
-//! The types in which a collection, an MVCC key space as in etcd, is read: keys at a revision, watch events, key ranges and
-//! lease IDs.
+//! The types in which a collection, an MVCC key space as in etcd, is read: keys at a revision, watch events,
+//! key ranges and lease IDs.
 
 use crate::key::Key;
 use crate::record::Index;

@@ -1,4 +1,5 @@
-//! The state of one lease: a TTL that a client renews, and whose end deletes the keys that are attached to it.
+//! The state of one lease: a TTL that a client renews, and whose end deletes the keys that are attached to
+//! it.
 
 use super::history::KeyTotals;
 use crate::record::Index;

@@ -1,17 +1,17 @@
 //! Pages of a collection's leases, and of one lease's keys, as they were at an earlier instant.
 //!
-//! A *collection* is a named set of ordered keys with etcd's data model: each change has a *revision*, and a *lease* is a TTL whose
-//! end deletes the keys that are attached to it.
+//! A long list is read in several pages, and changes in between. No copy of it is kept. Instead a page takes
+//! the items that exist now and existed then, and adds those that were removed since, as far as the
+//! collection still knows them.
 //!
-//! A long list is read in several pages, and changes in between. No copy of it is kept. Instead a page takes the items that exist now
-//! and existed then, and adds those that were removed since, as far as the collection still knows them.
-//!
-//! For example, a reader lists the leases 1 to 8 in pages of four. After the first page, 6 is revoked and 9 is granted. The second
-//! page still has 5 to 8: it leaves out 9 by the index of its grant, and finds 6 in `EndedLeases`.
+//! For example, a reader lists the leases 1 to 8 in pages of four. After the first page, 6 is revoked and 9
+//! is granted. The second page still has 5 to 8: it leaves out 9 by the index of its grant, and finds 6 in
+//! `EndedLeases`.
 //!
 //! Invariants:
 //! 1. A page is sorted, and has only items that existed at that instant.
-//! 2. A page lacks items if too much has changed since. The reader notices that, because it knows the length of the list.
+//! 2. A page lacks items if too much has changed since. The reader notices that, because it knows the length
+//!    of the list.
 
 use super::{Collection, LeaseId};
 use crate::key::Key;

@@ -1,13 +1,13 @@
 //! The leases of a collection, and the keys that are attached to them.
 //!
-//! A *collection* is a named set of ordered keys with revisions, as in etcd. A *lease* has a TTL, and its keys are deleted
-//! when it ends. The leader keeps the timers, and the functions here apply its log entries. `index` is always the entry that
-//! is being applied, and `granted` the one that created a lease, which tells it from a later lease with the same ID. An
-//! `Observer` gets the former state of each key and lease that changes, for example so that a running backup can keep it.
+//! The leader keeps the leases' timers, and the functions here apply its log entries. `index` is always the
+//! entry that is being applied, and `granted` the one that created a lease, which tells it from a later lease
+//! with the same ID. An `Observer` gets the former state of each key and lease that changes, for example so
+//! that a running backup can keep it.
 //!
-//! A deletion of more than `IMMEDIATE_KEYS_MAX` keys would take too long for one entry, so it is *deferred*: reads no longer
-//! see the keys, but their tombstones are stored later (see `deletion`). Until then, the collection `is_deleting`, and those
-//! keys stay in `attachments`, the set of all pairs of a lease and its key.
+//! A deletion of more than `IMMEDIATE_KEYS_MAX` keys would take too long for one entry, so it is deferred
+//! (see `deletion`). Until their tombstones are stored, the collection `is_deleting`, and those keys stay in
+//! `attachments`, the set of all pairs of a lease and its key.
 
 use super::history::DeletedKeys;
 use super::write::{Observer, PendingRevision};

@@ -1,23 +1,19 @@
 //! Compacts the old revisions of a collection, and frees their memory in bounded steps.
 //!
-//! A collection keeps the earlier versions of its keys, as etcd does. Its *log of revisions*, `changes`, lists the keys that
-//! each revision has changed. An old revision passes three stages:
+//! An old revision passes three stages:
 //!
 //! 1. It is *compacted* when reads no longer reach it. `compact` only moves a number.
-//! 2. It is *purged* when the replicas agree that it can go: an entry of the replicated log has moved `purged` past it. Every
-//!    entry that touches the collection purges one batch. An empty collection is dropped only when all is purged, so the
-//!    batches must be the same at every replica and in every release.
-//! 3. It is *freed* when this replica has dropped its versions. That is local work, which a large batch leaves for later.
+//! 2. It is *purged* when the replicas agree that it can go: an entry of the replicated log has moved
+//!    `purged` past it. Every entry that touches the collection purges one batch. An empty collection is
+//!    dropped only when all is purged, so the batches must be the same at every replica and in every release.
+//! 3. It is *freed* when this replica has dropped its versions. That is local work, which a large batch
+//!    leaves for later.
 //!
-//! For example, a compaction covers 5,000 changes. Its own entry purges about 2,000 of them, and two further entries purge the
-//! rest.
+//! For example, a compaction covers 5,000 changes. Its own entry purges about 2,000 of them, and two further
+//! entries purge the rest.
 //!
-//! A deletion stores a *tombstone* as the next version of each key. A deletion of many keys takes effect at once, but stores
-//! its tombstones in later steps, and is *deferred* until then. A collection is *settled* when it has no tombstones left to
-//! store and no purged history left to free.
-//!
-//! Invariant: nothing is freed while a deletion is deferred. Freeing finds its keys through `changes`, which lacks a deleted
-//! key until its tombstone is stored.
+//! Invariant: nothing is freed while a deletion is deferred. Freeing finds its keys through `changes`, which
+//! lacks a deleted key until its tombstone is stored.
 
 use super::write::Observer;
 use super::{CHANGE_BYTES, Collection, HistoryLimits, IMMEDIATE_KEYS_MAX, KEY_BYTES};

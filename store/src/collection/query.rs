@@ -1,15 +1,16 @@
 //! Range reads of a collection at one revision, in pages of bounded size.
 //!
-//! A *collection* is an ordered key space with revisions, like that of etcd. [`Collection::page`] reads a [`RangeQuery`] in key
-//! order until a budget is spent. The caller joins the pages with [`RangePage::append`], and gets the result from
-//! [`RangeQuery::sort_and_limit`]. A transaction reads a whole range at once, with `Collection::range`.
+//! [`Collection::page`] reads a [`RangeQuery`] in key order until a budget is spent. The caller joins the
+//! pages with [`RangePage::append`], and gets the result from [`RangeQuery::sort_and_limit`]. A transaction
+//! reads a whole range at once, with `Collection::range`.
 //!
-//! As in etcd, the result counts all keys of the range, also those beyond the limit. A key is *present* if it has a value at the
-//! revision being read. A scan visits the *stored* keys, which also include deleted ones whose history is still kept.
+//! As in etcd, the result counts all keys of the range, also those beyond the limit. A scan visits the
+//! *stored* keys, which also include deleted ones whose history is still kept.
 //!
-//! The keys are in a tree, and a *run* is the keys of one subtree. One step of a scan passes a single key, or a whole run with at
-//! most `run_keys_max` present keys, of which it returns only their number (`collection::scan`). So with a `run_keys_max` of 0,
-//! the scan stops at every present key, and with `usize::MAX` it counts fastest.
+//! The keys are in a tree, and a *run* is the keys of one subtree. One step of a scan passes a single key, or
+//! a whole run with at most `run_keys_max` present keys, of which it returns only their number
+//! (`collection::scan`). So with a `run_keys_max` of 0, the scan stops at every present key, and with
+//! `usize::MAX` it counts fastest.
 
 use super::item::{CollectionItem, KeyRange};
 use super::scan::{Scan, Scanned};

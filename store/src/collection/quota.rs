@@ -1,10 +1,12 @@
-//! The limits on the bytes and on the number of keys in a collection (an etcd-like key space), and the check of the latter.
+//! The limits on the bytes and on the number of keys in a collection (an etcd-like key space), and the check
+//! of the latter.
 //!
-//! The leader checks the quota in bytes elsewhere, against the size before a write, and so admits the write that crosses it. The
-//! quota in keys is checked here when the log entry is applied, which makes it exact.
+//! The leader checks the quota in bytes elsewhere, against the size before a write, and so admits the write
+//! that crosses it. The quota in keys is checked here when the log entry is applied, which makes it exact.
 //!
 //! Invariants:
-//! 1. No transaction raises the number of keys above the quota. Only a restore, or a lower quota, leaves more keys than that.
+//! 1. No transaction raises the number of keys above the quota. Only a restore, or a lower quota, leaves more
+//!    keys than that.
 //! 2. A transaction that deletes as many keys as it creates is never refused.
 
 use super::txn::{PlannedOp, TxnPlan};

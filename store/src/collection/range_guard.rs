@@ -1,13 +1,14 @@
 //! Detects at a transaction's commit that a range of keys has changed since the transaction read it.
 //!
-//! A client that lists or counts a range of a collection (an etcd-style key space) sends a [`RangeGuard`] with its commit. The
-//! commit is applied only if [`Collection::is_unchanged`] holds for it.
+//! A client that lists or counts a range of a collection (an etcd-style key space) sends a [`RangeGuard`]
+//! with its commit. The commit is applied only if [`Collection::is_unchanged`] holds for it.
 //!
-//! Tombstones cannot show that a key was deleted, because replicas free them at different times. The number of keys can: if no key
-//! is newer than the read, each of them existed then, so the same number means the same keys.
+//! Tombstones cannot show that a key was deleted, because replicas free them at different times. The number
+//! of keys can: if no key is newer than the read, each of them existed then, so the same number means the
+//! same keys.
 //!
-//! For example, a transaction lists `a` and `b` at revision 10. If `b` is deleted, the range has one key instead of two. If `c`
-//! is also created, it has two again, but `c` is newer than revision 10.
+//! For example, a transaction lists `a` and `b` at revision 10. If `b` is deleted, the range has one key
+//! instead of two. If `c` is also created, it has two again, but `c` is newer than revision 10.
 //!
 //! Invariant: the result of the check depends only on the live keys.
 

@@ -1,11 +1,13 @@
 //! Limits how much of its own writes a transaction reads.
 //!
-//! A [`Txn`] is an etcd-style transaction on a collection of ordered keys, with a `success` and a `failure` branch. One that
-//! puts 1,000 keys and then reads their range 1,000 times is small, but has a million items in its result.
+//! A [`Txn`] is an etcd-style transaction on a collection of ordered keys, with a `success` and a `failure`
+//! branch. One that puts 1,000 keys and then reads their range 1,000 times is small, but has a million items
+//! in its result.
 //!
-//! Replicas limit the size of a result too, but miss this case: they measure the ranges in the state before the transaction.
-//! Their check cannot be corrected, because old log entries must keep their effect. So the node that receives the request calls
-//! [`Txn::reads_back_too_much`], and refuses the transaction before it is logged.
+//! Replicas limit the size of a result too, but miss this case: they measure the ranges in the state before
+//! the transaction. Their check cannot be corrected, because old log entries must keep their effect. So the
+//! node that receives the request calls [`Txn::reads_back_too_much`], and refuses the transaction before it
+//! is logged.
 
 use super::{CollectionItem, Op, RESULT_BYTES_MAX, Txn};
 use crate::key::Key;

@@ -1,18 +1,19 @@
 //! What a collection's history costs, and how far to compact it when memory is short.
 //!
-//! A *collection* is an etcd-style key space, whose *history* is the old versions and tombstones of its keys. `changes` lists
-//! the keys that each revision has changed. A node that is short of memory asks [`Collection::history_bytes`] what it can gain,
-//! and proposes a compaction at [`Collection::compaction_point`].
+//! `changes` lists the keys that each revision has changed. A node that is short of memory asks
+//! [`Collection::history_bytes`] what it can gain, and proposes a compaction at
+//! [`Collection::compaction_point`].
 //!
 //! History is freed in three stages. For example, with 7 as the latest revision:
 //!
-//! - A *compaction* at 7 frees nothing itself. It makes the revisions before 7 unreadable, and sets `compacted`.
-//! - A *purge* then frees the old versions of the keys in `changes` before 7, and sets `purged` (`collection::purge`).
+//! - A compaction at 7 frees nothing itself. It makes the revisions before 7 unreadable, and sets
+//!   `compacted`.
+//! - A purge then frees the old versions of the keys in `changes` before 7, and sets `purged`
+//!   (`collection::purge`).
 //! - A *release* frees the values that revision 7 itself has replaced, and sets `released`.
 //!
-//! Large jobs run in the background, a limited number of *steps* (keys) at a time. So a large deletion takes effect at once, but
-//! its tombstones are *unstored* for a while. A collection is *settled* when it has no tombstones left to store and no purged
-//! history left to free.
+//! Large jobs run in the background, a limited number of keys at a time. So a large deletion takes effect at
+//! once, but its tombstones are unstored for a while.
 //!
 //! Invariants:
 //! 1. Nothing here changes the result of a logged command, so each replica may do it at its own time.

@@ -1,15 +1,14 @@
-//! The keys that each revision of a collection has changed, in order. Watches read their events through this log, and
-//! compaction uses it to find the keys that have old versions.
+//! The keys that each revision of a collection has changed, in order. Watches read their events through this
+//! log, and compaction uses it to find the keys that have old versions.
 //!
-//! A *collection* is an MVCC key space as in etcd, and a *sub-revision* orders the changes within one revision.
-//!
-//! The log is a sorted list in chunks, so that an insertion in the middle moves at most one chunk's changes. Writes append. Two
-//! things insert anywhere: a snapshot that is being received, and a large deletion, whose tombstones may be stored after later
-//! revisions were written.
+//! The log is a sorted list in chunks, so that an insertion in the middle moves at most one chunk's changes.
+//! Writes append. Two things insert anywhere: a snapshot that is being received, and a large deletion, whose
+//! tombstones may be stored after later revisions were written.
 //!
 //! Invariants:
 //! 1. No chunk is empty.
-//! 2. Exactly one change of a revision has the sub-revision 0. Counting those changes therefore counts the revisions.
+//! 2. Exactly one change of a revision has the sub-revision 0. Counting those changes therefore counts the
+//!    revisions.
 
 use crate::garbage::Garbage;
 use crate::key::Key;

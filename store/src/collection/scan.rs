@@ -1,13 +1,10 @@
 //! Scans a range of a collection's keys as they were at one revision, for range reads and counts.
 //!
-//! A *collection* is an ordered map that keeps old versions (MVCC). A deleted key stays in it with a *tombstone*, a version without
-//! a value. A key is *present* at a revision if it had a value then, and *live* if it has one now.
+//! The keys are in a tree, and a *run* is the keys of one subtree. Its *summary* has its number of live keys
+//! and its newest revision. So a scan passes a run in one step if all its keys are deleted, or if they only
+//! have to be counted.
 //!
-//! The map is a tree, and a *run* is the keys of one subtree. Its *summary* has its number of live keys and its newest revision.
-//! So a scan passes a run in one step if all its keys are deleted, or if they only have to be counted.
-//!
-//! A large deletion is *deferred*: it takes effect at once, but stores its tombstones later. Until then the summaries still count
-//! its keys.
+//! The summaries still count the keys of a deferred deletion until its tombstones are stored.
 
 use super::history::{Deletion, Histories};
 use super::{Collection, KeyRange, KeyVersion, VersionRef};

@@ -1,12 +1,10 @@
-//! What the sender of a snapshot reads from a collection. A snapshot copies a replica to another node, in chunks.
+//! What the sender of a snapshot reads from a collection.
 //!
-//! A *collection* is a named set of ordered keys with revisions and leases, as in etcd. A key's *history* is all its stored
-//! versions, and a deletion is a version too, a *tombstone*. Only the histories and the metadata are sent, and the receiver
-//! derives the rest. A history can take several chunks: the first may have revisions 3 and 5, and the next, with `since: 8`,
-//! the rest.
+//! Only the keys' histories and the metadata are sent, and the receiver derives the rest. A history can take
+//! several chunks: the first may have revisions 3 and 5, and the next, with `since: 8`, the rest.
 //!
-//! Nodes of other releases decode `CollectionMetadata`, so its encoding cannot change. Its newer fields are skipped here, and
-//! arrive only if the metadata is sent in *parts*, as separate items (`snapshot_metadata`).
+//! Nodes of other releases decode `CollectionMetadata`, so its encoding cannot change. Its newer fields are
+//! skipped here, and arrive only if the metadata is sent in *parts*, as separate items (`snapshot_metadata`).
 
 use super::{Collection, CollectionQuota, KeyHistory, KeyVersion, LeaseId, VersionRef};
 use crate::key::Key;

@@ -1,8 +1,7 @@
 //! The operations on a collection that only a standby needs. `records::standby` calls them.
 //!
-//! A *standby* is a cluster that stays closed to clients and applies the backups of another one, its *source*, until it is
-//! promoted to take over. A *collection* is a key space with revisions and leases, like that of etcd. A standby keeps no
-//! history in it: each key has exactly one version, and a removal leaves neither a tombstone nor an event for watchers.
+//! A standby keeps no history in a collection: each key has exactly one version, and a removal leaves neither
+//! a tombstone nor an event for watchers.
 
 use super::history::KeyTotals;
 use super::lease::REVIVED;

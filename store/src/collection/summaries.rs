@@ -1,6 +1,7 @@
 //! Summarizes what the revisions of a collection have changed in a range, from the newest backwards.
 //!
-//! Invariant: the work of a page is bounded, so a page may end within a revision, which the next one continues.
+//! Invariant: the work of a page is bounded, so a page may end within a revision, which the next one
+//! continues.
 
 use super::revision_log::ChangedKey;
 use super::{Collection, KeyRange, PageBudget};

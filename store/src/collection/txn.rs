@@ -1,12 +1,13 @@
 //! Transactions on a collection: evaluate the comparisons, then run the success or the failure branch.
 //!
-//! A *collection* is an ordered key space with revisions and leases, as in etcd. This file defines the transaction that a log
-//! entry carries ([`Txn`]), its result ([`TxnResult`]), and how a replica applies it. Beyond etcd's operations there is the
-//! *update*, which computes a key's new value from its current one, as an increment does.
+//! This file defines the transaction that a log entry carries ([`Txn`]), its result ([`TxnResult`]), and how
+//! a replica applies it. Beyond etcd's operations there is the *update*, which computes a key's new value
+//! from its current one, as an increment does.
 //!
-//! A transaction has three phases. The *plan* chooses the branches. The *check* finds every error, and computes the values of
-//! updates. Only the *run* writes. For example, a branch puts `a`, and then puts `b` with a lease that does not exist. The
-//! check fails at `b`, so `a` is never written and nothing has to be undone.
+//! A transaction has three phases. The *plan* chooses the branches. The *check* finds every error, and
+//! computes the values of updates. Only the *run* writes. For example, a branch puts `a`, and then puts `b`
+//! with a lease that does not exist. The check fails at `b`, so `a` is never written and nothing has to be
+//! undone.
 //!
 //! Invariants:
 //! 1. All comparisons, including nested ones, see the state before the transaction. Each operation sees the

@@ -1,12 +1,13 @@
-//! Computes the *updates* in a collection's transaction: writes such as an increment or a patch, whose new value depends on the
-//! key's current one.
+//! Computes the *updates* in a collection's transaction: writes such as an increment or a patch, whose new
+//! value depends on the key's current one.
 //!
-//! `txn` calls `Collection::plan_update` for each update while it checks the transaction, and writes the planned values
-//! afterwards. The changes are those that `crate::change` defines for *plain keys*, the keys outside collections.
+//! `txn` calls `Collection::plan_update` for each update while it checks the transaction, and writes the
+//! planned values afterwards. The changes are those that `crate::change` defines for plain keys.
 //!
 //! Invariants:
 //! 1. All new values of a transaction are computed before it writes anything, so a refusal changes nothing.
-//! 2. The limit on that work depends only on the log entry and on the keys that it names, so all replicas refuse alike.
+//! 2. The limit on that work depends only on the log entry and on the keys that it names, so all replicas
+//!    refuse alike.
 
 use super::{Collection, StoreError, VersionRef};
 use crate::change::{Change, ChangeOutcome};

@@ -1,7 +1,5 @@
-//! Reads single versions of a collection's keys, for queries by a filter and for the pages of one key's history.
-//!
-//! A *collection* is an ordered key space as in etcd: each write gets a *revision*, and adds a *version* to the keys that it
-//! changes. A compaction discards old versions, so only the revisions from the *compaction revision* on are *readable*.
+//! Reads single versions of a collection's keys, for queries by a filter and for the pages of one key's
+//! history.
 
 use super::{Collection, CollectionItem, PageBudget, VersionRef};
 use crate::key::Key;

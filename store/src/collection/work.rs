@@ -1,13 +1,13 @@
-//! Estimates how long a transaction or another edit of a collection will take to apply, without applying it. A leader uses that
-//! to bound the work that it admits, because applying blocks the event loop. A *collection* is a key space with revisions, like
-//! that of etcd. The unit is the *byte of work*, which takes at most about 4 ns (`records::work`).
+//! Estimates how long a transaction or another edit of a collection will take to apply, without applying it.
+//! A leader uses that to bound the work that it admits, because applying blocks the event loop. The unit is
+//! the *byte of work*, which takes at most about 4 ns (`records::work`).
 //!
-//! An edit is applied after the *pending* log entries, which are proposed but not applied yet, and may add keys to its ranges.
-//! A scan also visits deleted keys whose history is kept. A large deletion is *deferred* (`is_deleting`): it takes effect at
-//! once, but stores its tombstones later. To *purge* is to free the old versions that a compaction has made unreadable.
+//! An edit is applied after the *pending* log entries, which are proposed but not applied yet, and may add
+//! keys to its ranges. A scan also visits deleted keys whose history is kept. A deferred deletion
+//! (`is_deleting`) takes effect at once, but stores its tombstones later.
 //!
-//! The estimates use two of the collection's fields: `histories`, a tree of all keys with their versions, and `changes`, which
-//! lists the keys that each revision has changed.
+//! The estimates use two of the collection's fields: `histories`, a tree of all keys with their versions, and
+//! `changes`, which lists the keys that each revision has changed.
 
 use super::purge::PURGE_BATCH_MAX;
 use super::{

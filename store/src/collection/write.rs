@@ -1,10 +1,8 @@
-//! Adds versions to the keys of a collection, and keeps its counters, its leases and its log of revisions in step.
+//! Adds versions to the keys of a collection, and keeps its counters, its leases and its log of revisions in
+//! step.
 //!
-//! Every put and deletion of a collection, an MVCC key space as in etcd, ends here. An edit creates a `PendingRevision`, calls
-//! `write` or `delete` for each key, and then `commit_revision`.
-//!
-//! A *deferred* deletion is a large one that has taken effect, but stores its tombstones later. The *log of revisions* lists
-//! the keys that each revision has changed, and a *sub-revision* orders the changes within one revision.
+//! Every put and deletion of a collection ends here. An edit creates a `PendingRevision`, calls `write` or
+//! `delete` for each key, and then `commit_revision`.
 
 use super::history::{JOINT_BIT, KeyTotals};
 use super::revision_log::ChangedKey;

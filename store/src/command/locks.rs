@@ -1,9 +1,9 @@
-//! Accessors that tell which keys an `Action` locks, and for which transaction. An action is a write that a partition logs.
+//! Accessors that tell which keys an `Action` locks, and for which transaction.
 //!
-//! Transactions lock plain keys, those outside collections, in a two-phase commit (`crate::transaction`). `Prepare` locks a
-//! partition's keys, and a *conclusion*, `Conclude` or `ConcludeOnce`, commits. Both kinds list their keys as `Accesses`, with
-//! a shared lock for a key that is only read. `Lock` and `Commit` are older actions, whose locks are all exclusive. `Change`
-//! writes one key outside any transaction.
+//! Transactions lock plain keys in a two-phase commit (`crate::transaction`). `Prepare` locks a partition's
+//! keys, and a conclusion, `Conclude` or `ConcludeOnce`, commits. Both kinds list their keys as `Accesses`,
+//! with a shared lock for a key that is only read. `Lock` and `Commit` are older actions, whose locks are all
+//! exclusive. `Change` writes one key outside any transaction.
 
 use super::Action;
 use crate::key::Key;

@@ -1,11 +1,10 @@
 //! Classifies actions: which collection one changes, whether it may start a TTL, and so on.
 //!
-//! An [`Action`] is a write in a partition's log. It changes *plain keys*, which are hashed over all partitions, or a
-//! *collection*, a named set of ordered keys in one partition. An *edit* is a client's write to a collection. A *conclusion*
-//! (`Conclude`, `ConcludeOnce`) is the action that commits a transaction. `ConcludeOnce` can carry both plain keys and an edit.
+//! A conclusion is `Conclude` or `ConcludeOnce`. `ConcludeOnce` can carry both plain keys and an edit.
 //!
-//! The code that enforces quotas, history limits and work bounds, or starts TTL timers, calls these accessors instead of matching
-//! on actions itself. Their matches name every variant, so that a new action does not compile until it is classified.
+//! The code that enforces quotas, history limits and work bounds, or starts TTL timers, calls these accessors
+//! instead of matching on actions itself. Their matches name every variant, so that a new action does not
+//! compile until it is classified.
 
 use super::Action;
 use crate::admin::AdminStep;

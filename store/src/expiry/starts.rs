@@ -1,10 +1,11 @@
 //! What each replica knows, by its own clock, about when the TTLs of plain keys and of TTL leases began.
 //!
-//! A new leader continues these TTLs from that knowledge, so the time of an election, an outage or a restart counts against
-//! them. For example, a replica applies a write with a TTL of 10 s at 3 s, and is elected at 20 s. The key has expired,
-//! although the log has no checkpoint. None of this is replicated state.
+//! A new leader continues these TTLs from that knowledge, so the time of an election, an outage or a restart
+//! counts against them. For example, a replica applies a write with a TTL of 10 s at 3 s, and is elected at
+//! 20 s. The key has expired, although the log has no checkpoint. None of this is replicated state.
 //!
-//! Invariant: no time is earlier than the event that it stands for. A replica from a snapshot thus counts from its arrival.
+//! Invariant: no time is earlier than the event that it stands for. A replica from a snapshot thus counts
+//! from its arrival.
 //!
 //! Source: `docs/design/collections.md`, "Times of expiry".
 

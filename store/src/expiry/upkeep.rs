@@ -1,13 +1,15 @@
-//! The background work on a partition's expiry timers: starting them after an election, and removing stale ones.
+//! The background work on a partition's expiry timers: starting them after an election, and removing stale
+//! ones.
 //!
-//! Only the partition's leader has timers, one for each lease and each key with a TTL. A new leader has to start them all. A
-//! timer becomes *stale* when its key is overwritten or its lease ends, and a *sweep* removes such timers.
+//! Only the partition's leader has timers, one for each lease and each key with a TTL. A new leader has to
+//! start them all. A timer becomes *stale* when its key is overwritten or its lease ends, and a *sweep*
+//! removes such timers.
 //!
-//! There can be too many timers to handle at once. So the owner calls [`ExpiryTimers::settle`] with a budget of *steps*, again
-//! and again, until [`ExpiryTimers::is_settled`].
+//! There can be too many timers to handle at once. So the owner calls [`ExpiryTimers::settle`] with a budget
+//! of *steps*, again and again, until [`ExpiryTimers::is_settled`].
 //!
-//! A timer is started with an upper bound of its remaining time, however late `settle` reaches it. So it can fire late, but
-//! never early.
+//! A timer is started with an upper bound of its remaining time, however late `settle` reaches it. So it can
+//! fire late, but never early.
 
 use super::{EarlierSamples, Expiring, ExpiryTimers, STALE_TIMERS_MAX, still_exists};
 use crate::garbage::Garbage;

@@ -1,11 +1,12 @@
-//! Estimates the ages of a partition's *events*, the changes that it keeps for watchers, so that they can be discarded after
-//! their retention time. Log entries have no time, so each replica notes when it has applied them.
+//! Estimates the ages of a partition's events, so that they can be discarded after their retention time. Log
+//! entries have no time, so each replica notes when it has applied them.
 //!
-//! Followers do so too, which keeps the ages through a change of leaders. The events that a replica got from its disk or from a
-//! snapshot count as new.
+//! Followers do so too, which keeps the ages through a change of leaders. The events that a replica got from
+//! its disk or from a snapshot count as new.
 //!
-//! Only a few *samples* are kept, and an entry gets the time of the first sample that covers it. For example, with the samples
-//! (10 s, entry 5) and (30 s, entry 9), the entries 6 to 9 count as applied at 30 s, even if entry 6 was applied at 11 s.
+//! Only a few *samples* are kept, and an entry gets the time of the first sample that covers it. For example,
+//! with the samples (10 s, entry 5) and (30 s, entry 9), the entries 6 to 9 count as applied at 30 s, even if
+//! entry 6 was applied at 11 s.
 //!
 //! Invariant: an age is never too high, so no event is discarded before its time.
 

@@ -1,11 +1,11 @@
-//! Feeds a partition's history into the hash by which replicas detect that they have diverged (`crate::digest`).
+//! Feeds a partition's history into the hash by which replicas detect that they have diverged
+//! (`crate::digest`).
 //!
-//! The *history* keeps recent changes for watchers. Each of its *rules* selects keys by a prefix, and has a *queue* of their
-//! changes, the *events*. A partition that never had a rule adds nothing to the hash.
+//! A partition that never had a rule adds nothing to the hash.
 //!
-//! The state is hashed as a sequence of *items*, each with a name, numeric fields and a value. One call hashes only a bounded
-//! *slice* of them: it begins at the name `from`, and returns `SliceEnd` when the writer is full. So the names must ascend.
-//! Events are not ordered by key, so their names are numbers, and the key goes into the fields as a checksum.
+//! One call hashes only a bounded slice of items: it begins at the name `from`, and returns `SliceEnd` when
+//! the writer is full. So the names must ascend. Events are not ordered by key, so their names are numbers,
+//! and the key goes into the fields as a checksum.
 
 use super::{Cause, History, Loss, Scope};
 use crate::digest_writer::{DigestCursor, DigestWriter, NO_ID, NO_KEY, NO_VALUE, SliceEnd};

@@ -1,8 +1,4 @@
 //! The events of a partition's history, which watchers read, and the reasons why older ones are missing.
-//!
-//! An operator's *rule* selects keys by a prefix. Each partition then keeps their changes as *events*, up to the rule's limits on
-//! age and bytes. A rule covers *plain keys*, which are hashed over all partitions, or *collections*, which are named sets of
-//! ordered keys in one partition. A collection's *revision* is the version of its last change.
 
 use crate::key::Key;
 use crate::record::Index;

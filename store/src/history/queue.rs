@@ -1,11 +1,9 @@
-//! The queue of recorded changes that one rule keeps in one partition, and the reads that watchers make of it.
+//! The queue of recorded changes that one rule keeps in one partition, and the reads that watchers make of
+//! it.
 //!
-//! A *rule* selects the keys whose changes, the *events*, are kept (`crate::history`). Each event has the index of its log
-//! entry. A *floor* is the log index after which no event is missing.
-//!
-//! A *trim* frees memory by discarding the oldest events of all keys, or only those of a few *hot* keys that take most of the
-//! bytes. In the second case, the old events of other keys are *spared*: they move to a second list. A *gap* remembers what
-//! each hot key has lost. After a trim of `hot` up to entry 14:
+//! A trim frees memory by discarding the oldest events of all keys, or only those of a few *hot* keys that
+//! take most of the bytes. In the second case, the old events of other keys are *spared*: they move to a
+//! second list. A *gap* remembers what each hot key has lost. After a trim of `hot` up to entry 14:
 //!
 //! ```text
 //! before  floor 10                  events: 11 hot, 12 quiet, 13 hot, 14 hot, 15 hot

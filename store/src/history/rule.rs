@@ -1,10 +1,7 @@
 //! The rules that say which keys and collections have a history.
 //!
-//! A history is a bounded list of recent changes, the *events*, from which a watcher can resume (`crate::history`). An operator
-//! adds a rule for a prefix, either of *plain keys* or of the names of *collections*, which are key spaces of their own.
-//!
-//! The rules of a cluster (*ring*) are stored in the *ring's own collection*, a hidden one for settings, so the revisions here
-//! are those of that collection. Each partition's leader copies the rules into its log when it sees newer ones.
+//! The rules are stored in the ring's own collection, so the revisions here are those of that collection.
+//! Each partition's leader copies the rules into its log when it sees newer ones.
 
 use crate::key::Key;
 use crate::record::Index;

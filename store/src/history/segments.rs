@@ -1,10 +1,13 @@
-//! A list of events that grows at its end and is discarded from its start. `history::queue` keeps its events in two of them.
+//! A list of events that grows at its end and is discarded from its start. `history::queue` keeps its events
+//! in two of them.
 //!
-//! An *event* is a recorded change of a key. Its `index` is that of the log entry which made it, and several events can share one.
-//! Events are numbered from the start of their list, and stored in segments, so that no step copies or frees all of them.
+//! An event's `index` is that of the log entry which made it, and several events can share one. Events are
+//! numbered from the start of their list, and stored in segments, so that no step copies or frees all of
+//! them.
 //!
-//! For example, of 300 events the first 100 were discarded. The segments then hold the numbers 100 to 127, 128 to 255, and 256
-//! to 299. Only the length of the first segment is needed to find an event, because those in the middle are full.
+//! For example, of 300 events the first 100 were discarded. The segments then hold the numbers 100 to 127,
+//! 128 to 255, and 256 to 299. Only the length of the first segment is needed to find an event, because those
+//! in the middle are full.
 
 use super::event::Event;
 use crate::garbage::Garbage;

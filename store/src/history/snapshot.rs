@@ -1,14 +1,12 @@
-//! Sends and receives a partition's history as part of a snapshot, which copies a replica to another node.
+//! Sends and receives a partition's history as part of a snapshot.
 //!
-//! The *history* records the changes, or *events*, of the keys that a *rule* selects. Each rule has a *queue* with two *lists*
-//! of consecutively numbered events: `spared` has the older ones that stayed when those of a few busy keys were discarded, and
-//! `events` has the rest. The queue's *floor* is the log index up to which events may be missing, and a *gap* is a higher floor
-//! for one key (`history::queue`).
+//! Each rule's queue has two lists of consecutively numbered events: `spared` has the older ones that stayed
+//! when those of a few busy keys were discarded, and `events` has the rest (`history::queue`).
 //!
-//! Events never change, so the sender streams each list from a cursor (`SentEvents`), while writes go on. The `Outline`, with
-//! the rules and the floors, follows at the end. For example, the receiver (`IncomingHistory`) has got the events 0 to 99 of a
-//! list, and the sender has discarded the first 30 meanwhile. The outline then has the bounds (30, 100), and the receiver drops
-//! those 30 too.
+//! Events never change, so the sender streams each list from a cursor (`SentEvents`), while writes go on. The
+//! `Outline`, with the rules and the floors, follows at the end. For example, the receiver
+//! (`IncomingHistory`) has got the events 0 to 99 of a list, and the sender has discarded the first 30
+//! meanwhile. The outline then has the bounds (30, 100), and the receiver drops those 30 too.
 
 use super::queue::{Gap, list_ids};
 use super::segments::Events;

@@ -1,12 +1,12 @@
-//! Chooses and applies the *trims* that discard the oldest events of a queue.
+//! Chooses and applies the trims that discard the oldest events of a queue.
 //!
-//! A [`Queue`] has the changes, or *events*, of the keys that one *rule* selects in one partition, for watchers to read. The rule
-//! limits its bytes. Its *floor* is the log index after which no event is missing. `push` trims a queue that exceeds the limit. For
-//! other limits, a node chooses a [`Trim`] with `trim_for` and has it logged, and every replica applies it with `trim`.
+//! A rule limits the bytes of its [`Queue`]. `push` trims a queue that exceeds the limit. For other limits, a
+//! node chooses a [`Trim`] with `trim_for` and has it logged, and every replica applies it with `trim`.
 //!
-//! If a few *hot* keys hold most of a queue's bytes, a trim for bytes or memory discards only their events. So a hot key costs its
-//! own history, and not that of the other keys in its partition. The events that such a trim passes over move to the list
-//! `spared`, and each hot key gets a *gap*, which is a higher floor for that key. After a trim of `hot` up to entry 14:
+//! If a few *hot* keys hold most of a queue's bytes, a trim for bytes or memory discards only their events.
+//! So a hot key costs its own history, and not that of the other keys in its partition. The events that such
+//! a trim passes over move to the list `spared`, and each hot key gets a gap. After a trim of `hot` up to
+//! entry 14:
 //!
 //! ```text
 //! before  floor 10                  events: 11 hot, 12 quiet, 13 hot, 14 hot, 15 hot

@@ -1,9 +1,9 @@
 //! A scan of a packed map from either end, which can pass over whole subtrees.
 //!
-//! A `PackedMap` is an ordered map in a tree, whose leaves have the *entries*: keys with their versions. `F` is the type of the
-//! fixed fields of a version. A *rank* is an entry's position in the whole map. Each subtree has a *summary*: the number of its
-//! entries, the number and size of those that are not deleted, and their newest revision. From that, the caller decides whether to skip the
-//! subtree, for example to count keys without visiting them.
+//! `F` is the type of the fixed fields of a version. A *rank* is an entry's position in the whole map. Each
+//! subtree has a *summary*: the number of its entries, the number and size of those that are not deleted, and
+//! their newest revision. From that, the caller decides whether to skip the subtree, for example to count
+//! keys without visiting them.
 
 use super::leaf::Leaf;
 use super::tree::{Node, Summary, Tree};

@@ -1,11 +1,12 @@
-//! A leaf of `PackedMap`, an ordered map that is built to take little memory. The map's tree finds the leaf, and the leaf stores
-//! a few consecutive entries.
+//! A leaf of `PackedMap`, an ordered map that is built to take little memory. The map's tree finds the leaf,
+//! and the leaf stores a few consecutive entries.
 //!
-//! An *entry* is a key with one or more *versions*. A version has fixed-size fields `F`, such as a revision, and a value unless
-//! it is a deletion. `Stored` is a borrowed view of an entry, and a `position` is the index of an entry in its leaf.
+//! A version has fixed-size fields `F`, such as a revision, and a value unless it is a deletion. `Stored` is
+//! a borrowed view of an entry, and a `position` is the index of an entry in its leaf.
 //!
-//! Each key has a *slot*. A small value is *packed* into the leaf's one buffer of bytes, and a large one is *shared*: it keeps
-//! its own reference-counted allocation. In this leaf, `b` was written before `a`, and `c` has a large value:
+//! Each key has a *slot*. A small value is *packed* into the leaf's one buffer of bytes, and a large one is
+//! *shared*: it keeps its own reference-counted allocation. In this leaf, `b` was written before `a`, and `c`
+//! has a large value:
 //!
 //! ```text
 //! slots:   a: Packed { start: 3, len: 2 }   b: Packed { start: 0, len: 3 }   c: Shared(0)
@@ -13,13 +14,14 @@
 //! shared:  [the value of c]
 //! ```
 //!
-//! Removing `b` closes its gap in `packed`, so the `start` of `a` becomes 0. A second version of `a` would go into a list in
-//! `newer`, and leave the first where it is.
+//! Removing `b` closes its gap in `packed`, so the `start` of `a` becomes 0. A second version of `a` would go
+//! into a list in `newer`, and leave the first where it is.
 //!
 //! Invariants:
 //! 1. The slots are in key order. Their values are in any order, and without gaps.
 //! 2. Each buffer has little unused capacity, also after removals.
-//! 3. A slot holds its key's oldest version. So a new version copies no value, and leaves no freed buffer with the allocator.
+//! 3. A slot holds its key's oldest version. So a new version copies no value, and leaves no freed buffer
+//!    with the allocator.
 
 use super::{LiveMemory, Stored, Version};
 use crate::defragment::{Heap, move_buffer};

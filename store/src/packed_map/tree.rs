@@ -1,10 +1,10 @@
-//! The B+ tree of a *packed map*, the ordered map in which the store keeps its keys. This file finds, splits and merges the
-//! leaves. `leaf` packs the entries of one leaf into little memory.
+//! The B+ tree of a *packed map*, the ordered map in which the store keeps its keys. This file finds, splits
+//! and merges the leaves. `leaf` packs the entries of one leaf into little memory.
 //!
-//! An *entry* is a key with its versions, and all entries are in the leaves. Each version has a value, unless it is a
-//! deletion, and fixed fields of the type `F`, which include the *revision* at which it was written. An inner node has
-//! children, and between each two of them a key, their *bound*. Each subtree has a [`Summary`] of its entries, so that a scan
-//! can count or skip it in one step.
+//! All entries are in the leaves. Each version has a value, unless it is a deletion, and fixed fields of the
+//! type `F`, which include the revision at which it was written. An inner node has children, and between each
+//! two of them a key, their *bound*. Each subtree has a [`Summary`] of its entries, so that a scan can count
+//! or skip it in one step.
 //!
 //! ```text
 //!                bounds: [g, p]  (len 7)
@@ -12,14 +12,16 @@
 //!   [a, c] (len 2)  [g, k, m] (len 3)  [p, x] (len 2)
 //! ```
 //!
-//! A search for `k` takes the second child, because `g <= k < p`. The *rank* of `k` is the number of entries before it, 3: the
-//! `len` of the first child, plus `g` in its own leaf.
+//! A search for `k` takes the second child, because `g <= k < p`. The *rank* of `k` is the number of entries
+//! before it, 3: the `len` of the first child, plus `g` in its own leaf.
 //!
-//! An edit changes one leaf. On the way back up, each parent splits a child that is full, merges one that is too small with its
-//! neighbour, and corrects its own summary. *Lower* and *upper* refer to the order of the keys, and never to the depth.
+//! An edit changes one leaf. On the way back up, each parent splits a child that is full, merges one that is
+//! too small with its neighbour, and corrects its own summary. *Lower* and *upper* refer to the order of the
+//! keys, and never to the depth.
 //!
 //! Invariants:
-//! 1. Child `i` has the keys from `bounds[i - 1]` on that are below `bounds[i]`. All leaves have the same depth.
+//! 1. Child `i` has the keys from `bounds[i - 1]` on that are below `bounds[i]`. All leaves have the same
+//!    depth.
 //! 2. Each node is below its limit on entries or children. Each but the root has at least its minimum.
 
 use super::leaf::{ENTRIES_MAX, Leaf, reserve, shrink};

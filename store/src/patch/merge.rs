@@ -1,8 +1,8 @@
 //! JSON Merge Patch (RFC 7396), as a merge of two sorted lists of members.
 //!
-//! It works on the store's binary encoding of values (`crate::value`), without decoding them. An object is the tag `OBJECT`,
-//! followed by the name and the value of each member in the order of the names. `put_slice` and `take_slice` write and read one
-//! name or value with its length.
+//! It works on the store's binary encoding of values (`crate::value`), without decoding them. An object is
+//! the tag `OBJECT`, followed by the name and the value of each member in the order of the names. `put_slice`
+//! and `take_slice` write and read one name or value with its length.
 
 use super::{Budget, PatchError};
 use crate::value::{NULL, OBJECT, put_slice, take_slice};

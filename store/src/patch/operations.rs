@@ -1,8 +1,10 @@
-//! Parses and applies a JSON Patch (RFC 6902), which is a list of operations such as `{"op": "add", "path": "/a", "value": 1}`.
+//! Parses and applies a JSON Patch (RFC 6902), which is a list of operations such as
+//! `{"op": "add", "path": "/a", "value": 1}`.
 //!
-//! Neither the patch nor the document is decoded into a tree. Both stay in the binary encoding of `crate::value`: a list or an
-//! object is a tag byte (`LIST`, `OBJECT`) followed by length-prefixed parts, which `take_slice` reads one by one. Each
-//! operation builds the next encoding of the document from the previous one.
+//! Neither the patch nor the document is decoded into a tree. Both stay in the binary encoding of
+//! `crate::value`: a list or an object is a tag byte (`LIST`, `OBJECT`) followed by length-prefixed parts,
+//! which `take_slice` reads one by one. Each operation builds the next encoding of the document from the
+//! previous one.
 
 use super::pointer::Pointer;
 use super::{Budget, COPIED_BYTES_MAX, OPERATIONS_MAX, PatchError, PatchReason};

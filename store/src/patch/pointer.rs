@@ -1,8 +1,9 @@
 //! JSON Pointers (RFC 6901), and edits of an encoded document at the place that one names.
 //!
-//! JSON Patch uses this to add, replace and remove values without decoding the document. In the encoding, a value begins with
-//! a type tag, and each nested value and each member's name has its length as a *prefix* (see `crate::value`). So an edit also
-//! rewrites the prefixes of the values around it. Adding 8 at `/a/-` changes `{"a": [7]}` in two places:
+//! JSON Patch uses this to add, replace and remove values without decoding the document. In the encoding, a
+//! value begins with a type tag, and each nested value and each member's name has its length as a *prefix*
+//! (see `crate::value`). So an edit also rewrites the prefixes of the values around it. Adding 8 at `/a/-`
+//! changes `{"a": [7]}` in two places:
 //!
 //! ```text
 //! OBJECT 1 'a' 4 LIST 2 INT 7

@@ -1,20 +1,20 @@
-//! Applies an operator's log entries for one collection: setting a quota, deleting it, and restoring it from a backup while the
-//! partition serves.
+//! Applies an operator's log entries for one collection: setting a quota, deleting it, and restoring it from
+//! a backup while the partition serves.
 //!
-//! A *collection* is a named key space with revisions, leases and locks, like that of etcd. Each log entry has a *version*, a
-//! rising number that becomes the revision of what the entry writes.
+//! Each log entry's version becomes the revision of what the entry writes.
 //!
-//! A restore takes several entries. `BeginRestore` creates an empty *staged copy*: a collection under a reserved name, which
-//! clients cannot address and snapshots carry like any other. Its revision identifies the restore. Each `Load` adds a part of
-//! the backup, and `FinishRestore` or `FinishKeepingLocks` then puts the copy in the collection's place.
+//! A restore takes several entries. `BeginRestore` creates an empty staged copy: a collection under a
+//! reserved name, which clients cannot address and snapshots carry like any other. Its revision identifies
+//! the restore. Each `Load` adds a part of the backup, and `FinishRestore` or `FinishKeepingLocks` then puts
+//! the copy in the collection's place.
 //!
 //! Invariants:
 //! 1. Clients see either the former collection or the whole restored one.
 //! 2. After a restore or a deletion, every earlier revision is compacted.
-//! 3. The modification revision of a restored key is above every earlier revision, so a write that is conditional on an earlier
-//!    revision fails.
-//! 4. `FinishKeepingLocks` ends no lock. A commit that requires a lock or a lease which its client has lost still fails, even
-//!    if the backup has that lock or lease.
+//! 3. The modification revision of a restored key is above every earlier revision, so a write that is
+//!    conditional on an earlier revision fails.
+//! 4. `FinishKeepingLocks` ends no lock. A commit that requires a lock or a lease which its client has lost
+//!    still fails, even if the backup has that lock or lease.
 //!
 //! Source: `docs/design/cuts.md`, "Operations on one collection".
 

@@ -1,19 +1,20 @@
-//! Lets a backup read a partition as it was at one log index, through a copy-on-write view that is called a *pin*.
+//! Lets a backup read a partition as it was at one log index, through a pin.
 //!
-//! The replica calls `pin`, then `pinned_page` for each page, and then `unpin`. A backup pins all partitions at one instant, its
-//! *cut*, and tries again in a later *round* if that fails. A *link* is one backup of a chain: a full base, or an incremental
-//! *delta* (`backup::delta`). A transaction stores its write in a key's lock before it commits, so a reader *resolves* each
-//! pinned lock by saying whether its transaction had committed.
+//! The replica calls `pin`, then `pinned_page` for each page, and then `unpin`. A backup pins all partitions
+//! at one instant, its cut, and tries again in a later *round* if that fails. A transaction stores its write
+//! in a key's lock before it commits, so a reader *resolves* each pinned lock by saying whether its
+//! transaction had committed.
 //!
-//! A backup's *entries* are the *plain keys*, which are outside collections, and the keys (*items*), leases and quotas of the
-//! collections, which are named key spaces as in etcd. A *position* names one entry, and pages are in the order of positions. A
-//! plain key's *version* and an item's *revision* are both the number of the write, which rises with its log index.
+//! A backup's entries are the plain keys, and the keys (items), leases and quotas of the collections. Pages
+//! are in the order of the entries' positions.
 //!
-//! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its former state, so the
-//! view can be read in pages while writes continue. Pins are local to a replica, and are not part of its state.
+//! Pinning copies only the locks and quotas. From then on, the first change of a key or a lease saves its
+//! former state, so the view can be read in pages while writes continue. Pins are local to a replica, and are
+//! not part of its state.
 //!
-//! For example, the keys `a` and `b` exist at the pin. Then `a` is overwritten and `c` is created, so the pin saves the former `a`
-//! and "absent" for `c`. A page takes `a` from the pin, takes `b` from the current state, and leaves `c` out.
+//! For example, the keys `a` and `b` exist at the pin. Then `a` is overwritten and `c` is created, so the pin
+//! saves the former `a` and "absent" for `c`. A page takes `a` from the pin, takes `b` from the current
+//! state, and leaves `c` out.
 //!
 //! Invariants:
 //! 1. The pages of a pin hold each key and lease of the pinned state exactly once.

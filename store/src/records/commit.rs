@@ -1,21 +1,19 @@
 //! Applies the log entries of a transaction's two-phase commit to one partition: prepare, conclude and fence.
 //!
-//! A transaction *prepares* in each *participant* partition: that checks that its keys are still as it has read them, locks
-//! them, and stores their new values in the locks as *write intents*. One entry in the *decision partition*, the *conclusion*,
-//! then checks and writes the keys there and commits. `version` is always the entry's version, which rises with the log index.
+//! A transaction *prepares* in each participant partition: that checks that its keys are still as it has read
+//! them, locks them, and stores their new values in the locks as write intents. One entry in the decision
+//! partition, the conclusion, then checks and writes the keys there and commits. `version` is always the
+//! entry's version, which rises with the log index.
 //!
-//! A client may send a commit several times under one *commit ID*. Each copy is a *sending*, and one that the client has marked
-//! as not the first is a *repetition*. The decision partition records the ID with the outcome. A *fence* records an ID as
-//! denied, so that no delayed sending is applied. IDs are forgotten after a while, and the *horizon* is the version up to which
-//! they are.
-//!
-//! A commit's *ticket* has its ID and its *read point*, the log position at which the transaction read. For example, with a
-//! read point of 100 and a horizon of 90, a missing ID was never recorded. With a horizon of 120, it may have been recorded and
-//! forgotten, so the repetition is not applied. See `docs/design/commits.md`.
+//! A commit's ticket has its ID and its read point. For example, with a read point of 100 and a horizon of
+//! 90, a missing ID was never recorded. With a horizon of 120, it may have been recorded and forgotten, so a
+//! repetition of the commit is not applied. See `docs/design/commits.md`.
 //!
 //! Invariants:
-//! 1. A conclusion validates its keys, installs its writes and records the decision in one step, or does none of that.
-//! 2. A missing commit ID proves something only to a transaction that read after the latest forgotten one was recorded.
+//! 1. A conclusion validates its keys, installs its writes and records the decision in one step, or does none
+//!    of that.
+//! 2. A missing commit ID proves something only to a transaction that read after the latest forgotten one was
+//!    recorded.
 
 #[cfg(test)]
 mod tests;

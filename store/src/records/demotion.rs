@@ -1,13 +1,16 @@
-//! Applies the logged steps that fence a partition of a demoted ring, and that take it from there to a standby or back to its
-//! clients.
+//! Applies the logged steps that fence a partition of a demoted ring, and that take it from there to a
+//! standby or back to its clients.
 //!
-//! The steps share the numbers of a standby's stages. For example, a ring that was promoted at stage 6 is demoted at stage 7,
-//! and its first load as a standby is stage 8. If the demotion is undone instead, the partition counts as opened at stage 7.
+//! The steps share the numbers of a standby's stages. For example, a ring that was promoted at stage 6 is
+//! demoted at stage 7, and its first load as a standby is stage 8. If the demotion is undone instead, the
+//! partition counts as opened at stage 7.
 //!
 //! Invariants:
-//! 1. After `Demote`, no action changes clients' data, nothing expires, and no transaction commits. One that has committed still finishes.
+//! 1. After `Demote`, no action changes clients' data, nothing expires, and no transaction commits. One that
+//!    has committed still finishes.
 //! 2. `Demote` changes no data and no version, so the partition's chain of backups goes on.
-//! 3. A step changes nothing once the partition was opened at its stage or a later one, however late it arrives.
+//! 3. A step changes nothing once the partition was opened at its stage or a later one, however late it
+//!    arrives.
 //!
 //! Source: `docs/design/standby.md`, "Demotion".
 

@@ -1,9 +1,10 @@
-//! Forgets old commit IDs. A leader orders that with log entries, each of which forgets a bounded number of IDs, a *slice*.
+//! Forgets old commit IDs. A leader orders that with log entries, each of which forgets a bounded slice of
+//! the IDs.
 //!
-//! A partition records the ID of each commit, so that it recognises a client's retry. The IDs are ordered by the *version*
-//! (log position) of the entry that recorded them. Of the forgotten IDs, the partition keeps only its *horizon*: the version
-//! of the newest one. Some commits carry a *point*, a version from before they were first sent. If the horizon has not passed
-//! the point, a missing ID proves that the commit is new (`records::once`).
+//! A partition records the ID of each commit, so that it recognises a client's retry. The IDs are ordered by
+//! the version of the entry that recorded them. Of the forgotten IDs, the partition keeps only its horizon.
+//! If the horizon has not passed a commit's point, a missing ID proves that the commit is new
+//! (`records::once`).
 
 use super::Records;
 use crate::record::Index;

@@ -1,14 +1,14 @@
-//! Adds to a partition's *history*, the recent changes that clients can list or resume a watch from. The code that applies log
-//! entries calls `with_event` for a *plain key*, and `record_collection` for a *collection*, a key space with revisions.
+//! Adds to a partition's history (`crate::history`). The code that applies log entries calls `with_event` for
+//! a plain key, and `record_collection` for a collection.
 //!
-//! An *event* is one change of a key or a collection. A *rule* selects by prefix which of them are recorded, and each rule has
-//! a *queue* of events (`crate::history`). A `place` is the position of a queue in the list of queues.
+//! A `place` is the position of a rule's queue in the list of queues.
 //!
 //! Invariants:
 //! 1. Every change that a client or a timer makes to a plain key passes through [`Records::with_event`].
 //! 2. A restore of the partition from a backup records nothing, and restarts every queue.
-//! 3. An event depends only on the state that all replicas share. A collection's event therefore has only its new revision and
-//!    not the changed keys, because replicas store the tombstones of a large deletion at different times.
+//! 3. An event depends only on the state that all replicas share. A collection's event therefore has only its
+//!    new revision and not the changed keys, because replicas store the tombstones of a large deletion at
+//!    different times.
 
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,17 @@
 //! Computes a joint entry at the leader of a shared log, and applies one of its parts at a replica.
 //!
-//! The leader evaluates a commit on the state that its partitions will have when the entry is applied. That is the applied
-//! state, changed by the undecided entries. For example, `a` is 10, and two undecided parts write 9 and then 8. A commit
-//! that subtracts 1 is logged as "write 7" at once, so a hot key does not wait for replication.
+//! The leader evaluates a commit on the state that its partitions will have when the entry is applied. That
+//! is the applied state, changed by the undecided entries. For example, `a` is 10, and two undecided parts
+//! write 9 and then 8. A commit that subtracts 1 is logged as "write 7" at once, so a hot key does not wait
+//! for replication.
 //!
 //! Invariants:
-//! 1. A plan holds only if its entry directly follows the undecided entries on which it rests, in all its partitions.
-//! 2. Only the effects of joint parts are predicted. A commit waits for any other entry that may change or lock its keys.
-//! 3. No sending of the commit has an outcome, and no undecided entry can give it one. Otherwise the commit is declined, and
-//!    its conclusion finds that outcome.
+//! 1. A plan holds only if its entry directly follows the undecided entries on which it rests, in all its
+//!    partitions.
+//! 2. Only the effects of joint parts are predicted. A commit waits for any other entry that may change or
+//!    lock its keys.
+//! 3. No sending of the commit has an outcome, and no undecided entry can give it one. Otherwise the commit
+//!    is declined, and its conclusion finds that outcome.
 //! 4. A denial is logged like a commit, because it may rest on an entry that is never decided.
 //!
 //! Source: `docs/design/transactions.md`, "Joint entries".

@@ -1,19 +1,20 @@
 //! Takes and releases the locks of transactions.
 //!
-//! `Records` is the replicated state of one partition, and calls these functions while it applies log entries. Only *plain keys*,
-//! those outside collections, have locks. A *holder* is a transaction that has locked such a key during its commit. An exclusive
-//! lock carries a *write intent*: the write that is installed if the transaction commits (`crate::transaction`).
+//! `Records` calls these functions while it applies log entries. Only plain keys have locks. A *holder* is a
+//! transaction that has locked such a key during its commit. An exclusive lock carries a write intent
+//! (`crate::transaction`).
 //!
-//! The exclusive locks are in `Records::locks`. The shared locks, the holders' start times and the keys that have expired under a
-//! lock are in `Records::tx_state`. That was added with `Action::Prepare` in feature level 4, a version of the command set. The
-//! older `Action::Lock` takes only exclusive locks. A *version* of a key or an entry is a number that grows with the log index.
+//! The exclusive locks are in `Records::locks`. The shared locks, the holders' start times and the keys that
+//! have expired under a lock are in `Records::tx_state`. That was added with `Action::Prepare` in feature
+//! level 4. The older `Action::Lock` takes only exclusive locks.
 //!
-//! For example, T locks `a` with the intent to put 5, and then the TTL of `a` runs out. `expire` only notes that. If T commits,
-//! `finish_tx` installs the 5. If T aborts, `finish_tx` deletes `a`.
+//! For example, T locks `a` with the intent to put 5, and then the TTL of `a` runs out. `expire` only notes
+//! that. If T commits, `finish_tx` installs the 5. If T aborts, `finish_tx` deletes `a`.
 //!
 //! Invariants:
 //! 1. A key has one exclusive lock, or any number of shared ones.
-//! 2. `tx_state` is `None` until a command of feature level 4 is applied, so an older log still yields the same state.
+//! 2. `tx_state` is `None` until a command of feature level 4 is applied, so an older log still yields the
+//!    same state.
 //! 3. A key that expires under a lock gets no new holder, and is deleted when the last one releases it.
 
 use super::Records;

@@ -1,16 +1,14 @@
 //! Applies a commit at most once, however often and however late its client sends it.
 //!
-//! A *commit* is the request that ends a client's transaction. It may write *plain* keys, which are outside any collection, and
-//! the keys of one collection. Each copy of the request is a *sending*, and all have the same commit ID. `Records` calls this
-//! file to apply two kinds of log entry: a *conclusion* checks and applies the commit, and a *fence* only records a *denial*,
-//! the outcome that the commit is not applied.
+//! A commit may write plain keys, and the keys of one collection. `Records` calls this file to apply two
+//! kinds of log entry: a conclusion checks and applies the commit, and a fence only records a *denial*, the
+//! outcome that the commit is not applied.
 //!
-//! The partition records the outcome under the ID, but forgets old IDs. Its *horizon* is the log position that recorded the
-//! newest forgotten one. A *salvage*, or forced recovery, continues the log from one replica and may lose IDs. It changes the
-//! *recovery ID*, the upper bits of each later log index.
+//! The partition records the outcome under the commit's ID, but forgets old IDs. A forced recovery may lose
+//! IDs too. It changes the recovery ID.
 //!
-//! A commit's *ticket* has its ID and a *point*: a position that this log had reached before the commit was first sent. The ID
-//! can only have been recorded later. So if nothing after the point is forgotten, a missing ID proves that the commit is new.
+//! A commit's ticket has its ID and a point. The ID can only have been recorded after the point. So if
+//! nothing after the point is forgotten, a missing ID proves that the commit is new.
 //!
 //! For example, a commit has the point 500, and its ID is missing:
 //!
@@ -20,11 +18,13 @@
 //! | 600 | `Forgotten`, because that may have been its own ID. Nothing is applied |
 //!
 //! Invariants:
-//! 1. A commit and a denial need the same proof, and are both recorded. So all sendings get the same outcome, or none.
-//! 2. An ID is never forgotten without raising the horizon. A restore raises it too, and a salvage changes the recovery ID.
+//! 1. A commit and a denial need the same proof, and are both recorded. So all sendings get the same outcome,
+//!    or none.
+//! 2. An ID is never forgotten without raising the horizon. A restore raises it too, and a salvage changes
+//!    the recovery ID.
 //! 3. The plain keys and the collection change in one entry, or neither does.
-//! 4. No step here is recorded as a *declared repetition*, which is how a commit without a point is sent again. That record
-//!    would make slow transactions without a point conflict.
+//! 4. No step here is recorded as a *declared repetition*, which is how a commit without a point is sent
+//!    again. That record would make slow transactions without a point conflict.
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,4 +1,4 @@
-//! Recognises the writes that replace the values of *plain keys*, those outside collections, without making them larger.
+//! Recognises the writes that replace the values of plain keys without making them larger.
 //!
 //! A node that is short of memory makes writes that add data wait, and uses this to let the others pass
 //! (`dht::replication::memory`).

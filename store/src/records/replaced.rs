@@ -1,5 +1,6 @@
 //! Collects the keys that commands have written, with their previous values. A replica's secondary indexes
-//! (`dht::partition::index`) take this list to update their entries. Collecting is off while the replica has no index.
+//! (`dht::partition::index`) take this list to update their entries. Collecting is off while the replica has
+//! no index.
 
 use super::Records;
 use crate::key::Key;

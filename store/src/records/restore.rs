@@ -1,19 +1,17 @@
-//! Restores a backup into a partition, and keeps the offset between the partition's log indexes and its versions.
+//! Restores a backup into a partition, and keeps the offset between the partition's log indexes and its
+//! versions.
 //!
-//! A restore is a sequence of log entries. `Begin` closes the partition to clients and clears it, each `Load` adds entries of
-//! the backup, and `Finish` opens it again. `Cancel` opens it empty instead. A partition holds *plain keys* and *collections*,
-//! which are etcd-style key spaces.
+//! A restore is a sequence of log entries. `Begin` closes the partition to clients and clears it, each `Load`
+//! adds entries of the backup, and `Finish` opens it again. `Cancel` opens it empty instead.
 //!
-//! The *ring's own collection* is a hidden one with the cluster's users and settings. A *standby* is a ring that stays closed
-//! to clients while it applies another ring's backups (`records::standby`). A *forced recovery* continues a partition that has
-//! lost its quorum from one replica.
-//!
-//! A version is the index of a log entry plus an offset. The offset puts the versions of a new ring above those of earlier
-//! rings, and those of a restored partition above those of the ring that the backup came from. For example, if `Begin` is entry
-//! 10 and asks for the first version 5000, the offset becomes 4990, and entry 11 has version 5001.
+//! A version is the index of a log entry plus an offset. The offset puts the versions of a new ring above
+//! those of earlier rings, and those of a restored partition above those of the ring that the backup came
+//! from. For example, if `Begin` is entry 10 and asks for the first version 5000, the offset becomes 4990,
+//! and entry 11 has version 5001.
 //!
 //! Invariants:
-//! 1. Versions rise from entry to entry. The offset decreases only when a forced recovery makes the log's index jump.
+//! 1. Versions rise from entry to entry. The offset decreases only when a forced recovery makes the log's
+//!    index jump.
 //! 2. Between `Begin` and `Finish`, only the steps of that restore change clients' keys and leases.
 //! 3. `Begin` discards no client's key or lease.
 //! 4. No step changes the ring's own collection, which stays open.

@@ -1,16 +1,17 @@
-//! Changes a replica's collections (its etcd-style key spaces) on behalf of `Records`, and finishes the work that this defers.
+//! Changes a replica's collections on behalf of `Records`, and finishes the work that this defers.
 //!
-//! Every change of a collection has to reach four *dependents*, which are local to the replica. [`Records::change_collection`]
-//! sees to that while a command is applied:
+//! Every change of a collection has to reach four *dependents*, which are local to the replica.
+//! [`Records::change_collection`] sees to that while a command is applied:
 //!
-//! - An outgoing *snapshot*, a copy of the replica that is being sent to another node, has to send the key again.
-//! - A *pin*, a copy-on-write view that a backup reads, has to save the key's former state.
+//! - An outgoing snapshot has to send the key again.
+//! - A pin has to save the key's former state.
 //! - The list of *replaced* values tells the indexes which keys to update (`records::replaced`).
-//! - The *change log* records recent changes for watches and incremental backups.
+//! - The change log records recent changes for watches and incremental backups.
 //!
-//! A command takes its whole effect when it is applied. If it deletes or frees much, the replica is *unsettled* until
-//! [`Records::settle`] has caught up. For example, the keys of a large deleted range are gone for readers at once, but later
-//! calls of `settle` store their tombstones. No result depends on when that happens.
+//! A command takes its whole effect when it is applied. If it deletes or frees much, the replica is unsettled
+//! until [`Records::settle`] has caught up. For example, the keys of a large deleted range are gone for
+//! readers at once, but later calls of `settle` store their tombstones. No result depends on when that
+//! happens.
 
 use super::backup::Pin;
 use super::{Records, Replaced};

@@ -1,10 +1,8 @@
-//! Applies the logged steps (`StandbyStep`) by which a standby's partition moves from one backup to the next, and is finally
-//! opened.
+//! Applies the logged steps (`StandbyStep`) by which a standby's partition moves from one backup to the next,
+//! and is finally opened.
 //!
-//! A *standby* is a ring that applies the backups of another ring, its *source*, until a *promotion* opens it to clients. A
-//! *stage* is one numbered attempt to reach the next backup: `Begin` starts it, `Stage` collects its changes, and `Apply`
-//! installs them in slices. A *point* is the state of one backup, and is named by the stage that led to it. Point 0 means that
-//! there is none yet.
+//! `Begin` starts a stage, `Stage` collects its changes, and `Apply` installs them in slices. A *point* is
+//! the state of one backup, and is named by the stage that led to it. Point 0 means that there is none yet.
 //!
 //! For example, a partition loads a full backup in stage 1, and the changes up to the next backup in stage 2:
 //!
@@ -17,17 +15,18 @@
 //! | 2 | `Apply`, with changes left | 1 | `Committed` | between the two backups |
 //! | 2 | the last `Apply` | 2 | `Committed` | the second backup |
 //!
-//! The changes of a stage wait in a collection under a reserved name, so snapshots, digests and the memory limit cover them.
+//! The changes of a stage wait in a collection under a reserved name, so snapshots, digests and the memory
+//! limit cover them.
 //!
-//! Throughout, `version` is the version that the log entry being applied gives to its writes: its index plus an offset. A stage
-//! raises that offset, so that the partition's versions stay above those in the backup. A *forced recovery* restarts the log of
-//! a partition that has lost its quorum, and may lose entries.
+//! Throughout, `version` is the version that the log entry being applied gives to its writes: its index plus
+//! an offset. A stage raises that offset, so that the partition's versions stay above those in the backup.
 //!
 //! Invariants:
 //! 1. From a stage's `Begin` until its first `Apply`, the data is exactly the point that the state names.
 //! 2. A step of an earlier stage changes nothing, however late it arrives.
 //! 3. A stage that a forced recovery has interrupted is never applied.
-//! 4. After the promotion, no revision, lock token or lease of the source passes a check that it might have failed there.
+//! 4. After the promotion, no revision, lock token or lease of the source passes a check that it might have
+//!    failed there.
 //!
 //! Source: `docs/design/standby.md`.
 

@@ -1,16 +1,17 @@
-//! Applies the actions of the former commit protocol, `Commit`, `Lock`, `Decide` and `Resolve`, which logs on disk may still
-//! hold.
+//! Applies the actions of the former commit protocol, `Commit`, `Lock`, `Decide` and `Resolve`, which logs on
+//! disk may still hold.
 //!
-//! In that protocol, `Commit` applied a transaction within one partition. One over several partitions sent `Lock` to them,
-//! which stored its writes (*intents*) in the locks, and then `Decide` to the partition that recorded the outcome. A client
-//! could repeat a commit under the same *commit ID*, and `Resolve` settled the outcome of such an ID.
+//! In that protocol, `Commit` applied a transaction within one partition. One over several partitions sent
+//! `Lock` to them, which stored its writes (intents) in the locks, and then `Decide` to the partition that
+//! recorded the outcome. A client could repeat a commit under the same commit ID, and `Resolve` settled the
+//! outcome of such an ID.
 //!
-//! `records::commit` has replaced the protocol from feature level 4 (a version of the command set) on. The effects here must
-//! never change. After a restart, one replica may replay an entry that another has applied under an older release, and both
+//! `records::commit` has replaced the protocol from feature level 4 on. The effects here must never change.
+//! After a restart, one replica may replay an entry that another has applied under an older release, and both
 //! must reach the same state.
 //!
-//! Two of the actions are still proposed: `Resolve`, and a `Commit` without keys. The latter is an empty write with which a
-//! node acknowledges the results that its client session has received.
+//! Two of the actions are still proposed: `Resolve`, and a `Commit` without keys. The latter is an empty
+//! write with which a node acknowledges the results that its client session has received.
 
 use super::Records;
 use crate::command::{CommandResult, SessionSeq};

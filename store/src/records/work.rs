@@ -1,13 +1,12 @@
-//! Estimates the CPU cost of applying a log command, which may be far above its size: a patch of a few bytes can rewrite a
-//! large document. A node uses the estimate to delay or refuse expensive commands, so that they do not stall its other
-//! partitions.
+//! Estimates the CPU cost of applying a log command, which may be far above its size: a patch of a few bytes
+//! can rewrite a large document. A node uses the estimate to delay or refuse expensive commands, so that they
+//! do not stall its other partitions.
 //!
-//! Work is counted in bytes, each of which takes at most about 4 ns. A key that is visited counts as a fixed number of
-//! bytes. An estimate takes far less time than the command, and is 0 for one that costs no more than its own size.
+//! Work is counted in bytes, each of which takes at most about 4 ns. A key that is visited counts as a fixed
+//! number of bytes. An estimate takes far less time than the command, and is 0 for one that costs no more
+//! than its own size.
 //!
-//! A command concerns either *plain keys*, which keep only their latest value, or a *collection*, an etcd-style key space with
-//! leases and a history of revisions. An *edit* is a change of a collection, and `collection::work` estimates its parts. A
-//! *purge* frees the old versions that a compaction has made unreadable.
+//! `collection::work` estimates the parts of an edit of a collection.
 
 use super::Records;
 use crate::admin::AdminStep;

@@ -1,17 +1,17 @@
 //! Keeps a closed client session from being opened again by a late copy of the message that had opened it.
 //!
-//! A *gateway* is a node that forwards clients' writes. It numbers them in a *session* with each partition, so that the
-//! partition applies a retried write only once. A session is *named* if the gateway has chosen its ID, which lets it send
-//! writes without waiting for the opening. The name has that ID, a *nonce* that rises with each session of the gateway, and a
-//! *generation*, which starts at 1 at every gateway. A name is *spent* once it can no longer open a session.
+//! A session is *named* if the gateway has chosen its ID, which lets it send writes without waiting for the
+//! opening. The name has that ID, a *nonce* that rises with each session of the gateway, and a *generation*,
+//! which starts at 1 at every gateway. A name is *spent* once it can no longer open a session.
 //!
-//! If a late copy of the opening and of those first writes arrived after the session was closed, they would be applied a
-//! second time. A partition therefore remembers the last closed nonce of each gateway. When that list is full, it forgets the
-//! list, and refuses every generation that it has seen instead. A gateway that is refused for this reason continues with a
-//! later generation.
+//! If a late copy of the opening and of those first writes arrived after the session was closed, they would
+//! be applied a second time. A partition therefore remembers the last closed nonce of each gateway. When that
+//! list is full, it forgets the list, and refuses every generation that it has seen instead. A gateway that
+//! is refused for this reason continues with a later generation.
 //!
-//! For example, a gateway's session with nonce 7 and generation 1 is closed, so its nonces up to 7 are refused. When the list
-//! overflows, all of generation 1 is refused instead, and the gateway opens its next session with generation 2.
+//! For example, a gateway's session with nonce 7 and generation 1 is closed, so its nonces up to 7 are
+//! refused. When the list overflows, all of generation 1 is refused instead, and the gateway opens its next
+//! session with generation 2.
 //!
 //! Invariant: once a session was opened with a name and closed, that name is never admitted again.
 

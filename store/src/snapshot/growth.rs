@@ -1,10 +1,12 @@
-//! How much a write adds to a snapshot that is being sent. That can be far more than the size of its log entry.
+//! How much a write adds to a snapshot that is being sent. That can be far more than the size of its log
+//! entry.
 //!
-//! A leader that has to finish a transfer throttles its writes by this estimate, so that they do not outrun the transfer.
+//! A leader that has to finish a transfer throttles its writes by this estimate, so that they do not outrun
+//! the transfer.
 //!
-//! The *remainder* of a snapshot is what it has yet to send. A write adds to it, because a key that changes after it was sent
-//! is sent again. For example, a patch of 20 bytes to a document of 1 MB adds the whole megabyte. An *event* is the record of a
-//! change that `crate::history` keeps for watches, and a snapshot carries those too.
+//! The *remainder* of a snapshot is what it has yet to send. A write adds to it, because a key that changes
+//! after it was sent is sent again. For example, a patch of 20 bytes to a document of 1 MB adds the whole
+//! megabyte. A snapshot also carries the events of `crate::history`.
 
 use crate::change::Change;
 use crate::collection::{Collection, Op, Txn};

@@ -1,13 +1,12 @@
-//! The receiving side of a snapshot: assembles its chunks into `Records`, the complete state of a partition's replica.
+//! The receiving side of a snapshot: assembles its chunks into `Records`, the complete state of a partition's
+//! replica.
 //!
-//! The chunks are numbered (`crate::snapshot`), and the sender keeps applying writes while it sends them. The keys come first,
-//! and a later chunk may replace them. A *plain key* has one value, while a key of a *collection* (an etcd-style key space)
-//! comes with its old versions.
+//! The chunks are numbered (`crate::snapshot`), and the sender keeps applying writes while it sends them. The
+//! keys come first, and a later chunk may replace them. A plain key has one value, while a key of a
+//! collection comes with its old versions.
 //!
-//! The *metadata* is all other state, such as sessions, locks and leases. It also has the *events*, which are past changes that
-//! a partition keeps for watches, and the *rules* that say for which prefixes it does so. The metadata arrives either whole in
-//! the last chunk, or in *parts*. Each part inserts or removes named items in a table, from which the whole is built at the end
-//! (`snapshot_metadata`).
+//! The metadata arrives either whole in the last chunk, or in *parts*. Each part inserts or removes named
+//! items in a table, from which the whole is built at the end (`snapshot_metadata`).
 
 use super::SnapshotChunk;
 use crate::collection::{IncomingCollection, KeyHistoryChunk, Lease};

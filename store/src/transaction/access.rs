@@ -1,12 +1,12 @@
 //! What a transaction asks of one partition, and what the partition answers.
 //!
-//! The *coordinator* is the node that runs the transaction. It sends each partition the `Accesses` of the keys there, in a log
-//! entry that checks and locks them, and gets `Evaluated` back. One partition, the *decision partition*, gets its accesses in
-//! the `Conclusion`: the entry that also records the commit.
+//! The coordinator sends each partition the `Accesses` of the keys there, in a log entry that checks and
+//! locks them, and gets `Evaluated` back. The decision partition gets its accesses in the `Conclusion`.
 //!
-//! Each operation of a transaction depends on one key only. A partition can therefore *evaluate* small operations in the entry
-//! that locks their keys, which saves the coordinator a round of reads and a round of writes. For example, an increment is sent
-//! as `Access::Update`, and the partition computes the new value itself.
+//! Each operation of a transaction depends on one key only. A partition can therefore *evaluate* small
+//! operations in the entry that locks their keys, which saves the coordinator a round of reads and a round of
+//! writes. For example, an increment is sent as `Access::Update`, and the partition computes the new value
+//! itself.
 
 use super::commit_id::{CommitTicket, ReadPoint};
 use super::{Intent, ObservedState, TxId};

@@ -1,13 +1,11 @@
-//! The types with which a partition applies a repeated commit at most once, although it forgets old commit IDs. The checks are
-//! in `records::commit`.
+//! The types with which a partition applies a repeated commit at most once, although it forgets old commit
+//! IDs. The checks are in `records::commit`.
 //!
-//! A client may send a commit several times under one ID, and each copy is a *sending*. A *repetition* is a sending that the
-//! client has marked as not the first. One partition of the transaction, the *decision partition*, records the ID with the
-//! commit's outcome, and forgets it after a while. A missing ID proves that a commit is new only if its transaction read after
-//! the newest forgotten ID was recorded.
+//! The decision partition records a commit's ID with its outcome, and forgets it after a while. A missing ID
+//! proves that a commit is new only if its transaction read after the newest forgotten ID was recorded.
 //!
-//! Positions in the log are given as *versions*, which rise with each entry. For example, a transaction has read at version
-//! 100, so its ID can only have been recorded after 100. If IDs are forgotten up to version 90, a missing ID was never
+//! Positions in the log are given as versions. For example, a transaction has read at version 100, so its ID
+//! can only have been recorded after 100. If IDs are forgotten up to version 90, a missing ID was never
 //! recorded. If they are forgotten up to 120, the partition cannot tell, and does not apply the repetition.
 
 use super::CommitId;

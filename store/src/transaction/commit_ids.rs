@@ -1,6 +1,7 @@
 //! A table of commit IDs, each with its outcome.
 //!
-//! A client chooses an ID for each commit, so that a partition recognises a repeated request and gives it the same outcome.
+//! A client chooses an ID for each commit, so that a partition recognises a repeated request and gives it the
+//! same outcome.
 //!
 //! Invariant: IDs are forgotten in the order in which they were recorded, and forgetting visits no other ID.
 

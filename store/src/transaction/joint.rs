@@ -1,10 +1,10 @@
 //! The request for a joint entry, the parts of that entry, and its result.
 //!
-//! A coordinator sends a [`JointCommit`] to the leader of a shared log. The leader computes its effects (`records::joint`),
-//! and logs them as one [`JointPart`] for each partition that changes.
+//! A coordinator sends a [`JointCommit`] to the leader of a shared log. The leader computes its effects
+//! (`records::joint`), and logs them as one [`JointPart`] for each partition that changes.
 //!
-//! Invariant: a part can be applied from its own partition's state alone, because each partition is replayed from its own
-//! checkpoint.
+//! Invariant: a part can be applied from its own partition's state alone, because each partition is replayed
+//! from its own checkpoint.
 //!
 //! Source: `docs/design/transactions.md`, "Joint entries".
 

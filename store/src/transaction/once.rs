@@ -1,15 +1,15 @@
-//! The logged form and the results of a *commit with a point*: a transaction's commit that is applied at most once, however late
-//! a copy of it arrives. Besides *plain keys*, which can be in any partition, it may include one *collection*, a named set of
-//! ordered keys in one partition. The collection's *revision* is the version of its last change.
+//! The logged form and the results of a commit with a point, which is applied at most once, however late a
+//! copy of it arrives. Besides plain keys, which can be in any partition, it may include one collection.
 //!
-//! A client sends such a commit again and again until it has an answer. The *decision partition* records the outcome under the
-//! commit's ID, but keeps IDs only for a while. The *point* is a position of that partition's log from before the first sending. If
-//! no ID after the point was dropped, an unknown ID is certainly new. Otherwise the commit is refused as forgotten.
+//! A client sends such a commit again and again until it has an answer. The decision partition records the
+//! outcome under the commit's ID, but keeps IDs only for a while. If no ID after the commit's point was
+//! dropped, an unknown ID is certainly new. Otherwise the commit is refused as forgotten.
 //!
-//! For example, a commit has the point 100. If the partition has dropped only IDs from entries before 100, it can still apply the
-//! commit. Once it has dropped an ID from entry 120, that may have been this commit's, so it refuses.
+//! For example, a commit has the point 100. If the partition has dropped only IDs from entries before 100, it
+//! can still apply the commit. Once it has dropped an ID from entry 120, that may have been this commit's, so
+//! it refuses.
 //!
-//! The *conclusion* is the log entry that decides the commit. It either applies it or *denies* it, and a denial is final too.
+//! The conclusion either applies the commit or denies it, and a denial is final too.
 //!
 //! Source: `docs/design/commits.md`.
 

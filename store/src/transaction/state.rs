@@ -1,8 +1,8 @@
-//! A part of a partition's replicated state for transactions: shared (read) locks, the priority of lock holders, and what is
-//! needed to apply a repeated commit only once. `records::locks`, `records::commit` and `records::once` change it.
+//! A part of a partition's replicated state for transactions: shared (read) locks, the priority of lock
+//! holders, and what is needed to apply a repeated commit only once. `records::locks`, `records::commit` and
+//! `records::once` change it.
 //!
-//! It is separate from the exclusive locks because only the commands of *feature level* 4 and later create it. A feature level
-//! is the version of the command set that all nodes of the cluster understand.
+//! It is separate from the exclusive locks because only the commands of feature level 4 and later create it.
 
 use super::TxId;
 use super::commit_id::CommitHorizon;

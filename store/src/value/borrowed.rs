@@ -1,8 +1,8 @@
 //! [`ValueRef`], the borrowed form of a [`Value`].
 //!
-//! A `Value` is an encoded string, number, list or other JSON-like value in a reference-counted allocation, and its first byte
-//! is a type tag. The store keeps small values without such an allocation, side by side in one buffer (`packed_map`). A
-//! `ValueRef` lets a reader use both kinds without copying them.
+//! A `Value` is an encoded string, number, list or other JSON-like value in a reference-counted allocation,
+//! and its first byte is a type tag. The store keeps small values without such an allocation, side by side in
+//! one buffer (`packed_map`). A `ValueRef` lets a reader use both kinds without copying them.
 
 use super::{BYTES, RawView, STRING, Value, ValueError, View, check};
 

@@ -1,11 +1,12 @@
 //! Reads and builds lists and objects without a [`super::Data`] tree.
 //!
-//! A tree takes up to 200 times the bytes of the encoding (an object with one member is a whole B-tree node), so code that
-//! handles clients' values walks the encoding instead.
+//! A tree takes up to 200 times the bytes of the encoding (an object with one member is a whole B-tree node),
+//! so code that handles clients' values walks the encoding instead.
 //!
-//! An encoding is a type tag of one byte, followed by the content. Each element of a list is preceded by its length, as are the
-//! name and the value of each member of an object. So `{"a": [7]}` is `OBJECT 1 'a' 4 LIST 2 INT 7`. `take_slice` removes one
-//! such part from the front of a slice. Since a [`Value`] is always valid, it fails here only at the end of the slice.
+//! An encoding is a type tag of one byte, followed by the content. Each element of a list is preceded by its
+//! length, as are the name and the value of each member of an object. So `{"a": [7]}` is
+//! `OBJECT 1 'a' 4 LIST 2 INT 7`. `take_slice` removes one such part from the front of a slice. Since a
+//! [`Value`] is always valid, it fails here only at the end of the slice.
 
 use super::{
     BYTES, DEPTH_MAX, DOUBLE, FALSE, INT, LIST, OBJECT, STRING, TRUE, Value, ValueError, put_len, take_slice,

@@ -1,11 +1,13 @@
 //! A leader's note on how far it has checked a transaction's condition on a range of keys.
 //!
-//! Applying a log entry must not take long. So the leader checks a large range before it proposes the transaction
-//! (`collection::compare_scan`), and the note lets the replicas skip the keys that were checked and have not changed since.
+//! Applying a log entry must not take long. So the leader checks a large range before it proposes the
+//! transaction (`collection::compare_scan`), and the note lets the replicas skip the keys that were checked
+//! and have not changed since.
 //!
-//! The encoding of a transaction has no field for notes, and cannot change because it is in stored logs. So a note is stored in
-//! the list of comparisons, as one that always holds, directly before the comparison that it describes. For example, `[A, note,
-//! B]` is read as A without a note and B with one. Only this module builds or recognises that form.
+//! The encoding of a transaction has no field for notes, and cannot change because it is in stored logs. So a
+//! note is stored in the list of comparisons, as one that always holds, directly before the comparison that
+//! it describes. For example, `[A, note, B]` is read as A without a note and B with one. Only this module
+//! builds or recognises that form.
 
 use super::{Compare, CompareOperand, Relation};
 use crate::collection::KeyRange;

@@ -1,17 +1,17 @@
-//! Keeps a partition readable as it was at one instant, for a client's read-only snapshot of the whole cluster.
+//! Keeps a partition readable as it was at one instant, for a client's read-only snapshot of the whole
+//! cluster.
 //!
-//! A partition has *plain keys*, which keep only their latest value, and *collections*, named sets of keys that keep their
-//! earlier revisions as in etcd. So only plain keys need the mechanism here, and a collection is simply read at an earlier
-//! revision.
+//! Collections keep their earlier revisions. So only plain keys need the mechanism here, and a collection is
+//! simply read at an earlier revision.
 //!
-//! A *cut* is a consistent state of all partitions, and a *pin* keeps one partition's part of it readable. A pin copies no
-//! value at first: the first write to a key after the cut *saves* the key's former state in the pin. For example, if `a` is
-//! overwritten and `c` is created after the cut, the pin saves the old `a` and "absent" for `c`. A [`CutView`] reads those two
-//! from the pin, and all other keys from the current state. Backups use the same `Pin` type, with `is_of_backup` set.
+//! A pin copies no value at first: the first write to a key after the cut *saves* the key's former state in
+//! the pin. For example, if `a` is overwritten and `c` is created after the cut, the pin saves the old `a`
+//! and "absent" for `c`. A [`CutView`] reads those two from the pin, and all other keys from the current
+//! state. Backups use the same `Pin` type, with `is_of_backup` set.
 //!
-//! A transaction stores its write in a key's lock before it commits, and another partition may record that it has committed.
-//! So the node that coordinates the cut collects each pin's summary, and then has the pins *resolve* their locks: a locked key
-//! gets the lock's write if the transaction had committed at the cut.
+//! A transaction stores its write in a key's lock before it commits, and another partition may record that it
+//! has committed. So the node that coordinates the cut collects each pin's summary, and then has the pins
+//! *resolve* their locks: a locked key gets the lock's write if the transaction had committed at the cut.
 //!
 //! Invariant: after its locks are resolved, a pin gives the same state of each key whenever it is read.
 //!

@@ -1,25 +1,25 @@
 //! Reads one partition's part of an incremental backup: the changes since the previous backup, page by page.
 //!
-//! The caller freezes the state with [`Records::pin_for_link`], and then calls [`Records::read_delta`] until the cursor is at
-//! its end. The pages have the *plain keys* (those outside collections) first. Each collection follows with its quota, its
-//! leases and its keys, which are called *items*. Each such group of entries is a *scope*.
+//! The caller freezes the state with [`Records::pin_for_link`], and then calls [`Records::read_delta`] until
+//! the cursor is at its end. The pages have the plain keys first. Each collection follows with its quota, its
+//! leases and its keys, which are called items. Each such group of entries is a *scope*.
 //!
-//! A *chain* is a full backup, the *base*, and the *deltas* that follow it. Each is a *link*, and is taken at a *cut*: one
-//! instant in all partitions. A *pin* keeps a partition's state at a cut readable (`records::backup`), and a *mark* is the
-//! partition's log position at the earlier cut. If the deletions in some scope are not known, the delta *lists* that scope: it
-//! names all that exists there, and whatever it does not name counts as deleted.
+//! A *mark* is the partition's log position at the earlier cut. If the deletions in some scope are not known,
+//! the delta *lists* that scope: it names all that exists there, and whatever it does not name counts as
+//! deleted.
 //!
-//! A pin is copy-on-write: it *saves* an entry's state before the entry first changes, and a reader prefers saved entries to
-//! current ones. The keys that transactions had locked at the cut are saved from the start. The pin's locks are *resolved* once
-//! those keys have the writes of the transactions that had committed.
+//! A pin is copy-on-write: it *saves* an entry's state before the entry first changes, and a reader prefers
+//! saved entries to current ones. The keys that transactions had locked at the cut are saved from the start.
+//! The pin's locks are *resolved* once those keys have the writes of the transactions that had committed.
 //!
-//! Writes are found by their versions, and a collection's deletions by their tombstones. Deleted plain keys and changed leases
-//! leave no trace in the state, so they come from the *change log*, the replica's bounded record of recent changes. `plan`
-//! reads that log before the first change is returned, and saves those entries in the pin too. Where the change log or a
+//! Writes are found by their versions, and a collection's deletions by their tombstones. Deleted plain keys
+//! and changed leases leave no trace in the state, so they come from the change log. `plan` reads that log
+//! before the first change is returned, and saves those entries in the pin too. Where the change log or a
 //! collection's history no longer reaches back to the earlier cut, the delta lists the scope.
 //!
-//! For example, `a`, `b` and `c` existed at the earlier cut. Since then, `a` was overwritten and `b` was deleted. The delta is
-//! `Put(a)`, `Delete(b)`. If the change log no longer reaches back to that cut, it is `List`, `Put(a)`, `Keep(c)`.
+//! For example, `a`, `b` and `c` existed at the earlier cut. Since then, `a` was overwritten and `b` was
+//! deleted. The delta is `Put(a)`, `Delete(b)`. If the change log no longer reaches back to that cut, it is
+//! `List`, `Put(a)`, `Keep(c)`.
 //!
 //! Invariants:
 //! 1. The pages of a delta name each key, lease and quota at most once, with its pinned state.

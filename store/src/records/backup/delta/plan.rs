@@ -1,17 +1,17 @@
-//! The first phase of a delta, which finds the removals and the changes of leases in the replica's change log. That log is not
-//! sorted by name, so it is read completely, in pages, before the delta yields its first change.
+//! The first phase of a delta, which finds the removals and the changes of leases in the replica's change
+//! log. That log is not sorted by name, so it is read completely, in pages, before the delta yields its first
+//! change.
 //!
-//! A *delta* has the changes between an earlier backup and a *pin*, which is a frozen view of the partition. The change log is
-//! bounded, so it can have a *gap*. The delta then *lists* all that exists instead of naming what was deleted
-//! (`backup::delta`).
+//! The change log is bounded, so it can lack some changes. The delta then *lists* all that exists instead of
+//! naming what was deleted (`backup::delta`).
 //!
-//! The change log consists of two logs: one for *plain keys*, which are outside collections, and one for collections and their
-//! leases. A pin is copy-on-write: before an entry changes, the pin *saves* its old state in a sorted map. The delta's second
-//! phase reads that map along with the live data. This phase adds each removed key, as absent, and each changed lease to the
-//! map, so that the second phase meets them in the order of their names.
+//! The change log consists of two logs: one for plain keys, and one for collections and their leases. A pin
+//! is copy-on-write: before an entry changes, the pin *saves* its old state in a sorted map. The delta's
+//! second phase reads that map along with the live data. This phase adds each removed key, as absent, and
+//! each changed lease to the map, so that the second phase meets them in the order of their names.
 //!
-//! For example, `a` was deleted between the earlier backup and the pin. The live data has no trace of it, but the change log
-//! names it. This phase saves `a` as absent, and the second phase reports its deletion.
+//! For example, `a` was deleted between the earlier backup and the pin. The live data has no trace of it, but
+//! the change log names it. This phase saves `a` as absent, and the second phase reports its deletion.
 
 use super::super::{Records, SAVED_KEY_BYTES, lease_entry};
 use super::SEARCH_BYTES;
