@@ -1,5 +1,4 @@
-//! Translates the condition of a single-key write, such as "only if absent", for a key in a collection (an
-//! etcd-like key space).
+//! Translates the condition of a single-key write, such as "only if absent", for a key in a collection.
 //!
 //! Such a write runs as a transaction that compares the revision at which the key was last modified. The
 //! client and the server both build that transaction, and explain its failure, with these functions.

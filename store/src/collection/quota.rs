@@ -1,5 +1,4 @@
-//! The limits on the bytes and on the number of keys in a collection (an etcd-like key space), and the check
-//! of the latter.
+//! The limits on the bytes and on the number of keys in a collection, and the check of the latter.
 //!
 //! The leader checks the quota in bytes elsewhere, against the size before a write, and so admits the write
 //! that crosses it. The quota in keys is checked here when the log entry is applied, which makes it exact.

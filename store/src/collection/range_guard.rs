@@ -1,6 +1,6 @@
 //! Detects at a transaction's commit that a range of keys has changed since the transaction read it.
 //!
-//! A client that lists or counts a range of a collection (an etcd-style key space) sends a [`RangeGuard`]
+//! A client that lists or counts a range of a collection sends a [`RangeGuard`]
 //! with its commit. The commit is applied only if [`Collection::is_unchanged`] holds for it.
 //!
 //! Tombstones cannot show that a key was deleted, because replicas free them at different times. The number
