@@ -2,8 +2,10 @@
 //!
 //! Invariants:
 //! 1. Only Consul's routes are forwarded, and always in the name of this host.
-//! 2. `Host` and the headers of browsers reach the node as they are, so its checks against other sites' pages cover the agent.
-//! 3. A node sees only the agent's address. So the agent itself refuses a public caller, unless a node has accepted its token.
+//! 2. `Host` and the headers of browsers reach the node as they are, so its checks against other sites' pages
+//!    cover the agent.
+//! 3. A node sees only the agent's address. So the agent itself refuses a public caller, unless a node has
+//!    accepted its token.
 
 use crate::host::Host;
 use crate::host_routes::HostCall;

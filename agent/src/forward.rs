@@ -1,9 +1,11 @@
 //! Takes a caller's request to a node, and to another if that one fails.
 //!
 //! Invariants:
-//! 1. A write is sent again only if it never reached a node, or if the node answered that nothing was applied.
+//! 1. A write is sent again only if it never reached a node, or if the node answered that nothing was
+//!    applied.
 //! 2. A blocking query that moves to another node waits only for the rest of its time.
-//! 3. A response is read whole. Callers share one connection, so one that reads slowly would otherwise hold up all.
+//! 3. A response is read whole. Callers share one connection, so one that reads slowly would otherwise hold
+//!    up all.
 
 use bytes::Bytes;
 use client::Error;

@@ -1,4 +1,5 @@
-//! The host's side of its lease: the heartbeats, which also fetch its records and report the results of its checks.
+//! The host's side of its lease: the heartbeats, which also fetch its records and report the results of its
+//! checks.
 
 use crate::host::{Contact, Host, Presence, RETRY_INTERVAL, jittered};
 use crate::log::Level;

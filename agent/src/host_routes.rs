@@ -1,8 +1,10 @@
 //! Consul's routes about the instances and checks of the agent's host.
 //!
 //! Invariants:
-//! 1. While the ring answers and has all registrations, it decides. A write is then in the catalog when it is acknowledged.
-//! 2. Otherwise the agent answers, but only to a caller whose permissions it has seen, and never to a browser, whose origin only a node can judge.
+//! 1. While the ring answers and has all registrations, it decides. A write is then in the catalog when it is
+//!    acknowledged.
+//! 2. Otherwise the agent answers, but only to a caller whose permissions it has seen, and never to a
+//!    browser, whose origin only a node can judge.
 
 use crate::forward::is_outage;
 use crate::host::{Contact, Host};

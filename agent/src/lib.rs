@@ -1,12 +1,14 @@
 //! `kvnode agent`: what runs on each host in the place of Consul's client agent (`docs/guide/discovery.md`).
 //!
 //! Invariants:
-//! 1. It owns what is registered through it: it answers for that during an outage, and writes back what the ring has lost.
-//! 2. It lends no rights. Its own token and certificate serve the heartbeat, DNS and the list of members. Callers' requests, also those that
-//!    it repeats, have the callers' tokens and other connections.
+//! 1. It owns what is registered through it: it answers for that during an outage, and writes back what the
+//!    ring has lost.
+//! 2. It lends no rights. Its own token and certificate serve the heartbeat, DNS and the list of members.
+//!    Callers' requests, also those that it repeats, have the callers' tokens and other connections.
 //!
-//! `api` is the HTTP port, whose requests `forward` takes to a node. `host_routes` can answer from `registrations` instead, within the
-//! callers' `permissions`. `dns` asks the nodes about the zone. `heartbeats`, `write_back`, `ring_choice` and `saver` run in the background.
+//! `api` is the HTTP port, whose requests `forward` takes to a node. `host_routes` can answer from
+//! `registrations` instead, within the callers' `permissions`. `dns` asks the nodes about the zone.
+//! `heartbeats`, `write_back`, `ring_choice` and `saver` run in the background.
 
 mod api;
 mod dns;

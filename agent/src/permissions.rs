@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A node is asked with the caller's credentials alone.
-//! 2. Permissions count while no node answers, until their token expires. They are dropped as soon as a node refuses the credentials.
+//! 2. Permissions count while no node answers, until their token expires. They are dropped as soon as a node
+//!    refuses the credentials.
 
 use crate::forward::{Forwarder, with_authorization};
 use auth::Caller;

@@ -1,7 +1,8 @@
 //! Consul's routes about the agent's process, which no node can answer.
 //!
-//! The agent knows no users. So it first sends a node a request without effect that needs the same permission, with the caller's headers.
-//! During an outage, the permissions that it has seen are enough for every route but `leave`.
+//! The agent knows no users. So it first sends a node a request without effect that needs the same
+//! permission, with the caller's headers. During an outage, the permissions that it has seen are enough for
+//! every route but `leave`.
 
 use crate::host::Host;
 use crate::host_routes::HostCall;

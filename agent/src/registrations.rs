@@ -1,8 +1,11 @@
-//! What callers have registered through this agent, and how far the ring has it (`docs/design/registry.md`). It has no IO.
+//! What callers have registered through this agent, and how far the ring has it (`docs/design/registry.md`).
+//! It has no IO.
 //!
 //! Invariants:
-//! 1. An entry comes only from a caller's request, and is written to the ring only with that caller's credentials.
-//! 2. Within one [`RegistryHistory`] the ring decides about every entry that is not pending, so a deregistration at a node lasts.
+//! 1. An entry comes only from a caller's request, and is written to the ring only with that caller's
+//!    credentials.
+//! 2. Within one [`RegistryHistory`] the ring decides about every entry that is not pending, so a
+//!    deregistration at a node lasts.
 //! 3. In a new history all entries are pending, including deregistrations, which a backup may not have.
 //! 4. The reply to a heartbeat says nothing about an entry that has changed since that heartbeat was sent.
 //!

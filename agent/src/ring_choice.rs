@@ -1,7 +1,7 @@
 //! Follows the members of the agent's ring, and moves the agent to a ring that has replaced it.
 //!
-//! Invariant: the agent stays while any node of its ring answers. A node that has restarted alone may have created a ring, which yields to
-//! the real one only as long as it has no data.
+//! Invariant: the agent stays while any node of its ring answers. A node that has restarted alone may have
+//! created a ring, which yields to the real one only as long as it has no data.
 
 use crate::host::{Contact, Host, RETRY_INTERVAL, jittered};
 use crate::log::Level;

@@ -1,8 +1,8 @@
 //! The commands that this agent may run as checks.
 //!
 //! Invariants:
-//! 1. A command is allowed only if it was in the body of a registration through this agent, by a caller with the permission for it.
-//!    Nothing that the ring sends adds one.
+//! 1. A command is allowed only if it was in the body of a registration through this agent, by a caller with
+//!    the permission for it. Nothing that the ring sends adds one.
 //! 2. It stays allowed, also through a restart, until no check of the host has it.
 
 use crate::log::Logger;

@@ -1,8 +1,10 @@
-//! The directory of `--state-dir`, in which the registrations outlast the process. `golden/registrations.json` pins its one file.
+//! The directory of `--state-dir`, in which the registrations outlast the process.
+//! `golden/registrations.json` pins its one file.
 //!
 //! Invariants:
 //! 1. No failure of it stops the agent or fails a request.
-//! 2. A file that has missed a deregistration is deleted, so that the next process does not write that instance back.
+//! 2. A file that has missed a deregistration is deleted, so that the next process does not write that
+//!    instance back.
 
 use crate::log::{Level, Logger};
 use crate::private_file::PrivateFile;

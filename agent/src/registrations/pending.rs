@@ -1,7 +1,8 @@
 //! Turns the pending entries into requests for the ring.
 //!
-//! Invariant: an instance does not appear healthier than it is. The host's own checks precede it, and it comes with the checks of its
-//! caller, in their current states. Placeholders stand for its maintenance mode and for the failing checks of other callers.
+//! Invariant: an instance does not appear healthier than it is. The host's own checks precede it, and it
+//! comes with the checks of its caller, in their current states. Placeholders stand for its maintenance mode
+//! and for the failing checks of other callers.
 
 use super::{Entry, Registrations};
 use consul::at_agent::definition::{Definition, Subject};
