@@ -4,18 +4,19 @@
 //! supervisor (kvnode lock) ── guard (kvnode guard) ── command ── descendants
 //! ```
 //!
-//! The supervisor talks to the ring and receives the user's signals. The guard is a separate process that does nothing but
-//! watch the tree, so it still works when the supervisor is killed, suspended or blocked.
+//! The supervisor talks to the ring and receives the user's signals. The guard is a separate process that
+//! does nothing but watch the tree, so it still works when the supervisor is killed, suspended or blocked.
 //!
 //! Invariants:
 //! 1. The guard is a child subreaper, so no descendant leaves the tree by `setsid` or by a double fork.
-//! 2. If the supervisor dies, the guard kills the tree. If the guard dies, the supervisor, also a subreaper, kills it. If
-//!    both die at once, the kernel kills the command itself, but not its descendants.
+//! 2. If the supervisor dies, the guard kills the tree. If the guard dies, the supervisor, also a subreaper,
+//!    kills it. If both die at once, the kernel kills the command itself, but not its descendants.
 //! 3. The tree is gone by its [`Deadline`], whether or not the supervisor runs.
 //! 4. [`Progress::Finished`] is reported only when no process of the tree is left.
 //! 5. The command inherits no variable that holds one of a node's secrets.
 //!
-//! That holds on Linux. Elsewhere there are no subreapers, and the tree lacks the orphans that [`platform::Descendants`] loses.
+//! That holds on Linux. Elsewhere there are no subreapers, and the tree lacks the orphans that
+//! [`platform::Descendants`] loses.
 //!
 //! Source: prctl(2) on `PR_SET_CHILD_SUBREAPER` and `PR_SET_PDEATHSIG`; credentials(7) on process groups.
 

@@ -1,6 +1,7 @@
 //! The list of commands, and their dispatch.
 //!
-//! Invariant: no module under `commands` imports another. What two of them need is a module at the crate's root.
+//! Invariant: no module under `commands` imports another. What two of them need is a module at the crate's
+//! root.
 
 mod backup;
 mod bench;

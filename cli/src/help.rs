@@ -1,4 +1,5 @@
-//! The help of `kvnode` itself: how to start, and the commands by task. Clap cannot group commands, so it describes only the flags.
+//! The help of `kvnode` itself: how to start, and the commands by task. Clap cannot group commands, so it
+//! describes only the flags.
 
 use clap::Command;
 

@@ -1,4 +1,5 @@
-//! Index definitions and users are stored apart from the keys. A command that moves keys takes them along, or says what it has left.
+//! Index definitions and users are stored apart from the keys. A command that moves keys takes them along, or
+//! says what it has left.
 //!
 //! These notes change no exit code, because the keys are complete.
 

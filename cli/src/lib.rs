@@ -1,7 +1,8 @@
 //! The `kvnode` command line: one binary that is server, client, benchmark and health check.
 //!
-//! `arguments` parses the command line, and `commands` has a module for each command or group of commands. `usage_error`
-//! explains a command line that is not valid. The other modules are what commands share, and import no command.
+//! `arguments` parses the command line, and `commands` has a module for each command or group of commands.
+//! `usage_error` explains a command line that is not valid. The other modules are what commands share, and
+//! import no command.
 
 mod addressed;
 mod arguments;

@@ -1,8 +1,8 @@
 //! `--local`: lets service scripts and container hooks reach a secured node with that node's own settings.
 //!
-//! Invariant: the node's credentials go only to a process that the caller named, to the node of this container, or to the address
-//! in the caller's own settings. Any local user can start a process called `kvnode`, so a node that a search of the machine
-//! finds is only named in an error.
+//! Invariant: the node's credentials go only to a process that the caller named, to the node of this
+//! container, or to the address in the caller's own settings. Any local user can start a process called
+//! `kvnode`, so a node that a search of the machine finds is only named in an error.
 
 use crate::client_error::NO_SERVER_FIX;
 use crate::local_node::{self, RunningNode};

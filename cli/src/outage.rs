@@ -1,4 +1,5 @@
-//! Tells the user when a command has met an outage: that there is no quorum, which nodes are missing and what to do.
+//! Tells the user when a command has met an outage: that there is no quorum, which nodes are missing and what
+//! to do.
 //!
 //! Invariants:
 //! 1. An explained error keeps its exit code and its outcome.

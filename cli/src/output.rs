@@ -3,12 +3,13 @@
 //! Invariants:
 //! 1. Data goes to stdout. Everything else, including errors, goes to stderr.
 //! 2. Every command supports all three formats.
-//! 3. Stored values cannot inject terminal escape sequences: not on a terminal, in JSON, in a table or on stderr.
-//!    Pipes and files receive plain output unmodified.
+//! 3. Stored values cannot inject terminal escape sequences: not on a terminal, in JSON, in a table or on
+//!    stderr. Pipes and files receive plain output unmodified.
 //! 4. A failed write to stderr is ignored. A failed write to stdout does not turn an applied change into a
 //!    failure.
 //! 5. Pipes and files receive exact sizes, and each column stays where it is. A new column goes last.
-//! 6. A file that receives a secret, a token, an export or a backup through stdout is first closed to other users.
+//! 6. A file that receives a secret, a token, an export or a backup through stdout is first closed to other
+//!    users.
 
 use clap::ValueEnum;
 use core::fmt;

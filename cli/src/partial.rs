@@ -1,4 +1,5 @@
-//! What `ls`, `export` and `backup` share for `--partial`, which leaves out the partitions that have no quorum.
+//! What `ls`, `export` and `backup` share for `--partial`, which leaves out the partitions that have no
+//! quorum.
 //!
 //! Invariants:
 //! 1. A result that lacks anything says what, and its exit code is not 0.

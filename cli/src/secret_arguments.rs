@@ -1,9 +1,12 @@
-//! Keeps the values of flags such as `--secret` out of the process list, which every user of the machine can read.
+//! Keeps the values of flags such as `--secret` out of the process list, which every user of the machine can
+//! read.
 //!
-//! The program replaces itself with a copy that has placeholders for those values, and finds them in a variable. Only the
-//! process's own user can read that. Overwriting the arguments instead would hide them from `--local` and `healthcheck` too.
+//! The program replaces itself with a copy that has placeholders for those values, and finds them in a
+//! variable. Only the process's own user can read that. Overwriting the arguments instead would hide them
+//! from `--local` and `healthcheck` too.
 //!
-//! Invariant: [`restored`] returns exactly the arguments that the program was started with, so a flag keeps its precedence.
+//! Invariant: [`restored`] returns exactly the arguments that the program was started with, so a flag keeps
+//! its precedence.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;

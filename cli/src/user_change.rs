@@ -1,4 +1,5 @@
-//! Reports on a change of the ring's users: the nodes at which it is not in force, and the grants that a conversion has added.
+//! Reports on a change of the ring's users: the nodes at which it is not in force, and the grants that a
+//! conversion has added.
 
 use crate::output::Output;
 use auth::grant::Grant;

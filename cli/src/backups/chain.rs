@@ -1,7 +1,8 @@
 //! The files of a point in a destination: a base and its deltas, or one full backup.
 //!
 //! Invariants:
-//! 1. The files are fixed when the point is selected, so a chain that grows meanwhile gives the same data in every pass.
+//! 1. The files are fixed when the point is selected, so a chain that grows meanwhile gives the same data in
+//!    every pass.
 //! 2. A broken link ends the command. An earlier point is only suggested, and only after it was verified.
 
 use super::stored::{self, Found};

@@ -1,7 +1,7 @@
 //! The content of a backup that is read several times.
 //!
-//! Invariant: each pass decrypts and merges the files again, so no decrypted byte reaches a disk, and a container needs no
-//! writable directory.
+//! Invariant: each pass decrypts and merges the files again, so no decrypted byte reaches a disk, and a
+//! container needs no writable directory.
 
 use super::chain::{StoredChain, TRUST_FILE};
 use super::report;

@@ -1,7 +1,7 @@
 //! Reads a collection in key order, one page at a time.
 //!
-//! Invariant: keys are byte-exact. `kvnode.v1` replaces invalid UTF-8 with U+FFFD, so a collection with such keys is read through
-//! etcd's API, which is also the only way to write them.
+//! Invariant: keys are byte-exact. `kvnode.v1` replaces invalid UTF-8 with U+FFFD, so a collection with such
+//! keys is read through etcd's API, which is also the only way to write them.
 
 use crate::client_error::diagnose;
 use crate::input::usage;

@@ -1,7 +1,8 @@
 //! The socket between the supervisor and its guard, with one JSON message per line.
 //!
-//! The socket is the guard's standard input, the only descriptor that a process can take over without `unsafe`. The real
-//! standard input is passed through it first. Either side sees the other's death as the end of the stream.
+//! The socket is the guard's standard input, the only descriptor that a process can take over without
+//! `unsafe`. The real standard input is passed through it first. Either side sees the other's death as the
+//! end of the stream.
 
 use platform::uptime;
 use rustix::io::{FdFlags, fcntl_setfd};

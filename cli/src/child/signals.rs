@@ -1,8 +1,8 @@
 //! The signals that a supervisor forwards to its command.
 //!
 //! Invariants:
-//! 1. The command receives a terminal's Ctrl-C once. It shares the supervisor's process group there, so the kernel has
-//!    already delivered the signal, and many programs skip their cleanup on a second one.
+//! 1. The command receives a terminal's Ctrl-C once. It shares the supervisor's process group there, so the
+//!    kernel has already delivered the signal, and many programs skip their cleanup on a second one.
 //! 2. A signal that was ignored at startup, as under `nohup`, stays ignored here and in the command, except
 //!    SIGINT and SIGTERM.
 

@@ -1,6 +1,7 @@
 //! `bench`: the command-line front end of `loadgen`.
 //!
-//! Invariant: it touches only keys under a random prefix, and deletes them when it ends, fails or gets a signal.
+//! Invariant: it touches only keys under a random prefix, and deletes them when it ends, fails or gets a
+//! signal.
 
 use crate::client_error::diagnose;
 use crate::input::usage;

@@ -1,7 +1,8 @@
 //! `certs`: creates a CA for a ring, and issues node and client certificates.
 //!
 //! Invariants:
-//! 1. A new key is readable only by its owner. A key is replaced only with `--force`, and keeps its permissions.
+//! 1. A new key is readable only by its owner. A key is replaced only with `--force`, and keeps its
+//!    permissions.
 //! 2. Each file is written atomically, the key before its certificate, since nodes reload them on change.
 
 use crate::output::{Output, rows};

@@ -1,4 +1,5 @@
-//! `copy`: copies all keys, TTLs, collections and leases between two online rings, through their client ports.
+//! `copy`: copies all keys, TTLs, collections and leases between two online rings, through their client
+//! ports.
 //!
 //! Each key is read from a quorum of the source and written once to the destination. Further passes then scan
 //! the source again and copy what has changed, until a pass finds nothing new.
@@ -7,8 +8,8 @@
 //! 1. Values that other clients wrote at the destination are overwritten only with `--overwrite`.
 //! 2. An interrupted copy can be rerun: keys that were already copied are recognized by their value.
 //! 3. Each key is counted once: as copied, skipped or differing.
-//! 4. A key, TTL or quota that may not have been copied produces a warning and exit code 8. So does a key that only the
-//!    destination has, unless `--delete` removes it.
+//! 4. A key, TTL or quota that may not have been copied produces a warning and exit code 8. So does a key
+//!    that only the destination has, unless `--delete` removes it.
 
 mod collections;
 mod counts;

@@ -1,6 +1,7 @@
 //! `dev`: a throw-away node for an application's tests.
 //!
-//! Invariant: it takes no setting from the environment or a file, so it never joins a ring or writes to a disk.
+//! Invariant: it takes no setting from the environment or a file, so it never joins a ring or writes to a
+//! disk.
 
 use crate::Serve;
 use crate::backups::signal::stop_signal;

@@ -1,7 +1,8 @@
 //! `export`: writes keys to a file, as JSON Lines or CSV.
 //!
 //! Invariants:
-//! 1. A key that exists during the whole export is written exactly once, with a value that it had during the export.
+//! 1. A key that exists during the whole export is written exactly once, with a value that it had during the
+//!    export.
 //! 2. Memory does not grow with the number of keys.
 //! 3. An export that fails never replaces an existing file.
 //! 4. Without `--overwrite`, neither an empty export nor another ring's replaces a file with keys.

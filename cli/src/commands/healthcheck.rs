@@ -1,7 +1,8 @@
 //! `healthcheck`: probes `/readyz` on the local node, so that images need no HTTP client.
 //!
-//! Swarm has one check for two questions: a rolling update waits for its first success, and a container is killed when it fails
-//! later. So `--or-awaiting-names` checks readiness until it has passed for a process, and from then on only liveness.
+//! Swarm has one check for two questions: a rolling update waits for its first success, and a container is
+//! killed when it fails later. So `--or-awaiting-names` checks readiness until it has passed for a process,
+//! and from then on only liveness.
 
 mod await_all;
 mod probe_tls;

@@ -1,13 +1,17 @@
 //! `import`: writes the keys of a file to a ring.
 //!
-//! The file is read twice: once to check it, and once to write it. Before a question on a terminal, a dry run reads it too.
+//! The file is read twice: once to check it, and once to write it. Before a question on a terminal, a dry run
+//! reads it too.
 //!
 //! Invariants:
 //! 1. A file that is malformed, or has a key twice, changes nothing.
-//! 2. A key with a different value is replaced only with `--overwrite`. So an interrupted import can be repeated.
-//! 3. Each record is counted once: as created, overwritten, unchanged or kept, or with `--delete` as changed since the preview.
-//! 4. Memory does not grow with the number of records, except for the names of Consul's keys that have flags or locks.
-//!    `--delete` takes 24 bytes for each key in its scope, and three times that for one that expires.
+//! 2. A key with a different value is replaced only with `--overwrite`. So an interrupted import can be
+//!    repeated.
+//! 3. Each record is counted once: as created, overwritten, unchanged or kept, or with `--delete` as changed
+//!    since the preview.
+//! 4. Memory does not grow with the number of records, except for the names of Consul's keys that have flags
+//!    or locks. `--delete` takes 24 bytes for each key in its scope, and three times that for one that
+//!    expires.
 
 mod backup_records;
 mod batch;

@@ -1,6 +1,7 @@
 //! `lock`: runs a command while holding a lock.
 //!
-//! Invariant: the command's whole process tree is gone before the lock is released, and before its lease can expire.
+//! Invariant: the command's whole process tree is gone before the lock is released, and before its lease can
+//! expire.
 
 use crate::child::{Deadline, Forward, GRACE, Running};
 use crate::client_error::diagnose;

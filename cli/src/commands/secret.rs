@@ -1,4 +1,5 @@
-//! `secret`: creates a ring's secret, prints its parts, and edits its file for a rotation. It talks to no node.
+//! `secret`: creates a ring's secret, prints its parts, and edits its file for a rotation. It talks to no
+//! node.
 
 use crate::input::usage;
 use crate::options::{ClientOptions, parse_token, read_token};

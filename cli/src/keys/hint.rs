@@ -1,7 +1,7 @@
 //! Looks for a missing key in the other key space that new users confuse it with.
 //!
-//! Invariant: it reads with the user's own permissions, and any error means no hint. So it reveals nothing that the user
-//! could not read.
+//! Invariant: it reads with the user's own permissions, and any error means no hint. So it reveals nothing
+//! that the user could not read.
 
 use super::selection::Selection;
 use crate::client_error::not_found;

@@ -1,6 +1,7 @@
 //! Prints the keys with a prefix while they are read, for `ls`, `find` and `get --prefix`.
 //!
-//! Invariant: a listing that fails or lacks partitions does not exit with 0. After a failure, its JSON is not well-formed.
+//! Invariant: a listing that fails or lacks partitions does not exit with 0. After a failure, its JSON is not
+//! well-formed.
 
 use super::selection::Selection;
 use super::show::{item_json, key_line, lease_text, ttl_text, value_json, value_line, with_ttl};

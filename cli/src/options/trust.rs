@@ -1,4 +1,5 @@
-//! What a command gets from the ring's secret or from a credential: the CAs to trust, the root token and the backup keys.
+//! What a command gets from the ring's secret or from a credential: the CAs to trust, the root token and the
+//! backup keys.
 
 use super::{ClientOptions, parse_token, read_token};
 use client::{Builder, Client};

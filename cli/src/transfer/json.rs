@@ -1,6 +1,8 @@
-//! Records as JSON objects: JSON Lines, and the arrays of `consul kv export` and of Consul's `/v1/kv?recurse`.
+//! Records as JSON objects: JSON Lines, and the arrays of `consul kv export` and of Consul's
+//! `/v1/kv?recurse`.
 //!
-//! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of any length.
+//! The input is cut into objects by matching brackets, so an object may span lines, and an array may be of
+//! any length.
 
 use super::bounds::{Bounds, Place};
 use super::record::{

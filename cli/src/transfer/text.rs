@@ -1,6 +1,7 @@
 //! Decodes a stream of UTF-8 or UTF-16, and counts its lines.
 //!
-//! Invariant: decoding is never lossy. The text before an invalid byte is delivered, and then an error with that byte's line.
+//! Invariant: decoding is never lossy. The text before an invalid byte is delivered, and then an error with
+//! that byte's line.
 
 use super::record::{RECORD_BYTES_MAX, ReadError};
 use errors::text::{Decoder, Undecodable};

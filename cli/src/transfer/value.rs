@@ -1,7 +1,8 @@
 //! Values as JSON, without loss.
 //!
-//! The notation is that of `kvnode get -o json`, with two more tags: `{"$double": "NaN"}` for doubles that JSON has no number
-//! for, and `{"$encoded": BASE64}` with the canonical encoding of a value that could not be read back otherwise.
+//! The notation is that of `kvnode get -o json`, with two more tags: `{"$double": "NaN"}` for doubles that
+//! JSON has no number for, and `{"$encoded": BASE64}` with the canonical encoding of a value that could not
+//! be read back otherwise.
 
 use super::record::from_base64;
 use base64::Engine;

@@ -1,7 +1,8 @@
 //! `backup --keep`: deletes the old backups of one ring, or of one of its collections, from a directory.
 //!
 //! Invariants:
-//! 1. A file is deleted only if it is a backup of the ring and collection that were just saved, or has no bytes.
+//! 1. A file is deleted only if it is a backup of the ring and collection that were just saved, or has no
+//!    bytes.
 //! 2. A backup with data is deleted only if `keep` newer backups of the same have data.
 //! 3. The backup that was just saved stays, even if a clock was wrong.
 

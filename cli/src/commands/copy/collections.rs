@@ -1,9 +1,10 @@
 //! Copies collections, with their leases. Revisions and history stay behind: the destination numbers its own.
 //!
-//! A pass reads a collection from both rings in key order and writes the differences. So the last pass, which finds none, has
-//! verified every value and lease.
+//! A pass reads a collection from both rings in key order and writes the differences. So the last pass, which
+//! finds none, has verified every value and lease.
 //!
-//! Invariant: leased keys are created one by one in their original order, because locks and elections queue by create revision.
+//! Invariant: leased keys are created one by one in their original order, because locks and elections queue
+//! by create revision.
 
 use super::counts::Counts;
 use super::leases::Leases;

@@ -1,10 +1,11 @@
 //! `copy --from etcd://`: moves a live etcd into the collection that a ring serves to etcd's clients.
 //!
-//! The copy reads the source at one revision, and then applies its changes from a watch. The cut-over drains that watch, compares
-//! both ends, and compacts the destination at a revision above the source's.
+//! The copy reads the source at one revision, and then applies its changes from a watch. The cut-over drains
+//! that watch, compares both ends, and compacts the destination at a revision above the source's.
 //!
 //! Invariants:
-//! 1. After the first pass, the destination equals the source at some revision whenever no batch is being written.
+//! 1. After the first pass, the destination equals the source at some revision whenever no batch is being
+//!    written.
 //! 2. A change of the destination that this command did not make ends the copy.
 //! 3. Keys at the destination are replaced or deleted in the first pass only with `--overwrite`.
 //! 4. Success is reported only after every key, value and lease attachment has been compared at both ends.

@@ -1,13 +1,13 @@
-//! Finds and deletes the *extra* keys: those that the destination has after a copy, but the source does not.
+//! Finds and deletes the extra keys, which the destination has after a copy, but the source does not.
 //!
-//! A ring does not remember deletions, so a key that the source has deleted since an earlier copy looks like one that a client
-//! wrote at the destination.
+//! A ring does not remember deletions, so a key that the source has deleted since an earlier copy looks like
+//! one that a client wrote at the destination.
 //!
 //! Invariants:
 //! 1. A key is extra only if a quorum of the source has shown it to be absent.
 //! 2. It is deleted only on the condition that it still has the version with which it was found.
-//! 3. A key is *held*, and is never deleted, if it has a lease that the source lacks and that is more than a TTL. Its holder may
-//!    still renew it, and deleting it would hand a lock to the next waiter.
+//! 3. A key is held, and is never deleted, if it has a lease that the source lacks and that is more than a
+//!    TTL. Its holder may still renew it, and deleting it would hand a lock to the next waiter.
 
 use super::collections::CollectionCopier;
 use super::keys::KeyCopier;

@@ -1,8 +1,9 @@
-//! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can keep renewing them there.
+//! Mirrors the source's leases at the destination, with the same id and TTL, so that their holders can keep
+//! renewing them there.
 //!
 //! Invariants:
-//! 1. A mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full TTL,
-//!    as after a leader change.
+//! 1. A mirrored lease is renewed while the copy runs and the source has it. After that it lasts one full
+//!    TTL, as after a leader change.
 //! 2. A TTL lease has no holder. It gets only the time that it has left, and is never renewed.
 
 use client::v1::{GrantRequest, LeasesRequest, RenewRequest};

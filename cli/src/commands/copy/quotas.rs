@@ -1,4 +1,5 @@
-//! Copies the quotas of collections. It does so after the keys, because a collection can hold more than its quota.
+//! Copies the quotas of collections. It does so after the keys, because a collection can hold more than its
+//! quota.
 
 use crate::client_error::diagnose;
 use client::v1::CollectionSummary;

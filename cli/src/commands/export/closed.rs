@@ -1,4 +1,5 @@
-//! Exports the keys of a node that is closed to clients. Such a node still takes a partial backup, so they come from that.
+//! Exports the keys of a node that is closed to clients. Such a node still takes a partial backup, so they
+//! come from that.
 
 use super::sink::{Sink, temporary_unwritable};
 use super::{Counts, Export};

@@ -1,7 +1,8 @@
 //! Writes the keys of collections, with the remaining times of their leases.
 //!
-//! Many collections have only a few keys, so the first pages of several are read at once, and their calls share the client's
-//! stream to each node. No call is in flight during a write, because a full pipe would make it miss its deadline.
+//! Many collections have only a few keys, so the first pages of several are read at once, and their calls
+//! share the client's stream to each node. No call is in flight during a write, because a full pipe would
+//! make it miss its deadline.
 
 use super::sink::Sink;
 use crate::backups::ttls::now_ms;

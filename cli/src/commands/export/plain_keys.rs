@@ -1,7 +1,7 @@
 //! Streams the plain keys of a ring with their values, which are read from a quorum.
 //!
-//! The reads run ahead of the caller. They are a task of their own, so that a caller that is blocked by a full pipe does not make
-//! them miss their deadlines.
+//! The reads run ahead of the caller. They are a task of their own, so that a caller that is blocked by a
+//! full pipe does not make them miss their deadlines.
 //!
 //! Invariants:
 //! 1. Records are returned in the order of their keys.

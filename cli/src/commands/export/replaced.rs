@@ -1,4 +1,5 @@
-//! Protects the file that an export would replace, because it may be the last copy of a ring that has lost its data.
+//! Protects the file that an export would replace, because it may be the last copy of a ring that has lost
+//! its data.
 
 use crate::transfer::RecordReader;
 use errors::Diagnostic;

@@ -1,7 +1,7 @@
 //! `healthcheck --await-all`: the pod that makes Helm's `--wait` wait for a ring.
 //!
-//! Helm counts a StatefulSet that replaces no pod by itself as ready at once, but it does wait for a Deployment. The image has no
-//! shell, so this command both waits and keeps the pod running.
+//! Helm counts a StatefulSet that replaces no pod by itself as ready at once, but it does wait for a
+//! Deployment. The image has no shell, so this command both waits and keeps the pod running.
 
 use super::probe_tls::ProbeTls;
 use super::{TIMEOUT, may_be_ready};

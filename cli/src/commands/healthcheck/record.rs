@@ -1,11 +1,21 @@
-//! What the image's health check remembers about a node's process between its runs.
+//! The file in which the image's health check remembers, between its runs, whether it has passed for a node's
+//! process, and since when that process has been stalled.
 //!
-//! The node cannot keep this, because it is needed while the node does not answer. So it is a file in `/dev/shm`, which
-//! container engines mount writable even with a read-only root.
+//! The node cannot keep this state, because it is needed while the node does not answer. The file is in
+//! `/dev/shm`, which container engines mount writable even with a read-only root.
+//!
+//! The file has one line: the process, a space, and the time at which a stall began.
+//!
+//! | the file | meaning |
+//! |---|---|
+//! | is missing, or names another process | the check has never passed for this process |
+//! | has an empty time | the check has passed, and the node is not stalled |
+//! | has a time, in seconds of the monotonic clock | the node has failed the liveness check since then |
 //!
 //! Invariants:
-//! 1. A record applies to one process. The next one at that address has to become ready again, and then replaces the file.
-//! 2. Files of other users are ignored, and no link is followed.
+//! 1. A record applies to one process. The next process at that address has to become ready again, and then
+//!    replaces the file.
+//! 2. Files of other users are ignored, and no symbolic link is followed.
 
 use crate::local_node::process_stat_field;
 use config::Listen;

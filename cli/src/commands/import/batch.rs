@@ -1,8 +1,10 @@
-//! Imports a batch of records: reads their keys, and writes those that need it on the condition that they have not changed since.
+//! Imports a batch of records: reads their keys, and writes those that need it on the condition that they
+//! have not changed since.
 //!
 //! A record whose write conflicts or has an unknown outcome goes through the same steps again.
 //!
-//! Plain keys that are expected to be new are written first, on the condition that they are absent. Only the others are then read.
+//! Plain keys that are expected to be new are written first, on the condition that they are absent. Only the
+//! others are then read.
 
 use super::consul_flags::{self, SideRecords};
 use super::counts::Counts;

@@ -1,6 +1,7 @@
 //! The flags of Consul's keys, which are records beside the keys (`docs/design/consul-layout.md`).
 //!
-//! Invariant: importing a key has the effect of Consul's PUT. It replaces value and flags in one revision, and keeps the holder.
+//! Invariant: importing a key has the effect of Consul's PUT. It replaces value and flags in one revision,
+//! and keeps the holder.
 
 use crate::bulk::reader::Item;
 use crate::bulk::writer::Write;

@@ -1,6 +1,7 @@
 //! Finds a key that occurs twice in a file, in bounded memory.
 //!
-//! A 128-bit fingerprint of each key goes to a temporary file. Each pass over that file then checks one share of the fingerprints.
+//! A 128-bit fingerprint of each key goes to a temporary file. Each pass over that file then checks one share
+//! of the fingerprints.
 
 use crate::transfer::Record;
 use std::collections::HashMap;

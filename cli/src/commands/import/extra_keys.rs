@@ -1,7 +1,8 @@
-//! Finds and deletes the *extra* keys: those that the ring has in the scope of an import, but the backup does not.
+//! Finds and deletes the extra keys, which the ring has in the scope of an import, but the backup does not.
 //!
 //! Invariants:
-//! 1. A key is deleted only if the preview has counted it, and only on the condition that it still has the version of then.
+//! 1. A key is deleted only if the preview has counted it, and only on the condition that it still has the
+//!    version of then.
 //! 2. A key with a lease is never deleted, because that could take a lock from its holder.
 //! 3. A Consul key is deleted together with its flags, and not while a session holds it.
 

@@ -1,4 +1,5 @@
-//! The TTLs that the keys of a backup have in the ring. A reset writes a key whose TTL differs, even if its value is equal.
+//! The TTLs that the keys of a backup have in the ring. A reset writes a key whose TTL differs, even if its
+//! value is equal.
 
 use super::key_versions::{KeyVersions, KeyVersionsBuilder};
 use crate::transfer::Record;

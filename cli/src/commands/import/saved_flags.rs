@@ -1,6 +1,7 @@
 //! Consul's flags in a backup or an export, where they are records of their own.
 //!
-//! Invariant: flags are imported exactly if their key is. The records are in no order, so the first pass over the file collects them.
+//! Invariant: flags are imported exactly if their key is. The records are in no order, so the first pass over
+//! the file collects them.
 
 use super::consul_flags::is_valid_key;
 use crate::transfer::Record;

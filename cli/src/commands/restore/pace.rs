@@ -1,8 +1,10 @@
 //! Fits the calls of a restore to the speed of the links.
 //!
-//! A node gives each call a few seconds to reach a quorum. A block that takes longer fails however often it is repeated.
+//! A node gives each call a few seconds to reach a quorum. A block that takes longer fails however often it
+//! is repeated.
 //!
-//! Invariant: until the ring has proved to be fast, and after any failure, one part of a block is sent at a time.
+//! Invariant: until the ring has proved to be fast, and after any failure, one part of a block is sent at a
+//! time.
 
 use backup::Block;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,5 @@
-//! Converts the users of a backup from below feature level 7, whose prefixes also covered the names of collections.
+//! Converts the users of a backup from below feature level 7, whose prefixes also covered the names of
+//! collections.
 
 use crate::user_change::HeldGrant;
 use auth::name_prefixes::{self, BACKUP_MARK};

@@ -1,7 +1,8 @@
 //! The private node of `restore --rehearse`, which runs on a thread of the command and ends with it.
 //!
 //! Invariants:
-//! 1. It takes no setting from the environment except the memory limit. So it has no join address, directory or destination.
+//! 1. It takes no setting from the environment except the memory limit. So it has no join address, directory
+//!    or destination.
 //! 2. It listens only on loopback, and requires a login.
 //! 3. Nothing is restored into a node that has another ring name than the random one of this rehearsal.
 

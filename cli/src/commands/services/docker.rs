@@ -1,9 +1,10 @@
 //! `register --docker`: keeps the labelled containers of one Docker engine registered.
 //!
 //! Invariants:
-//! 1. What is registered follows from the engine's list of containers. An event only says when to read that list, so a
-//!    missed event, or a restart of either side, leaves nothing wrong for long.
-//! 2. A container that has invalid labels, or that the user may not register, is reported once, and affects no other.
+//! 1. What is registered follows from the engine's list of containers. An event only says when to read that
+//!    list, so a missed event, or a restart of either side, leaves nothing wrong for long.
+//! 2. A container that has invalid labels, or that the user may not register, is reported once, and affects
+//!    no other.
 
 mod address;
 mod engine;

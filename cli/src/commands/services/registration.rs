@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. While the service is healthy, an entry that is deleted, altered or lost in an outage is restored.
 //! 2. While it is unhealthy, no lease is renewed, so the entry expires even if the ring cannot be reached.
-//! 3. A lease that could not be renewed is revoked only after the entry has moved to a new one. The ring may have kept that
-//!    lease through the outage, and revoking it first would delete the entry.
+//! 3. A lease that could not be renewed is revoked only after the entry has moved to a new one. The ring may
+//!    have kept that lease through the outage, and revoking it first would delete the entry.
 
 use crate::outage::retry_reason;
 use crate::output::print_stderr;

@@ -1,10 +1,11 @@
 //! Protects cells from spreadsheets, which ignore quotes when they decide what a cell means.
 //!
 //! Invariants:
-//! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe. Reading removes it only
-//!    from a file with all columns of an export, or where a mark says so, because in anyone else's file it is data.
-//! 2. With `--spreadsheet`, every cell with text gets one, because what a spreadsheet reformats depends on its language. The
-//!    row then has a mark for each apostrophe after its type, as in `string+guarded_value`.
+//! 1. A spreadsheet takes no written cell for a formula. Such a cell gets a leading apostrophe. Reading
+//!    removes it only from a file with all columns of an export, or where a mark says so, because in anyone
+//!    else's file it is data.
+//! 2. With `--spreadsheet`, every cell with text gets one, because what a spreadsheet reformats depends on
+//!    its language. The row then has a mark for each apostrophe after its type, as in `string+guarded_value`.
 //! 3. Where a mark shows that a cell was reformatted or cut off, the row is refused.
 
 use std::borrow::Cow;

@@ -1,7 +1,7 @@
 //! Splits delimited text into cells, as in RFC 4180.
 //!
-//! The `csv` crate is not used because it accepts unbalanced quotes, so that a missing one silently merges rows, and because it
-//! does not bound the length of a row.
+//! The `csv` crate is not used because it accepts unbalanced quotes, so that a missing one silently merges
+//! rows, and because it does not bound the length of a row.
 
 use super::super::record::ReadError;
 use super::super::text::Text;

@@ -1,9 +1,11 @@
 //! Writes to the destination in batches, as its only writer.
 //!
 //! Invariants:
-//! 1. Each batch reads the revision before it in the same transaction. If that is not the revision of the last batch, another
-//!    writer has been there. Only while a batch is retried can one go unnoticed, until the final comparison.
-//! 2. A delayed attempt of a batch never overwrites a later batch: it requires that its keys are older than itself.
+//! 1. Each batch reads the revision before it in the same transaction. If that is not the revision of the
+//!    last batch, another writer has been there. Only while a batch is retried can one go unnoticed, until
+//!    the final comparison.
+//! 2. A delayed attempt of a batch never overwrites a later batch: it requires that its keys are older than
+//!    itself.
 //! 3. Each change gets a revision above the one that it has at the source.
 
 use super::connection::{ALL, Connection, kv};

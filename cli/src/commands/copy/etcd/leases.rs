@@ -1,8 +1,10 @@
 //! Mirrors the source's leases at the destination, with the same id and granted TTL.
 //!
 //! Invariants:
-//! 1. A mirrored lease does not expire while the copy runs. Its keys are deleted by the source's events, like any others.
-//! 2. It is revoked only after the copy has passed the revision at which it was found to have ended, when it has no keys left.
+//! 1. A mirrored lease does not expire while the copy runs. Its keys are deleted by the source's events, like
+//!    any others.
+//! 2. It is revoked only after the copy has passed the revision at which it was found to have ended, when it
+//!    has no keys left.
 
 use super::connection::Connection;
 use super::diagnostics::diverged;

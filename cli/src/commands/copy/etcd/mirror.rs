@@ -1,7 +1,7 @@
 //! The steps of a copy from etcd: the first pass, applying changes, and the cut-over.
 //!
-//! Invariant: the keys by which locks and elections queue are created one by one in their original order, because their create
-//! revisions decide who is next.
+//! Invariant: the keys by which locks and elections queue are created one by one in their original order,
+//! because their create revisions decide who is next.
 
 use super::super::progress;
 use super::changes::Changes;

@@ -1,8 +1,9 @@
 //! Chooses the range requests that read all keys of etcd in order.
 //!
-//! etcd limits a response only by its number of keys, and any key may have the largest value, so pages must be short. But etcd also
-//! walks over all keys of a range to count them, which would make short pages take quadratic time. So a range ends with the keys that
-//! share a prefix with the last one. That prefix grows while the range has many keys, and shrinks when it has no more.
+//! etcd limits a response only by its number of keys, and any key may have the largest value, so pages must
+//! be short. But etcd also walks over all keys of a range to count them, which would make short pages take
+//! quadratic time. So a range ends with the keys that share a prefix with the last one. That prefix grows
+//! while the range has many keys, and shrinks when it has no more.
 //!
 //! Invariants:
 //! 1. The pages follow each other without a gap or an overlap.

@@ -1,7 +1,7 @@
 //! The address at which clients reach a container.
 //!
-//! An address in a bridge is valid only on its own host, and other hosts have the same. It is registered only if it was asked for, or
-//! if nothing says that clients are elsewhere.
+//! An address in a bridge is valid only on its own host, and other hosts have the same. It is registered only
+//! if it was asked for, or if nothing says that clients are elsewhere.
 
 use super::engine::Container;
 use errors::key_text;

@@ -1,6 +1,7 @@
 //! The four read-only calls of Docker's Engine API that registration needs. Podman serves them too.
 //!
-//! Paths have no version, so the engine uses its own. Every field that is read here exists since API 1.25 or is optional.
+//! Paths have no version, so the engine uses its own. Every field that is read here exists since API 1.25 or
+//! is optional.
 
 use config::discovery::Networks;
 use http::StatusCode;

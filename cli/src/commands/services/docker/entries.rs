@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. An entry that is deleted, altered or lost in an outage is restored, unless another lease has taken it.
-//! 2. An entry is deleted only while it is on one of these leases. Its address may by now belong to a container on another host.
+//! 2. An entry is deleted only while it is on one of these leases. Its address may by now belong to a
+//!    container on another host.
 //! 3. A lease that could not be renewed is revoked only after all entries have moved to a new one.
 
 use crate::commands::services::log::log;
