@@ -1,10 +1,11 @@
-//! The retry policy of sequential and hedged calls: what follows a failed attempt, after what pause, and which error is reported.
+//! The retry policy of sequential and hedged calls: what follows a failed attempt, after what pause, and
+//! which error is reported.
 //!
 //! Invariants:
 //! 1. A read is never reported as possibly applied.
 //! 2. Any other call is reported as not applied only if every attempt was.
-//! 3. A node's answer that there is no quorum, or that it is not ready, outranks a later attempt that the deadline cut short,
-//!    within those rules.
+//! 3. A node's answer that there is no quorum, or that it is not ready, outranks a later attempt that the
+//!    deadline cut short, within those rules.
 
 use crate::authorization::Authorization;
 use crate::error::{Error, FailedAttempt, Outcome};

@@ -1,4 +1,5 @@
-//! Backup and restore. `kvnode backup` and `kvnode restore` add files, verification and retries to these calls.
+//! Backup and restore. `kvnode backup` and `kvnode restore` add files, verification and retries to these
+//! calls.
 
 use crate::call_stream::Encode;
 use crate::pool::Node;

@@ -1,6 +1,8 @@
-//! Sends the unary calls of one connection on a stream of `kvnode.v1.Calls`, and replaces that stream when it ends.
+//! Sends the unary calls of one connection on a stream of `kvnode.v1.Calls`, and replaces that stream when it
+//! ends.
 //!
-//! This happens within one attempt, below retries and routing. A call gets the response or the status that it would get on its own.
+//! This happens within one attempt, below retries and routing. A call gets the response or the status that it
+//! would get on its own.
 //!
 //! Invariants:
 //! 1. No call waits for the response to another. Only a write waits for a stream to open, and only briefly.

@@ -3,8 +3,8 @@
 //! Invariants:
 //! 1. A member is used only after the node at its advertised address has answered with that member's ID.
 //! 2. A refresh that no node answers, or that finds no reachable member, forgets no member.
-//! 3. Each call to a discovered address names the ring in which the member has answered, so that a node of another ring
-//!    refuses it. A given endpoint may lead to any ring, such as a restored one.
+//! 3. Each call to a discovered address names the ring in which the member has answered, so that a node of
+//!    another ring refuses it. A given endpoint may lead to any ring, such as a restored one.
 
 use crate::Client;
 use crate::pool::Node;

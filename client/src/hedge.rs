@@ -1,7 +1,7 @@
 //! Hedged requests, for idempotent calls that cannot afford to wait for a paused or partitioned node.
 //!
-//! When a node is slow, the call is also sent to the next one, and the first answer counts. Unlike a short timeout, this
-//! still succeeds when every node is slow, as during a leader election.
+//! When a node is slow, the call is also sent to the next one, and the first answer counts. Unlike a short
+//! timeout, this still succeeds when every node is slow, as during a leader election.
 //!
 //! Source: Dean and Barroso, "The Tail at Scale".
 

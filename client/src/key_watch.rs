@@ -1,6 +1,7 @@
 //! A watch of plain keys that fails over to another node, and a mirror that lists again by itself.
 //!
-//! Invariant: a new stream starts at a position whose events have all been returned, so a state may repeat, but none is missed.
+//! Invariant: a new stream starts at a position whose events have all been returned, so a state may repeat,
+//! but none is missed.
 
 use crate::attempts::Effect;
 use crate::find::{Filter, documents, optional_value};

@@ -1,8 +1,8 @@
 //! The Rust client of kvnode, a peer-to-peer strongly consistent key-value store.
 //!
 //! A [`Client`] keeps connections to several nodes, fails over between them, routes requests directly to the
-//! leader of a key where it can, and retries within a deadline when that is safe. It never retries a
-//! write whose outcome is unknown: that is [`Error::Unknown`]. Every other error means "not applied". With several
+//! leader of a key where it can, and retries within a deadline when that is safe. It never retries a write
+//! whose outcome is unknown: that is [`Error::Unknown`]. Every other error means "not applied". With several
 //! endpoints, it checks that a node is ready before it sends the first write there.
 //!
 //! ```no_run

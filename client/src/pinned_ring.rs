@@ -1,4 +1,5 @@
-//! The ID of the ring that an agent or a discovered member names in its calls, so that no other ring serves them.
+//! The ID of the ring that an agent or a discovered member names in its calls, so that no other ring serves
+//! them.
 
 use ring::RingId;
 use std::sync::Arc;

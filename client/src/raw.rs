@@ -1,7 +1,7 @@
 //! Wire-level calls for tools that replicate a collection exactly: leases by id, and keys that are not UTF-8.
 //!
-//! `kvnode.v1` shows such keys with U+FFFD, so they are reachable only through etcd's API, in the collection that the node serves
-//! there (`--etcd-collection`).
+//! `kvnode.v1` shows such keys with U+FFFD, so they are reachable only through etcd's API, in the collection
+//! that the node serves there (`--etcd-collection`).
 
 use crate::attempts::Effect;
 use crate::error::Error;

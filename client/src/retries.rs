@@ -1,4 +1,5 @@
-//! Chooses the node and the timeout for each attempt of a unary call, and decides whether another attempt follows.
+//! Chooses the node and the timeout for each attempt of a unary call, and decides whether another attempt
+//! follows.
 //!
 //! Nothing here depends on the call's types, so it is compiled once for all calls.
 

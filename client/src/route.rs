@@ -1,6 +1,7 @@
 //! Client-side routing: chooses a call's first node, from one node's recent view of the ring.
 //!
-//! Routes are only hints. A stale one costs an extra hop, since any node of the ring can serve any key, and others refuse the call.
+//! Routes are only hints. A stale one costs an extra hop, since any node of the ring can serve any key, and
+//! others refuse the call.
 
 use crate::pool::Node;
 use proto::v1;

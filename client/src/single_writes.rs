@@ -1,8 +1,10 @@
-//! Writes that go in a request of their own, which a proxy may repeat. Each has a ticket, unless it is a commit.
+//! Writes that go in a request of their own, which a proxy may repeat. Each has a ticket, unless it is a
+//! commit.
 //!
 //! Invariants:
 //! 1. A ticket is replaced only after the response of the sending that has used it.
-//! 2. Any other refusal for a node's state, its load or the login speaks for one sending, so it leaves the outcome unknown.
+//! 2. Any other refusal for a node's state, its load or the login speaks for one sending, so it leaves the
+//!    outcome unknown.
 //!
 //! Source: `docs/design/commits.md`.
 

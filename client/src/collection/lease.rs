@@ -1,8 +1,8 @@
 //! A lease that is renewed for as long as its guard lives.
 //!
 //! Invariants:
-//! 1. The ring does not expire the lease before [`Lease::expires_at`]. That time counts from when the last successful renewal
-//!    was sent, and the leader counts from when it arrived.
+//! 1. The ring does not expire the lease before [`Lease::expires_at`]. That time counts from when the last
+//!    successful renewal was sent, and the leader counts from when it arrived.
 //! 2. A lease that is lost stays lost.
 
 use super::{Collection, CollectionsClient};

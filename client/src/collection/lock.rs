@@ -1,10 +1,11 @@
 //! Locks and leader elections, built on a FIFO queue of keys.
 //!
-//! Each waiter has its own key and lease, so a crashed waiter leaves the queue within its TTL. The key's creation
-//! revision is its place in the queue, and the holder's fencing token: higher than that of every earlier holder.
+//! Each waiter has its own key and lease, so a crashed waiter leaves the queue within its TTL. The key's
+//! creation revision is its place in the queue, and the holder's fencing token: higher than that of every
+//! earlier holder.
 //!
-//! Source: etcd's lock and election recipes. Keys are named as by etcd's clients: `NAME/LEASE`, with the lease ID
-//! in hexadecimal.
+//! Source: etcd's lock and election recipes. Keys are named as by etcd's clients: `NAME/LEASE`, with the
+//! lease ID in hexadecimal.
 
 use super::Collection;
 use super::edit::{Compare, Edit};

@@ -1,8 +1,8 @@
 //! Lists the latest revisions of a collection.
 //!
-//! The leader summarizes them. Until the ring is at feature level 8, the client does that with watches. Those replay
-//! the history only forwards, so it is read in windows, each of which ends where the previous one began and is
-//! several times as wide.
+//! The leader summarizes them. Until the ring is at feature level 8, the client does that with watches. Those
+//! replay the history only forwards, so it is read in windows, each of which ends where the previous one
+//! began and is several times as wide.
 //!
 //! Invariant: memory depends on the limit and on the largest revision, but not on the length of the history.
 

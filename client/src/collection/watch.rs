@@ -1,9 +1,10 @@
 //! A watch that fails over to another node.
 //!
 //! Invariants:
-//! 1. Each revision is delivered whole, once and in order: every message holds one revision, and a new stream starts after
-//!    the last one.
-//! 2. A watch never resumes in another history. If the ring's ID has changed or the revision has gone back, it fails.
+//! 1. Each revision is delivered whole, once and in order: every message holds one revision, and a new stream
+//!    starts after the last one.
+//! 2. A watch never resumes in another history. If the ring's ID has changed or the revision has gone back,
+//!    it fails.
 
 use super::range::{Item, Span};
 use super::{Collection, CollectionsClient};

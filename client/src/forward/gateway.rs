@@ -1,8 +1,10 @@
 //! Chooses the node for requests that cannot be hedged: writes, and reads that wait for minutes.
 //!
 //! Invariants:
-//! 1. A node that was chosen as ready has passed a health check within the last second. Without requests, nothing is checked.
-//! 2. The choice changes only if its node is silent, or if it is not ready and another is. So a ring without a quorum still answers.
+//! 1. A node that was chosen as ready has passed a health check within the last second. Without requests,
+//!    nothing is checked.
+//! 2. The choice changes only if its node is silent, or if it is not ready and another is. So a ring without
+//!    a quorum still answers.
 
 use crate::link::timeout_moving;
 use crate::pool::Node;

@@ -1,4 +1,5 @@
-//! Detects that a node with open watches is paused or has lost its quorum. The streams themselves just stay silent then.
+//! Detects that a node with open watches is paused or has lost its quorum. The streams themselves just stay
+//! silent then.
 
 use super::Node;
 use crate::link::timeout_moving;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. The ID, the point and the call are chosen before the first sending, and never change.
-//! 2. A response is the verdict for all sendings. An error status speaks only for the sending that it answers.
+//! 2. A response is the verdict for all sendings. An error status speaks only for the sending that it
+//!    answers.
 //! 3. A commit that writes lets its transaction run again only if a response has denied it.
 //!
 //! Source: `docs/design/commits.md`.

@@ -1,4 +1,5 @@
-//! What one run of a transaction has done in its collection. The node evaluates the operations, and returns a log entry for each key.
+//! What one run of a transaction has done in its collection. The node evaluates the operations, and returns a
+//! log entry for each key.
 //!
 //! Invariants:
 //! 1. All reads have one revision, which the first one chooses.

@@ -1,7 +1,8 @@
 //! The points of commits: the call that reads one, and a cache of recent ones.
 //!
 //! Invariants:
-//! 1. The clock decides only when a point is replaced. Any point is safe for a commit that has not been sent yet.
+//! 1. The clock decides only when a point is replaced. Any point is safe for a commit that has not been sent
+//!    yet.
 //! 2. A point that has reserved keys or postponed forgetting serves one commit, and is not cached.
 
 use super::retries::Retry;

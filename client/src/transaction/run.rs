@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. An operation that would add a second collection sends nothing, and the run can no longer commit.
-//! 2. A run with plain keys and a collection ends with a commit even if it writes nothing, because only that proves that
-//!    its reads held at one instant.
+//! 2. A run with plain keys and a collection ends with a commit even if it writes nothing, because only that
+//!    proves that its reads held at one instant.
 
 use super::commit::commit;
 use super::draft::{CollectionDraft, Draft, Turn};
