@@ -1,4 +1,5 @@
-//! The `kvnode` process: wires the settings, the event loop and the client protocols together, and supervises them.
+//! The `kvnode` process: wires the settings, the event loop and the client protocols together, and supervises
+//! them.
 
 mod listen;
 mod members_file;

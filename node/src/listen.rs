@@ -1,7 +1,7 @@
 //! Finding and binding the addresses of a node.
 //!
-//! An overlay network may come up after the node: WireGuard at boot, or Weave in a container that already runs. So the node
-//! waits for a configured address, and revises an automatic one until it first serves.
+//! An overlay network may come up after the node: WireGuard at boot, or Weave in a container that already
+//! runs. So the node waits for a configured address, and revises an automatic one until it first serves.
 
 use crate::run_error::RunError;
 use crate::seeds::resolve;

@@ -1,4 +1,5 @@
-//! Variables with which tests change how a node process starts. Without the feature `test-hooks`, the program ignores them.
+//! Variables with which tests change how a node process starts. Without the feature `test-hooks`, the program
+//! ignores them.
 
 fn variable(name: &str) -> Option<String> {
     if cfg!(feature = "test-hooks") { std::env::var(name).ok() } else { None }

@@ -1,7 +1,8 @@
 //! Keeps two copies of one data directory, as from a machine image, from both serving.
 //!
-//! In a ring, the other members detect a duplicate node id. If the directory lists no other members, the process
-//! checks for a duplicate itself: at its join addresses before it starts, and in every handshake afterwards.
+//! In a ring, the other members detect a duplicate node id. If the directory lists no other members, the
+//! process checks for a duplicate itself: at its join addresses before it starts, and in every handshake
+//! afterwards.
 //!
 //! Invariant: only a directory without data and without other members is emptied.
 

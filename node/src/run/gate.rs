@@ -1,8 +1,9 @@
 //! Delays a first node's clients until its probation is over.
 //!
-//! A node without join addresses, or with `--create`, usually starts a new ring, and scripts use it as soon as its port is open. It may
-//! also be a restarted member, so it must not answer before its old ring has had time to reclaim it. Its ports are bound at once, and
-//! early clients wait in the listen backlog instead of being refused.
+//! A node without join addresses, or with `--create`, usually starts a new ring, and scripts use it as soon
+//! as its port is open. It may also be a restarted member, so it must not answer before its old ring has had
+//! time to reclaim it. Its ports are bound at once, and early clients wait in the listen backlog instead of
+//! being refused.
 
 use core::time::Duration;
 use runtime::task;

@@ -1,4 +1,5 @@
-//! Tells the other members that this node is reading its data directory, so that they do not replace it meanwhile.
+//! Tells the other members that this node is reading its data directory, so that they do not replace it
+//! meanwhile.
 //!
 //! This node opens the connections, because it may have restarted at an address that the others do not know.
 

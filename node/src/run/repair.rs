@@ -1,11 +1,12 @@
 //! Replaces a node whose data directory is damaged or an old copy.
 //!
-//! Such a node may have forgotten votes, so it must never vote under its id again. The process joins the ring as a gateway
-//! instead. Once the ring has shown that it can do without the directory, the old id is retired, the directory is set
-//! aside, and the process starts over as a new durable node.
+//! Such a node may have forgotten votes, so it must never vote under its id again. The process joins the ring
+//! as a gateway instead. Once the ring has shown that it can do without the directory, the old id is retired,
+//! the directory is set aside, and the process starts over as a new durable node.
 //!
 //! Invariants:
-//! 1. The directory is set aside only after a linearizable read in every partition of its own ring has succeeded without it.
+//! 1. The directory is set aside only after a linearizable read in every partition of its own ring has
+//!    succeeded without it.
 //! 2. Nothing is deleted, and the gateway creates no ring.
 
 use crate::run_error::RunError;

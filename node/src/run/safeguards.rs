@@ -1,6 +1,7 @@
 //! Keeps a dropped setting from opening the data of a node that was secured.
 //!
-//! Invariant: a start only adds to the safeguards that a directory remembers. Only `kvnode data unsecure` removes them.
+//! Invariant: a start only adds to the safeguards that a directory remembers. Only `kvnode data unsecure`
+//! removes them.
 
 use crate::run_error::RunError;
 use config::Settings;

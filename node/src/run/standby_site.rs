@@ -1,7 +1,8 @@
 //! Keeps an old site from serving its old data when it is restarted with `--standby-of`.
 //!
-//! A member starts closed, and opens when that destination shows no successor of its ring. It also opens if the destination cannot
-//! be read, but only with a value that has fitted its ring before. The data directory remembers those values.
+//! A member starts closed, and opens when that destination shows no successor of its ring. It also opens if
+//! the destination cannot be read, but only with a value that has fitted its ring before. The data directory
+//! remembers those values.
 
 use crate::run_error::RunError;
 use config::Settings;

@@ -1,7 +1,8 @@
 //! Stops a node, in order to exit or to start over.
 //!
-//! On a signal, a memory-only node leaves its ring and hands over its replicas. A durable node hands over only its
-//! leadership, and stays a member. The core alone decides when the node may exit (`dht::membership::stopping`).
+//! On a signal, a memory-only node leaves its ring and hands over its replicas. A durable node hands over
+//! only its leadership, and stays a member. The core alone decides when the node may exit
+//! (`dht::membership::stopping`).
 
 mod report;
 

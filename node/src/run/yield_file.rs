@@ -1,4 +1,5 @@
-//! Keeps a durable node that has yielded closed through its restarts, whether or not the older ring can be reached.
+//! Keeps a durable node that has yielded closed through its restarts, whether or not the older ring can be
+//! reached.
 //!
 //! Invariant: the file counts only for the node that it names. A node that was dissolved has a new id.
 

@@ -1,4 +1,5 @@
-//! The last log line and the exit code of a stopping node, which say what it leaves behind and what the operator has to do about it.
+//! The last log line and the exit code of a stopping node, which say what it leaves behind and what the
+//! operator has to do about it.
 
 use super::StopOutcome;
 use errors::Exit;
