@@ -1,4 +1,5 @@
-//! `agent/self`, `agent/members`, `status` and `operator`. The partition of the collection `services` stands for Consul's Raft cluster.
+//! `agent/self`, `agent/members`, `status` and `operator`. The partition of the collection `services` stands
+//! for Consul's Raft cluster.
 
 use crate::catalog::schema;
 use crate::diagnostics::not_supported;

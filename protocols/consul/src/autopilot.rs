@@ -1,6 +1,7 @@
 //! `operator/autopilot/configuration`, a record of the ring's own collection.
 //!
-//! `CleanupDeadServers` says whether hosts that stay dead are removed. The other settings have no counterpart, and must stay zero.
+//! `CleanupDeadServers` says whether hosts that stay dead are removed. The other settings have no
+//! counterpart, and must stay zero.
 
 use crate::body::{self, Members};
 use crate::diagnostics::not_supported;

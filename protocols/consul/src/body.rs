@@ -1,4 +1,5 @@
-//! Request bodies, and JSON as Go decodes it: the case of a name does not matter, and `null` is the same as a missing member.
+//! Request bodies, and JSON as Go decodes it: the case of a name does not matter, and `null` is the same as a
+//! missing member.
 
 use crate::diagnostics::{malformed, not_supported};
 use crate::response::Error;

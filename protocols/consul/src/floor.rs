@@ -1,10 +1,11 @@
-//! Makes the nodes agree on indexes, although each knows only the changes after some revision (`docs/design/registry.md`, "The index").
+//! Makes the nodes agree on indexes, although each knows only the changes after some revision
+//! (`docs/design/registry.md`, "The index").
 //!
-//! A *floor* is a record of the ring's own collection: the revisions below which no node gives an index.
+//! They agree on a floor, which is a record of the ring's own collection.
 //!
 //! Invariants:
-//! 1. A node answers only with a floor after which it knows all changes, and raises the floor if it has to. So the later of the floor and a
-//!    result's last change is the same at every node.
+//! 1. A node answers only with a floor after which it knows all changes, and raises the floor if it has to.
+//!    So the later of the floor and a result's last change is the same at every node.
 //! 2. A floor never falls, and a linearizable request reads it after it has begun.
 //! 3. No request fails for it. While the record is unavailable, a node answers from what it knows itself.
 

@@ -1,10 +1,12 @@
 //! The route of `kvnode agent` itself ([`formats::discovery::host`]).
 //!
 //! Invariants:
-//! 1. A heartbeat reads only the records of its host. If nothing has changed, it costs the ring one renewal of a lease.
+//! 1. A heartbeat reads only the records of its host. If nothing has changed, it costs the ring one renewal
+//!    of a lease.
 //! 2. A result that cannot be written does not fail the heartbeat. The agent sends it again.
-//! 3. Any client can name a host. So a check is *local* only for the agent's process through which it was registered, and for later ones
-//!    with the same user. Only they get its credentials, and may call their loopback addresses for it.
+//! 3. Any client can name a host. So a check is *local* only for the agent's process through which it was
+//!    registered, and for later ones with the same user. Only they get its credentials, and may call their
+//!    loopback addresses for it.
 
 use crate::body;
 use crate::definition::check_meta;

@@ -1,7 +1,8 @@
 //! Which agent a request is for.
 //!
-//! A Consul agent runs on each machine, and IDs are unique only there. Nomad also removes every service of its agent that it does not know.
-//! So the agent is the *caller's* machine, not the node that it asks: every node gives it the same answer, and two machines share nothing.
+//! A Consul agent runs on each machine, and IDs are unique only there. Nomad also removes every service of
+//! its agent that it does not know. So the agent is the caller's machine, not the node that it asks: every
+//! node gives it the same answer, and two machines share nothing.
 //!
 //! An agent only separates IDs. Permissions belong to users.
 

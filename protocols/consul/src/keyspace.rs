@@ -2,9 +2,11 @@
 //!
 //! Invariants:
 //! 1. A request reads all its records at one revision.
-//! 2. A caller is authorized for the keys that it names. The records behind them are read and written with the node's own permissions.
+//! 2. A caller is authorized for the keys that it names. The records behind them are read and written with
+//!    the node's own permissions.
 //!
-//! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, and `transact` repeats an attempt after a conflict.
+//! The crate `consul_keys` defines the records and changes them. Here, `reader` reads them, and `transact`
+//! repeats an attempt after a conflict.
 
 mod blocking;
 mod key_changes;

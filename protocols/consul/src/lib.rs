@@ -2,13 +2,16 @@
 //!
 //! Invariants:
 //! 1. A request without `stale` or `cached` is linearizable.
-//! 2. Every route needs a permission on the collection behind it, and a blocking query checks it again before it answers.
-//! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an ignored filter for a match.
+//! 2. Every route needs a permission on the collection behind it, and a blocking query checks it again before
+//!    it answers.
+//! 3. What is not supported is an error with status 501. Clients would take a 404 for a missing key, and an
+//!    ignored filter for a match.
 //!
-//! `endpoint`, `params` and `body` parse a request. For services, `read` waits for the catalog, and `catalog` and `agent` build the JSON.
-//! `registration` and `local` serve the agent that `identity` finds, and `definition` decodes what it registers. `heartbeat` serves `kvnode agent`,
-//! which runs the same routes on its own records through [`at_agent`].
-//! `kv`, `session` and `txn` serve their routes from `keyspace`, which keeps keys and sessions in a collection.
+//! `endpoint`, `params` and `body` parse a request. For services, `read` waits for the catalog, and `catalog`
+//! and `agent` build the JSON. `registration` and `local` serve the agent that `identity` finds, and
+//! `definition` decodes what it registers. `heartbeat` serves `kvnode agent`, which runs the same routes on
+//! its own records through [`at_agent`]. `kv`, `session` and `txn` serve their routes from `keyspace`, which
+//! keeps keys and sessions in a collection.
 
 mod agent;
 pub mod at_agent;

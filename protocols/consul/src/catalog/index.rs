@@ -1,10 +1,12 @@
 //! `X-Consul-Index` of the catalog: one number for the revisions of its two collections.
 //!
-//! In a new ring it is their sum, which has at most 14 digits. In one from an earlier release it stays a weighted sum, so that it
-//! does not fall. While both revisions are small, such an index names one pair of them.
+//! In a new ring it is their sum, which has at most 14 digits. In one from an earlier release it stays a
+//! weighted sum, so that it does not fall. While both revisions are small, such an index names one pair of
+//! them.
 //!
-//! Large revisions, as those from the clock, do not fit into one number. A result then has only one valid index at a time:
-//! that of its last change, or of the floor. Neither of those revisions ever falls, so an equal sum shows that both are the same.
+//! Large revisions, as those from the clock, do not fit into one number. A result then has only one valid
+//! index at a time: that of its last change, or of the floor. Neither of those revisions ever falls, so an
+//! equal sum shows that both are the same.
 //!
 //! Invariants:
 //! 1. The index of a response is that of revisions at which its content was current.

@@ -1,4 +1,5 @@
-//! The fields that the parameter `filter` can name in each kind of element. Those of the service mesh exist, and are empty.
+//! The fields that the parameter `filter` can name in each kind of element. Those of the service mesh exist,
+//! and are empty.
 
 use filter::schema::FieldType::{self, Container, Flag, Numeric, Text};
 use filter::schema::Place::{self, Direct, InElements, Omitted};

@@ -1,4 +1,5 @@
-//! Blocking queries of keys and sessions. They wait at the node's watch hub, so any number of them costs the ring one long poll.
+//! Blocking queries of keys and sessions. They wait at the node's watch hub, so any number of them costs the
+//! ring one long poll.
 //!
 //! Invariants:
 //! 1. A waiting query holds no data, and counts towards the node's memory.

@@ -1,6 +1,7 @@
 //! The indexes of ranges: the revision of their last change, or the [`Floor`] if that is later.
 //!
-//! The records do not show when another was deleted, so a node reads the collection's history since its last query of a range.
+//! The records do not show when another was deleted, so a node reads the collection's history since its last
+//! query of a range.
 //!
 //! Invariants:
 //! 1. A range had the same records at its index as in the response.

@@ -1,6 +1,7 @@
 //! Runs operations on keys as one optimistic transaction: read, apply, commit, and again after a conflict.
 //!
-//! Invariant: only a commit that was certainly not applied is repeated. An unknown outcome is reported to the client.
+//! Invariant: only a commit that was certainly not applied is repeated. An unknown outcome is reported to the
+//! client.
 
 use super::Keyspace;
 use super::reader::Reader;

@@ -1,6 +1,7 @@
 //! Divides work between the runners by rendezvous hashing (Thaler and Ravishankar, 1998).
 //!
-//! Invariant: nodes with the same registry agree on the assignment, and a runner that comes or goes moves only its own share.
+//! Invariant: nodes with the same registry agree on the assignment, and a runner that comes or goes moves
+//! only its own share.
 
 use formats::discovery::records::{Id, ProbeRecord};
 use formats::discovery::registry::Registry;

@@ -1,9 +1,10 @@
 //! What clients can change in the registry, and the records that each change writes.
 //!
 //! Invariants:
-//! 1. A caller may change an instance and its checks if it may write `NAME/` in the collection `services`, both for the old name and for the
-//!    new one. A node and its checks concern all services.
-//! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent deregistration conflicts.
+//! 1. A caller may change an instance and its checks if it may write `NAME/` in the collection `services`,
+//!    both for the old name and for the new one. A node and its checks concern all services.
+//! 2. No check outlives its instance. Adding one writes the instance again, so that a concurrent
+//!    deregistration conflicts.
 //! 3. A change that leaves everything as it is writes nothing.
 
 use crate::registrar::host;

@@ -1,8 +1,11 @@
-//! Runs the checks that are assigned to this node, each in a task of its own. Those of a host with an agent are left to that.
+//! Runs the checks that are assigned to this node, each in a task of its own. Those of a host with an agent
+//! are left to that.
 //!
 //! Invariants:
-//! 1. A result is written only if the check and this node's registration as a runner are as they were before the run began.
-//! 2. The open connections and name lookups are bounded. Critical checks have their own bounds, and so have new and suspected ones, so that targets that never answer delay no others.
+//! 1. A result is written only if the check and this node's registration as a runner are as they were before
+//!    the run began.
+//! 2. The open connections and name lookups are bounded. Critical checks have their own bounds, and so have
+//!    new and suspected ones, so that targets that never answer delay no others.
 
 use crate::registrar::assignment::{Assignment, Duty, hash};
 use crate::registrar::plan::Plan;

@@ -1,4 +1,5 @@
-//! The records of a host with an agent: its node, and a TTL check of that node which only the agent's heartbeat passes.
+//! The records of a host with an agent: its node, and a TTL check of that node which only the agent's
+//! heartbeat passes.
 
 use crate::registrar::plan::Plan;
 use crate::response::Error;

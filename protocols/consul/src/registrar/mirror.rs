@@ -1,7 +1,9 @@
-//! Publishes the instances that were registered over HTTP in the collection `services`, for programs that read or watch it.
+//! Publishes the instances that were registered over HTTP in the collection `services`, for programs that
+//! read or watch it.
 //!
 //! Invariants:
-//! 1. An instance has a copy there while it is not critical. Copies follow from the current state, so a lost or late write is corrected.
+//! 1. An instance has a copy there while it is not critical. Copies follow from the current state, so a lost
+//!    or late write is corrected.
 //! 2. A key that is no copy is never changed.
 
 use crate::registrar::assignment::Assignment;

@@ -1,6 +1,7 @@
 //! Writes that are derived from one state of the registry.
 //!
-//! Invariant: they apply together, and only if every record that they write or depend on is still as in that state.
+//! Invariant: they apply together, and only if every record that they write or depend on is still as in that
+//! state.
 
 use formats::discovery::host::HOST_CHECK;
 use formats::discovery::records::{

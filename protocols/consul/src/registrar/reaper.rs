@@ -1,7 +1,8 @@
-//! Deregisters instances whose check has been critical for longer than they asked for, and hosts that stay dead.
+//! Deregisters instances whose check has been critical for longer than they asked for, and hosts that stay
+//! dead.
 //!
-//! Invariant: it is never early. The time starts again when the check moves to another runner, and after an outage.
-//! It does not run while a recovery could not be seen or written.
+//! Invariant: it is never early. The time starts again when the check moves to another runner, and after an
+//! outage. It does not run while a recovery could not be seen or written.
 
 use crate::autopilot;
 use crate::registrar::assignment::Assignment;

@@ -1,7 +1,8 @@
 //! This node's share of the registry's background work.
 //!
 //! Invariants:
-//! 1. A node gets work only while it renews the lease of its runner record, so the work of one that is dead or cut off moves to the others.
+//! 1. A node gets work only while it renews the lease of its runner record, so the work of one that is dead
+//!    or cut off moves to the others.
 //! 2. Until something is registered, a node writes nothing and keeps no copy of the registry.
 //! 3. Following changes takes at most a tenth of one thread for the checks, and as much for the mirror.
 

@@ -1,6 +1,8 @@
-//! Ends the TTLs below a second on time. Leases count whole seconds, so the node that has renewed one revokes it.
+//! Ends the TTLs below a second on time. Leases count whole seconds, so the node that has renewed one revokes
+//! it.
 //!
-//! Invariant: a lease is revoked only after its leader has reported that the TTL has passed. If this node fails, the lease expires.
+//! Invariant: a lease is revoked only after its leader has reported that the TTL has passed. If this node
+//! fails, the lease expires.
 
 use crate::floor::as_node;
 use crate::registrar::change::RegistryChange;

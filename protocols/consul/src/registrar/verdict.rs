@@ -1,9 +1,11 @@
 //! Decides what the result of one run changes.
 //!
 //! Invariants:
-//! 1. A runner that gets no response does not mark a check as failing. It hands the check over, and the next runner decides. That takes a
-//!    quorum and a second run, so a node that is cut off, paused or out of sockets marks nothing critical.
-//! 2. A result with the stored state is not written, except for the first output, and the changed output of a failing check once a minute.
+//! 1. A runner that gets no response does not mark a check as failing. It hands the check over, and the next
+//!    runner decides. That takes a quorum and a second run, so a node that is cut off, paused or out of
+//!    sockets marks nothing critical.
+//! 2. A result with the stored state is not written, except for the first output, and the changed output of a
+//!    failing check once a minute.
 
 use crate::registrar::assignment::Duty;
 use core::time::Duration;

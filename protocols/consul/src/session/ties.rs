@@ -1,10 +1,11 @@
 //! Sessions that end with a check. The two are in different collections, so a runner ends them.
 //!
 //! Invariants:
-//! 1. Whether a session has to end follows from its record and the current registry, also if the check has recovered meanwhile. A runner
-//!    that takes over therefore needs nothing from the last.
+//! 1. Whether a session has to end follows from its record and the current registry, also if the check has
+//!    recovered meanwhile. A runner that takes over therefore needs nothing from the last.
 //! 2. A session is judged only by a linearizable read of the registry, so none ends without a quorum.
-//! 3. A check that fails while a session is created is seen by the runner, or else by the second read of the creator.
+//! 3. A check that fails while a session is created is seen by the runner, or else by the second read of the
+//!    creator.
 
 use crate::identity::Agent;
 use crate::keyspace::Keyspace;
