@@ -1,7 +1,8 @@
-//! The backups in the ring's destination, a new one there, and the download of a backup of the ring or of one collection.
+//! The backups in the ring's destination, a new one there, and the download of a backup of the ring or of one
+//! collection.
 //!
-//! A download needs a POST, like every route that returns keys. A browser sends no `Origin` with a GET, so the CSRF check could not
-//! tell the node's own page from one that uses DNS rebinding.
+//! A download needs a POST, like every route that returns keys. A browser sends no `Origin` with a GET, so
+//! the CSRF check could not tell the node's own page from one that uses DNS rebinding.
 
 use crate::response::{Answer, api_error_json};
 use crate::{Dashboard, malformed_request, set_headers};

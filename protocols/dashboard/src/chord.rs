@@ -1,4 +1,5 @@
-//! What the picture of the ring needs besides the members: their shares, the leaders, and this node's Chord tables.
+//! What the picture of the ring needs besides the members: their shares, the leaders, and this node's Chord
+//! tables.
 
 use messages::api::{ChordNeighbours, PartitionView};
 use messages::{Reply, Request};

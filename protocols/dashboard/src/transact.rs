@@ -1,7 +1,7 @@
 //! The dashboard's API for multi-key transactions.
 //!
-//! The page first reads and receives the transaction log, then commits with that log. The commit succeeds only
-//! if nothing that it read has changed. The log is opaque to the page, as to every client.
+//! The page first reads and receives the transaction log, then commits with that log. The commit succeeds
+//! only if nothing that it read has changed. The log is opaque to the page, as to every client.
 
 use super::keys::reply_json;
 use super::response::{Answer, JsonResponse, api_error_json, bad_request};

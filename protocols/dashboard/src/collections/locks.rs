@@ -1,7 +1,8 @@
 //! The locks and elections in a collection.
 //!
-//! The store does not know of locks, so a page of keys is scanned for their names, which also works as a stale read. If more keys
-//! follow, the keys of the leases are searched instead, since every lock has a lease. Each queue is then read by itself.
+//! The store does not know of locks, so a page of keys is scanned for their names, which also works as a
+//! stale read. If more keys follow, the keys of the leases are searched instead, since every lock has a
+//! lease. Each queue is then read by itself.
 
 use super::keys::{span_of, successor};
 use super::names::{NameBudget, hex, key_json, lease_text};

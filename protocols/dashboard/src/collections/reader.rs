@@ -1,4 +1,5 @@
-//! The reads of one collection that make up a view, with the caller's permissions and a fallback to stale reads.
+//! The reads of one collection that make up a view, with the caller's permissions and a fallback to stale
+//! reads.
 
 use crate::fallback::Fallback;
 use auth::{Permission, Scope};
