@@ -1,9 +1,11 @@
 //! The DNS zone that publishes the registered services (`docs/reference/dns.md`).
 //!
-//! Invariant: an answer about a service comes from the node's catalog, and is no older than `--dns-stale-max`. Otherwise the response is
-//! SERVFAIL. A stale catalog never yields NXDOMAIN, so that resolvers ask another node about a name that this one does not know.
+//! Invariant: an answer about a service comes from the node's catalog, and is no older than
+//! `--dns-stale-max`. Otherwise the response is SERVFAIL. A stale catalog never yields NXDOMAIN, so that
+//! resolvers ask another node about a name that this one does not know.
 //!
-//! `zone` has the names and records, without IO, and `registry` reads the catalog. `dns_server` and `over_http` serve them.
+//! `zone` has the names and records, without IO, and `registry` reads the catalog. `dns_server` and
+//! `over_http` serve them.
 
 mod over_http;
 mod registry;

@@ -1,4 +1,5 @@
-//! `POST /dns-query` on the client port (RFC 8484), through which agents look up services. It serves only the zone.
+//! `POST /dns-query` on the client port (RFC 8484), through which agents look up services. It serves only the
+//! zone.
 
 use crate::registry::Registry;
 use config::discovery::{DiscoverySettings, zone};

@@ -1,10 +1,11 @@
 //! The names and records of the zone, which is `kvnode` in these comments.
 //!
 //! Invariants:
-//! 1. NXDOMAIN means that neither the name nor any name below it exists (RFC 8020). Resolvers that minimise query names
-//!    stop at the first NXDOMAIN, so an empty non-terminal gets NODATA.
+//! 1. NXDOMAIN means that neither the name nor any name below it exists (RFC 8020). Resolvers that minimise
+//!    query names stop at the first NXDOMAIN, so an empty non-terminal gets NODATA.
 //! 2. NXDOMAIN and NODATA carry the SOA record, which limits negative caching to [`TTL_S`] (RFC 2308).
-//! 3. An RRset has one TTL and no duplicates, and NS and SRV targets have address records (RFC 2181, RFC 2782).
+//! 3. An RRset has one TTL and no duplicates, and NS and SRV targets have address records (RFC 2181, RFC
+//!    2782).
 
 use config::discovery::DiscoverySettings;
 use dns_server::query::Query;
