@@ -1,7 +1,8 @@
 //! `etcdserverpb.Auth`, as a view of the ring's users and roles. A token also works as its user's password.
 //!
-//! At a node that requires no login, `Authenticate` reports that authentication is not enabled, and clients continue without it.
-//! Local users are shown, and cannot be changed. A role's permissions are those in the key space of the call.
+//! At a node that requires no login, `Authenticate` reports that authentication is not enabled, and clients
+//! continue without it. Local users are shown, and cannot be changed. A role's permissions are those in the
+//! key space of the call.
 
 mod permissions;
 

@@ -1,7 +1,7 @@
 //! Reads keys at one revision, page by page, for `Snapshot`, `HashKV` and `RangeStream`.
 //!
-//! A snapshot reads from a pin, so that no compaction ends it. Without a leader, or after the pin is lost, it reads the
-//! same revision from the history of any replica.
+//! A snapshot reads from a pin, so that no compaction ends it. Without a leader, or after the pin is lost, it
+//! reads the same revision from the history of any replica.
 
 use super::Etcd;
 use super::errors::to_status;

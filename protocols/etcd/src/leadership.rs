@@ -1,12 +1,13 @@
 //! Tracks whether this node can reach the leader of a key space, which is what etcd calls "having a leader".
 //!
-//! A *probe* is a linearizable read, so it also fails when the node still receives from its peers but cannot reach them. A key space
-//! is probed only when there is doubt: a call needs to know and nothing is known, a member has changed its state, or the leader
-//! has not been heard from for a few seconds. Answered requests and the long poll of a watch hub count as hearing from it.
+//! A *probe* is a linearizable read, so it also fails when the node still receives from its peers but cannot
+//! reach them. A key space is probed only when there is doubt: a call needs to know and nothing is known, a
+//! member has changed its state, or the leader has not been heard from for a few seconds. Answered requests
+//! and the long poll of a watch hub count as hearing from it.
 //!
 //! Invariants:
-//! 1. Waiting is counted in ticks that pass through the event loop's queue, so a paused or overloaded node does not mistake its
-//!    own delay for the loss of the leader.
+//! 1. Waiting is counted in ticks that pass through the event loop's queue, so a paused or overloaded node
+//!    does not mistake its own delay for the loss of the leader.
 //! 2. A node that is joining or stopping never reports "no leader", on which clientv3 abandons a watch.
 //! 3. A key space has a monitor only while a call is open in it, and for a few seconds after the last.
 //!

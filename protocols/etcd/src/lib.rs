@@ -1,4 +1,5 @@
-//! The etcd v3 API, served from collections of the ring. Each is a *key space*, which behaves like an etcd cluster of its own.
+//! The etcd v3 API, served from collections of the ring. Each collection behaves like an etcd cluster of its
+//! own.
 //!
 //! Invariants:
 //! 1. Errors have etcd's texts and codes, because clients match on them.

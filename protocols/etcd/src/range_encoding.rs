@@ -1,4 +1,5 @@
-//! Encodes a range's response straight from its items. A `RangeResponse` would cost four allocations for each key.
+//! Encodes a range's response straight from its items. A `RangeResponse` would cost four allocations for each
+//! key.
 
 use super::responses::to_i64;
 use bytes::{BufMut, Bytes, BytesMut};

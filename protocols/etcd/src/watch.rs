@@ -1,8 +1,9 @@
 //! `etcdserverpb.Watch`.
 //!
 //! Each stream has one task, which handles its requests and reads history for watchers that are behind.
-//! Watchers that keep up need no task: the collection's hub puts their events into the stream's outbox. A slow
-//! client fills its own outbox and blocks no other client. Its watchers fall behind and catch up from history.
+//! Watchers that keep up need no task: the collection's hub puts their events into the stream's outbox. A
+//! slow client fills its own outbox and blocks no other client. Its watchers fall behind and catch up from
+//! history.
 //!
 //! Invariants:
 //! 1. A watcher's `created` response precedes its first event, and nothing follows its `canceled` response.
@@ -11,8 +12,8 @@
 //! 3. A progress notification names a revision up to which every event was sent. None is sent while the node
 //!    cannot confirm that its view is current.
 //! 4. Live events are encoded once for all watchers of a node that receive the same ones.
-//! 5. A watcher without a start revision gets every event after the revision in its `created` response. Without a leader that is
-//!    the last revision that the node knows, as at an etcd member that is cut off.
+//! 5. A watcher without a start revision gets every event after the revision in its `created` response.
+//!    Without a leader that is the last revision that the node knows, as at an etcd member that is cut off.
 
 use super::errors::{COMPACTED, TIMED_OUT, over_budget, to_status};
 use super::outbox::{Outbox, OutboxBody};
