@@ -1,5 +1,5 @@
-//! Commits that a gRPC channel repeats by its retry policy. Such a policy selects methods, so it cannot tell the reads of
-//! `Transactions.Execute` from its commits.
+//! Commits that a gRPC channel repeats by its retry policy. Such a policy selects methods, so it cannot tell
+//! the reads of `Transactions.Execute` from its commits.
 //!
 //! Invariant: a repeated commit runs only if it has an id.
 //!

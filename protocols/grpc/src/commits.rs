@@ -1,6 +1,7 @@
 //! `kvnode.v1.Transactions.Commit` and `Point`.
 //!
-//! Invariant: a commit gets a response only if the core's outcome holds for all of its sendings. Anything else is an error status.
+//! Invariant: a commit gets a response only if the core's outcome holds for all of its sendings. Anything
+//! else is an error status.
 
 use super::collections::{collection_key, prepare_edit};
 use super::items::invalid;

@@ -1,4 +1,5 @@
-//! A response stream whose messages bypass tonic's encoder, which would keep a buffer of the longest one until the stream ends.
+//! A response stream whose messages bypass tonic's encoder, which would keep a buffer of the longest one
+//! until the stream ends.
 
 use crate::GrpcApi;
 use bytes::Bytes;

@@ -1,7 +1,9 @@
-//! The fast path for `kvnode.v1.Kv`, small transactions and small calls in a collection: calls are decoded, submitted and answered on the connection's thread.
+//! The fast path for `kvnode.v1.Kv`, small transactions and small calls in a collection: calls are decoded,
+//! submitted and answered on the connection's thread.
 //!
-//! [`super::kv`] and [`super::transactions`] define their semantics. Nothing here blocks: large responses are built on another runtime.
-//! A call in a collection may need several requests, so it runs its usual handler, as a task of this thread.
+//! [`super::kv`] and [`super::transactions`] define their semantics. Nothing here blocks: large responses are
+//! built on another runtime. A call in a collection may need several requests, so it runs its usual handler,
+//! as a task of this thread.
 
 use super::get_response::{encode_copied, encode_shared};
 use super::kv::{BatchResults, Finisher, Prepared, PreparedOperation, fits};

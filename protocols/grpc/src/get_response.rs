@@ -1,5 +1,5 @@
-//! Encodes the response to a get without building a protobuf tree. Large strings, bytes and encoded values are sent
-//! without a copy, and all other values are encoded directly from their stored form.
+//! Encodes the response to a get without building a protobuf tree. Large strings, bytes and encoded values
+//! are sent without a copy, and all other values are encoded directly from their stored form.
 //!
 //! Source: the Protocol Buffers encoding, and `proto/kvnode/v1/kv.proto` and `value.proto` for field numbers.
 

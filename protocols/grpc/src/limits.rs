@@ -1,6 +1,7 @@
 //! The limits that every request passes before it is decoded.
 //!
-//! A request over a count limit gets the same error as from the check after decoding, which still covers short requests.
+//! A request over a count limit gets the same error as from the check after decoding, which still covers
+//! short requests.
 
 use core::time::Duration;
 use errors::Diagnostic;

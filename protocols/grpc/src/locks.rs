@@ -1,9 +1,10 @@
 //! `Lock` and `Unlock` of `kvnode.v1.Collections`.
 //!
 //! Invariants:
-//! 1. Only `Unlock` and the end of a lease remove its entry. If a cancelled call did, a paused node could release a lock that
-//!    its client has since acquired through another node.
-//! 2. A wait that fails after the lease was queued has an unknown outcome, because the lease may still become the holder.
+//! 1. Only `Unlock` and the end of a lease remove its entry. If a cancelled call did, a paused node could
+//!    release a lock that its client has since acquired through another node.
+//! 2. A wait that fails after the lease was queued has an unknown outcome, because the lease may still become
+//!    the holder.
 
 use crate::GrpcApi;
 use crate::collections::collection_key;

@@ -1,7 +1,7 @@
 //! `/openapi.json`: the JSON form of `kvnode.v1` in OpenAPI 3.1, with the comments of the `.proto` files.
 //!
-//! It is built from the descriptors and the options by which requests are transcoded. Only the errors and the route of raw
-//! values, which have no descriptors, are described here.
+//! It is built from the descriptors and the options by which requests are transcoded. Only the errors and the
+//! route of raw values, which have no descriptors, are described here.
 
 use super::response::{JSON, JSON_LINES, method_not_allowed, respond};
 use super::{OPTIONS, raw_values, routed_methods};

@@ -2,7 +2,8 @@
 //!
 //! A request becomes one `Operation`, so it has the checks, the limits and the errors of the other calls.
 //!
-//! Invariant: a parameter or a condition that the route does not apply is an error, so that no write loses its condition.
+//! Invariant: a parameter or a condition that the route does not apply is an error, so that no write loses
+//! its condition.
 
 use super::response::{JSON, method_not_allowed, respond, status_response};
 use crate::GrpcApi;

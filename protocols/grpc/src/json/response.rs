@@ -1,4 +1,5 @@
-//! The HTTP responses of the JSON API. An error has the fields that the command line prints, and its code's HTTP status.
+//! The HTTP responses of the JSON API. An error has the fields that the command line prints, and its code's
+//! HTTP status.
 
 use bytes::Bytes;
 use errors::{Diagnostic, abbreviate};
