@@ -1,13 +1,13 @@
 //! Decodes a request body into JSON text.
 //!
-//! Scalaris' Python and Ruby clients percent-encode the whole body but declare it as JSON, and its server always
-//! decodes. Other clients send plain JSON, whose values may contain percent signs.
+//! Scalaris' Python and Ruby clients percent-encode the whole body but declare it as JSON, and its server
+//! always decodes. Other clients send plain JSON, whose values may contain percent signs.
 //!
 //! Invariants:
 //! 1. A body that is declared as JSON and contains a quotation mark is not decoded: encoded bodies have none.
 //!
-//! Differences from Scalaris: it would decode such a body too. Here, a `%` without two hexadecimal digits is left
-//! unchanged, and text beyond Latin-1 is read as UTF-8; Scalaris closes the connection in both cases.
+//! Differences from Scalaris: it would decode such a body too. Here, a `%` without two hexadecimal digits is
+//! left unchanged, and text beyond Latin-1 is read as UTF-8; Scalaris closes the connection in both cases.
 
 use percent_encoding::percent_decode;
 use std::borrow::Cow;

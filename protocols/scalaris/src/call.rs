@@ -1,8 +1,8 @@
 //! The methods of each page (a JSON-RPC endpoint, such as `/api/tx.yaws`) and their parameters.
 //!
 //! Invariants:
-//! 1. An unknown method, or one with the wrong number of parameters, is [`Call::Unknown`]. A method with invalid
-//!    parameters is a [`CallError`].
+//! 1. An unknown method, or one with the wrong number of parameters, is [`Call::Unknown`]. A method with
+//!    invalid parameters is a [`CallError`].
 
 use crate::api::executor::DELETE_TIMEOUT_MS;
 use crate::api::log::Log;

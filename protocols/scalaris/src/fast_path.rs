@@ -1,5 +1,5 @@
-//! The fast path for a body that is a single read or write. Such a call is one request to the core and one reply,
-//! so the event loop can submit it without a future.
+//! The fast path for a body that is a single read or write. Such a call is one request to the core and one
+//! reply, so the event loop can submit it without a future.
 
 use crate::api::executor::direct_request;
 use crate::api::operation::Operation;

@@ -1,18 +1,20 @@
 //! A JSON parser and serializer for the strict grammar of RFC 8259.
 //!
-//! It exists for compatibility with Scalaris, not for speed. `serde_json::Value` differs from what clients rely on:
+//! It exists for compatibility with Scalaris, not for speed. `serde_json::Value` differs from what clients
+//! rely on:
 //! - It sorts object members and merges duplicates. Responses keep Scalaris' member order.
-//! - It rewrites the exponents of numbers. IDs are echoed unchanged, so numbers stay text here, and [`crate::value`]
-//!   interprets them.
+//! - It rewrites the exponents of numbers. IDs are echoed unchanged, so numbers stay text here, and
+//!   [`crate::value`] interprets them.
 //! - It parses at most 128 levels, which a stored value may have without the envelope around it.
-//! - With integers of any size enabled, it reads an object with the member `$serde_json::private::Number` as a number.
+//! - With integers of any size enabled, it reads an object with the member `$serde_json::private::Number` as
+//!   a number.
 //!
 //! Invariants:
 //! 1. No input causes a panic or nests deeper than [`DEPTH_MAX`]. Invalid JSON is a [`ParseError`].
 //! 2. `parse(write(j))` is `j`. The output has no line feed and is valid UTF-8.
 //!
-//! Differences from Scalaris: text is always UTF-8, whereas Scalaris sends Latin-1 for some strings and drops the
-//! connection for others. A lone surrogate is a parse error.
+//! Differences from Scalaris: text is always UTF-8, whereas Scalaris sends Latin-1 for some strings and drops
+//! the connection for others. A lone surrogate is a parse error.
 
 use runtime::json_scan::DEPTH_MAX;
 

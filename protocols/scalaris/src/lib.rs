@@ -1,7 +1,8 @@
 //! Scalaris' JSON-RPC API, from request bytes to response bytes.
 //!
-//! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls.
-//! `server` executes them. Operations and transactions are in [`api`], and [`erlang`] serves them over Erlang's distribution protocol.
+//! The parts that need no node are pure functions: [`envelope::calls`] parses a body into calls. `server`
+//! executes them. Operations and transactions are in [`api`], and [`erlang`] serves them over Erlang's
+//! distribution protocol.
 //!
 //! Source: Scalaris 0.9.0, `docroot/api/*.yaws`, `src/json/api_json*.erl`, and the observed responses of its
 //! server. Differences are in `docs/reference/scalaris.md`.

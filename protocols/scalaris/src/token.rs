@@ -1,4 +1,5 @@
-//! The transaction log as JSON-RPC clients hold it: an opaque token, which is valid at every node and never expires.
+//! The transaction log as JSON-RPC clients hold it: an opaque token, which is valid at every node and never
+//! expires.
 //!
 //! Differences from Scalaris: the token is not an Erlang term, and does not name modules or processes.
 

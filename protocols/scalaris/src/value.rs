@@ -1,15 +1,16 @@
 //! Conversion between stored values and JSON.
 //!
-//! A value is sent as `{"type":"as_is","value":J}`, and bytes as `{"type":"as_bin","value":"BASE64"}`. Nested data
-//! that JSON cannot represent (bytes and non-finite doubles) is sent as a tagged object with the same two members.
-//! A real object that looks like a tagged one is escaped by wrapping it in `as_is`.
+//! A value is sent as `{"type":"as_is","value":J}`, and bytes as `{"type":"as_bin","value":"BASE64"}`. Nested
+//! data that JSON cannot represent (bytes and non-finite doubles) is sent as a tagged object with the same
+//! two members. A real object that looks like a tagged one is escaped by wrapping it in `as_is`.
 //!
 //! Invariants:
 //! 1. Every value within the limits round-trips through JSON, unless a string contains U+0000, which Scalaris
 //!    rejects. Nothing is lost between this interface and gRPC.
 //! 2. A client's JSON has the same meaning after it is stored and serialized again.
 //!
-//! Differences from Scalaris: a list and a string are always distinct, and arrays inside objects are lists too.
+//! Differences from Scalaris: a list and a string are always distinct, and arrays inside objects are lists
+//! too.
 
 use crate::call_error::CallError;
 use crate::json::Json;

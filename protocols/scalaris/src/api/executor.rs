@@ -1,7 +1,7 @@
 //! Executes Scalaris' operations against the core, with one caller's permissions.
 //!
-//! Invariant: "not applied" and "outcome unknown" never share a result. The first is [`Outcome::Abort`] or an error whose
-//! code says so; the second is [`Outcome::Timeout`] or an error whose code says that.
+//! Invariant: "not applied" and "outcome unknown" never share a result. The first is [`Outcome::Abort`] or an
+//! error whose code says so; the second is [`Outcome::Timeout`] or an error whose code says that.
 
 mod commit;
 mod retry;

@@ -1,8 +1,8 @@
 //! Applies one step of a transaction to its log, as a pure function of the values read.
 //!
-//! Concurrency control is optimistic: nothing is locked before the commit. An operation sees earlier writes of its
-//! transaction. A key that was only read is read again; if it has changed, the client gets the current value and
-//! the transaction can no longer commit.
+//! Concurrency control is optimistic: nothing is locked before the commit. An operation sees earlier writes
+//! of its transaction. A key that was only read is read again; if it has changed, the client gets the current
+//! value and the transaction can no longer commit.
 //!
 //! Source: `docs/reference/scalaris.md`; Scalaris, `src/transactions/rdht_tx*.erl`.
 

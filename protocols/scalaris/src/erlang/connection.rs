@@ -1,8 +1,8 @@
 //! Reads an authenticated client's frames and starts their calls, on the connection's thread.
 //!
 //! Invariants:
-//! 1. A call that has started is answered before the connection closes, so a client that resends after a graceful close does
-//!    not repeat it.
+//! 1. A call that has started is answered before the connection closes, so a client that resends after a
+//!    graceful close does not repeat it.
 //! 2. A frame that is too large for the limit or the memory budget is skipped and answered with an error.
 //! 3. The calls in flight and the unsent responses are bounded. Beyond that, the client is not read.
 

@@ -1,8 +1,10 @@
-//! The messages around a function call: Java and `erl_call` send it to the process `rex`, and `rpc:call` spawns a process for it.
+//! The messages around a function call: Java and `erl_call` send it to the process `rex`, and `rpc:call`
+//! spawns a process for it.
 //!
 //! Invariants:
 //! 1. The start of a frame is enough to answer it, so a call that is too large to read still gets an error.
-//! 2. Pids, references and tags are echoed as they came, because each client reads only its own encoding of them.
+//! 2. Pids, references and tags are echoed as they came, because each client reads only its own encoding of
+//!    them.
 
 use crate::erlang::error::{CallError, write_reason};
 use crate::erlang::handshake::LocalNode;

@@ -1,7 +1,8 @@
 //! The port mapper, which clients ask for a node's port before they connect.
 //!
-//! The node answers epmd's requests itself. If the port is taken, it registers with whatever holds it, and takes the port over when
-//! that process ends. While it holds the port, it also registers other nodes of this machine, because `erl` cannot start otherwise.
+//! The node answers epmd's requests itself. If the port is taken, it registers with whatever holds it, and
+//! takes the port over when that process ends. While it holds the port, it also registers other nodes of this
+//! machine, because `erl` cannot start otherwise.
 
 use crate::erlang::handshake::{read_message, sized};
 use crate::erlang::term::Reader;

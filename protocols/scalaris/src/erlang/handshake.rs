@@ -1,6 +1,7 @@
 //! The server's side of the distribution handshake, in version 5 (JInterface 1.6) and version 6.
 //!
-//! Each side proves that it knows the cookie by hashing it with the other's challenge. Nothing that follows is encrypted or signed.
+//! Each side proves that it knows the cookie by hashing it with the other's challenge. Nothing that follows
+//! is encrypted or signed.
 
 use crate::erlang::name::{Dialler, NodeNames};
 use crate::erlang::term::{Reader, Writer};

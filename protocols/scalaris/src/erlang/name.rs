@@ -1,9 +1,9 @@
 //! The node's name.
 //!
-//! A client gives up unless the name in the server's challenge is the one that it dialled, but it never sends that name. With a
-//! configured host there is one name. Without one, the name has the advertised address, which a client on this machine may not
-//! use: the Java client replaces `localhost` by its own host name, and `erl -sname` cannot dial an address. Such a client is
-//! offered the name with its own host.
+//! A client gives up unless the name in the server's challenge is the one that it dialled, but it never sends
+//! that name. With a configured host there is one name. Without one, the name has the advertised address,
+//! which a client on this machine may not use: the Java client replaces `localhost` by its own host name, and
+//! `erl -sname` cannot dial an address. Such a client is offered the name with its own host.
 
 use core::time::Duration;
 use parking_lot::Mutex;

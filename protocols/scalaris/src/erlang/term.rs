@@ -1,7 +1,7 @@
 //! Erlang's external term format.
 //!
-//! A [`Term`] is a validated slice of the input, and is decoded one level at a time. No tree is built, so a term needs no memory
-//! beyond its bytes.
+//! A [`Term`] is a validated slice of the input, and is decoded one level at a time. No tree is built, so a
+//! term needs no memory beyond its bytes.
 //!
 //! Invariants:
 //! 1. Validation neither recurses nor allocates, whatever lengths the input announces.

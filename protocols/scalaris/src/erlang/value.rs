@@ -1,9 +1,10 @@
 //! Conversion between terms and stored values. `docs/reference/scalaris.md` has the table.
 //!
 //! Invariants:
-//! 1. A term that is stored and read again equals the original, except that the members of a `{struct, _}` are sorted and their
-//!    names are strings.
-//! 2. Whether a list of integers is stored as a string is a guess. Erlang and Java cannot observe it; other interfaces can.
+//! 1. A term that is stored and read again equals the original, except that the members of a `{struct, _}`
+//!    are sorted and their names are strings.
+//! 2. Whether a list of integers is stored as a string is a guess. Erlang and Java cannot observe it; other
+//!    interfaces can.
 
 mod decode;
 mod encode;

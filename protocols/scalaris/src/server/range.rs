@@ -1,7 +1,7 @@
 //! `range_read`: lists the replicas' contents between two ring positions, across all processes.
 //!
-//! Each process reports its own nodes (`range_read_here`, a kvnode extension), and the process that received the
-//! call merges the results. It works below the replication layer: a key is listed once per replica.
+//! Each process reports its own nodes (`range_read_here`, a kvnode extension), and the process that received
+//! the call merges the results. It works below the replication layer: a key is listed once per replica.
 
 use super::Server;
 use crate::api::process::{ReplicaEntry, ReplicaListing, members_alive, other_processes};

@@ -1,7 +1,7 @@
 //! Retries a request list that is a whole transaction, after it has met a conflict.
 //!
-//! The core runs such a list under locks, so it commits beside any load. Where Scalaris' semantics differ from the
-//! store's, the list is evaluated here and committed optimistically again.
+//! The core runs such a list under locks, so it commits beside any load. Where Scalaris' semantics differ
+//! from the store's, the list is evaluated here and committed optimistically again.
 
 use super::Executor;
 use crate::api::log::Log;

@@ -1,4 +1,5 @@
-//! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if asked.
+//! Executes a step of a transaction: reads the keys that it needs, applies it to the log, and commits if
+//! asked.
 
 use super::commit::CommitResult;
 use super::retry::{Retries, without_result};

@@ -1,4 +1,5 @@
-//! Identifies the commit of a client's log, which Java clients and proxies send again when a connection breaks.
+//! Identifies the commit of a client's log, which Java clients and proxies send again when a connection
+//! breaks.
 //!
 //! Invariant: a ticket depends only on the request, so all sendings get the same one at any node.
 //!

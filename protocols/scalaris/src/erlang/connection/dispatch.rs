@@ -1,7 +1,7 @@
 //! Chooses where a call runs.
 //!
-//! A plain read or write is one request to the core, and is answered from the core's callback. Any other call is a future, which
-//! starts on the connection's thread and moves away if it is expensive.
+//! A plain read or write is one request to the core, and is answered from the core's callback. Any other call
+//! is a future, which starts on the connection's thread and moves away if it is expensive.
 
 use super::Connection;
 use super::outbox::PendingCall;

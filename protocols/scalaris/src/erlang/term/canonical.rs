@@ -1,5 +1,5 @@
-//! One encoding per term. Java and each Erlang release choose different tags for the same term, but stored values are compared by
-//! their bytes.
+//! One encoding per term. Java and each Erlang release choose different tags for the same term, but stored
+//! values are compared by their bytes.
 
 use super::{
     DEPTH_MAX, EXPORT, NEW_PID, NEW_PORT, NEW_REFERENCE, NEWER_REFERENCE, PID, PORT, REFERENCE, Reader, Term,
