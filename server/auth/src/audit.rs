@@ -1,7 +1,7 @@
 //! The audit log: who changed, listed or administered what, and who was refused (`docs/guide/audit.md`).
 //!
-//! No protocol decides what is recorded. Refusals are recorded where callers are authenticated and authorized, and requests where
-//! they are submitted to the core.
+//! No protocol decides what is recorded. Refusals are recorded where callers are authenticated and
+//! authorized, and requests where they are submitted to the core.
 //!
 //! Invariants:
 //! 1. A line has no value and no credential. Of the record of a user or a role, it has only the permissions.

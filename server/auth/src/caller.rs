@@ -3,9 +3,11 @@
 //! Invariants:
 //! 1. A caller without access to a key learns nothing about it: the error depends only on the request.
 //! 2. Write permission implies read permission, because a failed condition reveals the current value.
-//! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and its comparisons are reads.
+//! 3. A range or a transaction is allowed or refused as a whole. Both branches of a transaction count, and
+//!    its comparisons are reads.
 //! 4. Only the node itself has any permission in the ring's own collection.
-//! 5. From feature level 7 on, a prefix that was granted without a collection covers no collection, unless it is empty.
+//! 5. From feature level 7 on, a prefix that was granted without a collection covers no collection, unless it
+//!    is empty.
 
 use super::access::Access;
 use super::audit::{AuditSource, Entry, Outcome};

@@ -1,6 +1,7 @@
 //! The errors for a caller that lacks a permission.
 //!
-//! Invariant: the suggested command only adds a permission, and never one for more keys than the request needs.
+//! Invariant: the suggested command only adds a permission, and never one for more keys than the request
+//! needs.
 
 use crate::access::Access;
 use crate::effective::EffectivePermissions;

@@ -1,6 +1,7 @@
 //! A user's own permissions together with those of its roles.
 //!
-//! Invariant: a role is shared and never copied, so memory grows with the sum of users and roles, and not with their product.
+//! Invariant: a role is shared and never copied, so memory grows with the sum of users and roles, and not
+//! with their product.
 
 use crate::name_prefixes::PrefixRule;
 use crate::ring_users::{RingUser, Role};

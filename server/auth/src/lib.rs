@@ -4,15 +4,15 @@
 //! 1. The CSRF check (`AccessControl::check_csrf`) refuses what a browser sent for another site's page. It
 //!    applies to everything except plaintext gRPC over HTTP/2, which browsers cannot send.
 //! 2. Authentication (`AccessControl::authenticate`), if the node requires a login. The permissions of the
-//!    [`Caller`] are checked when a request is submitted to the core (`runtime::handle::NodeHandle`). Handlers
-//!    that bypass the core call [`Caller::authorize`] themselves. What a request does not show, such as the keys of
-//!    a lease, is checked by `service::collections`.
+//!    [`Caller`] are checked when a request is submitted to the core (`runtime::handle::NodeHandle`).
+//!    Handlers that bypass the core call [`Caller::authorize`] themselves. What a request does not show, such
+//!    as the keys of a lease, is checked by `service::collections`.
 //!
 //! One rule decides who may call, at every port: a caller needs a credential, or an address that
 //! [`AccessControl::sources`] admits. The user `anonymous` therefore never applies to a public address.
 //!
-//! Whether a node requires a login follows from its own settings, never from the ring's state. Otherwise a memory-only ring would
-//! restart open to everyone.
+//! Whether a node requires a login follows from its own settings, never from the ring's state. Otherwise a
+//! memory-only ring would restart open to everyone.
 
 pub mod access;
 pub mod audit;

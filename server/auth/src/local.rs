@@ -1,4 +1,5 @@
-//! A node's local users: those of its users file, and `root` if it has a root token or a secret. They need no quorum.
+//! A node's local users: those of its users file, and `root` if it has a root token or a secret. They need no
+//! quorum.
 //!
 //! Invariant: a version of a file that is unreadable, invalid or empty changes nothing.
 

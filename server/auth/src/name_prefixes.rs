@@ -1,7 +1,7 @@
 //! Prefixes that also cover the collections whose names have them, as they do below feature level 7.
 //!
-//! Invariant: before a ring reaches that level, or a backup of a lower one is restored, each such prefix gets a grant for every
-//! collection that it covers. Those grants mean the same in every release.
+//! Invariant: before a ring reaches that level, or a backup of a lower one is restored, each such prefix gets
+//! a grant for every collection that it covers. Those grants mean the same in every release.
 
 use crate::grant::Grant;
 use crate::users_file::UserEntry;

@@ -1,7 +1,8 @@
-//! The proof that a peer knows one of this node's tokens: an HMAC of a handshake, which does not reveal the token.
+//! The proof that a peer knows one of this node's tokens: an HMAC of a handshake, which does not reveal the
+//! token.
 //!
-//! A node has a token for its users file, one for its root token and one for each secret. One token in common is enough, so a
-//! ring can move from one to another with rolling restarts.
+//! A node has a token for its users file, one for its root token and one for each secret. One token in common
+//! is enough, so a ring can move from one to another with rolling restarts.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;

@@ -1,6 +1,7 @@
 //! Permissions for a single key of a collection, or for a range of its keys.
 //!
-//! Invariant: they are stored and sent in fields of their own, so that an earlier release never takes such a key for a prefix.
+//! Invariant: they are stored and sent in fields of their own, so that an earlier release never takes such a
+//! key for a prefix.
 
 use crate::access::Access;
 use crate::scope::Scope;

@@ -3,8 +3,8 @@
 //! A page of `evil.example` can point its name at a node's address, and the browser then treats the node as
 //! the same origin. That is impossible with an IP address, or with a name that no outsider can register.
 //!
-//! Source: RFC 6761 (`localhost`), RFC 6762 (`local`), RFC 8375 (`home.arpa`); ICANN, resolution of 29 July 2024
-//! (`internal`).
+//! Source: RFC 6761 (`localhost`), RFC 6762 (`local`), RFC 8375 (`home.arpa`); ICANN, resolution of 29 July
+//! 2024 (`internal`).
 
 use errors::text::trimmed;
 use std::path::Path;

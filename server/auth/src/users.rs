@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. A [`User`] follows its source: an open stream that holds one sees every later change of permissions.
-//! 2. It is revoked when its credential no longer belongs to a user of that name, or expires, and only then. So it outlives a move
-//!    from the users file into the ring.
+//! 2. It is revoked when its credential no longer belongs to a user of that name, or expires, and only then.
+//!    So it outlives a move from the users file into the ring.
 //! 3. A local user hides the ring's user of the same name, with all its credentials.
 
 use crate::effective::EffectivePermissions;

@@ -1,7 +1,8 @@
-//! Which operations of an edit have written its revision. An edit that changes nothing returns the revision of an earlier write.
+//! Which operations of an edit have written its revision. An edit that changes nothing returns the revision
+//! of an earlier write.
 //!
-//! The result of an update has its key's revision, which is also the collection's if the previous edit wrote that key. Results are
-//! frozen, so a read at the start of the edit supplies the revision before it.
+//! The result of an update has its key's revision, which is also the collection's if the previous edit wrote
+//! that key. Results are frozen, so a read at the start of the edit supplies the revision before it.
 
 use store::collection::{KeyRange, Op, Projection, RangeQuery, TxnOpResult};
 use store::{CollectionEdit, EditResult};

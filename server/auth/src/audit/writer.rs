@@ -1,6 +1,7 @@
 //! Appends to the audit log's file, and follows its rotation.
 //!
-//! Invariant: after a failed write, the next one continues at the same byte. A new file starts with a whole line.
+//! Invariant: after a failed write, the next one continues at the same byte. A new file starts with a whole
+//! line.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
