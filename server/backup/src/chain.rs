@@ -1,7 +1,8 @@
 //! Reads a base and its deltas as one full backup.
 //!
 //! Invariants:
-//! 1. A pass ends with a valid checksum only if every link was undamaged, and was the one that its successor names.
+//! 1. A pass ends with a valid checksum only if every link was undamaged, and was the one that its successor
+//!    names.
 //! 2. All passes over a [`Chain`] give the same bytes, or fail.
 //! 3. One file is open at a time.
 //!

@@ -1,5 +1,5 @@
-//! What `etcdctl snapshot save` writes from kvnode: a line of JSON for each key, empty lines up to a multiple of 512
-//! bytes, and a SHA-256.
+//! What `etcdctl snapshot save` writes from kvnode: a line of JSON for each key, empty lines up to a multiple
+//! of 512 bytes, and a SHA-256.
 
 use crate::FileError;
 use crate::block::{Block, BlockBuilder, ENTRIES};

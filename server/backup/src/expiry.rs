@@ -1,4 +1,5 @@
-//! When the plain keys and the TTL leases of a backup expire, and what that means for a ring that loads them later.
+//! When the plain keys and the TTL leases of a backup expire, and what that means for a ring that loads them
+//! later.
 //!
 //! Invariant: a key never gets more than the TTL that it was written with, whatever the clocks say.
 

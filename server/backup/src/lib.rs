@@ -1,7 +1,9 @@
-//! The file format of backups: a streaming [`Writer`] and [`Reader`], [`verify`], and the [`chain`]s of continuous backups.
+//! The file format of backups: a streaming [`Writer`] and [`Reader`], [`verify`], and the [`chain`]s of
+//! continuous backups.
 //!
 //! Invariants:
-//! 1. Memory is bounded by one block, however long the file is. A chain needs some for each name in its deltas too.
+//! 1. Memory is bounded by one block, however long the file is. A chain needs some for each name in its
+//!    deltas too.
 //! 2. A length from a file is checked before anything is allocated for it.
 //! 3. A file that [`verify`] accepts has exactly the bytes that were written.
 //!

@@ -1,7 +1,7 @@
 //! A map from the names of entries to two bytes, which takes 15 to 30 bytes for a name of any length.
 //!
-//! A name is represented by 90 bits of a hash. Among 100 million names, two collide with a probability below 10^-11. The hash has a
-//! random key, so a client cannot choose names that collide.
+//! A name is represented by 90 bits of a hash. Among 100 million names, two collide with a probability below
+//! 10^-11. The hash has a random key, so a client cannot choose names that collide.
 
 use core::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher};
 use std::collections::HashMap;

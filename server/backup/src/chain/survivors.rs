@@ -1,14 +1,17 @@
-//! Decides which entries of a chain belong to its last point, while the links are read from the newest to the oldest.
+//! Decides which entries of a chain belong to its last point, while the links are read from the newest to the
+//! oldest.
 //!
-//! For example, the base has the keys `a`, `b` and `c`. Delta 1 puts `b`. Delta 2 lists their partition, and keeps `a` and `b`.
-//! Delta 2 is read first, so `a` and `b` become *wanted*, and all other older keys of that partition are removed. Delta 1 supplies
-//! `b`, which is then *settled*. Of the base, `a` is still wanted, `b` is settled, and `c` is removed.
+//! For example, the base has the keys `a`, `b` and `c`. Delta 1 puts `b`. Delta 2 lists their partition, and
+//! keeps `a` and `b`. Delta 2 is read first, so `a` and `b` become *wanted*, and all other older keys of that
+//! partition are removed. Delta 1 supplies `b`, which is then *settled*. Of the base, `a` is still wanted,
+//! `b` is settled, and `c` is removed.
 //!
 //! Invariants:
 //! 1. A list removes only entries of older links, so it takes effect at the end of its delta.
-//! 2. Only the newest list of a scope of keys or leases counts. What it keeps has not changed since it was last put, so every older
-//!    list since then has it too.
-//! 3. Every list of collections counts, because a collection that was deleted and created again is kept without its former entries.
+//! 2. Only the newest list of a scope of keys or leases counts. What it keeps has not changed since it was
+//!    last put, so every older list since then has it too.
+//! 3. Every list of collections counts, because a collection that was deleted and created again is kept
+//!    without its former entries.
 //! 4. A name that a list has removed takes no memory, and neither does one that only the base has.
 
 use super::name_table::NameTable;
