@@ -1,8 +1,8 @@
 //! Derives addresses from the settings, including `--listen auto`.
 //!
 //! A container can be attached to several networks: the one its user chose, one for egress, and one for
-//! published ports. Peers can reach it only on the first. From inside, `/etc/hosts` tells them apart: container
-//! engines list the container's hostname there with its addresses on the user-chosen networks.
+//! published ports. Peers can reach it only on the first. From inside, `/etc/hosts` tells them apart:
+//! container engines list the container's hostname there with its addresses on the user-chosen networks.
 
 use super::{CLIENT_PORT, Listen, Settings};
 use core::fmt;

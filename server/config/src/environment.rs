@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! 1. A name close to a setting's is an error that suggests the setting. No other unknown variable prevents
-//!    startup, so a setting that was added after 0.3 makes no name an error.
+//!    startup, and neither does a name that is close to one in `NEWER_VARIABLES`.
 //! 2. A setting whose value is not UTF-8 is an error. It is never treated as unset.
 //!
 //! Source: Kubernetes, "Environment variables" of services; Docker, "Legacy container links".

@@ -1,7 +1,8 @@
 //! Refuses a path that starts with `~`, which only a shell expands.
 //!
-//! Taken literally, it would name another directory in each working directory. Expanding it would be no safer, because
-//! the home directory changes with `sudo` or a service manager, and the node would then start without its data.
+//! Taken literally, it would name another directory in each working directory. Expanding it would be no
+//! safer, because the home directory changes with `sudo` or a service manager, and the node would then start
+//! without its data.
 
 use crate::validation::invalid;
 use crate::{Layers, SETTINGS, Setting};

@@ -1,5 +1,5 @@
-//! The ways in which a node's settings keep strangers out, and the refusal of an empty setting that leaves one of them off,
-//! or leaves the node without its ring or its backups.
+//! The ways in which a node's settings keep strangers out, and the refusal of an empty setting that leaves
+//! one of them off, or leaves the node without its ring or its backups.
 //!
 //! A shell turns a missing file or variable into an empty value, so such a value is taken for a mistake.
 

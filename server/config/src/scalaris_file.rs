@@ -1,4 +1,5 @@
-//! Scalaris' `scalaris.local.cfg`: Erlang terms of the form `{Key, Value}.`, of which five keys have an equivalent.
+//! Scalaris' `scalaris.local.cfg`: Erlang terms of the form `{Key, Value}.`, of which five keys have an
+//! equivalent.
 
 mod terms;
 
