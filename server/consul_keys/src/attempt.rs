@@ -1,4 +1,5 @@
-//! One attempt of an optimistic transaction: checks the lock delays, applies the operations to a draft, and commits it.
+//! One attempt of an optimistic transaction: checks the lock delays, applies the operations to a draft, and
+//! commits it.
 
 use crate::backend::Backend;
 use crate::commit;

@@ -1,7 +1,7 @@
 //! Turns a draft into a transaction of the collection.
 //!
-//! A *draft* is a copy of the records that a request names, with the request's operations applied to it. A
-//! key has up to four records: its value, `\0meta`, `\0lock` and `\0delay` (`docs/design/consul-layout.md`).
+//! A key has up to four records: its value, `\0meta`, `\0lock` and `\0delay`
+//! (`docs/design/consul-layout.md`).
 //!
 //! For example, a session locks the existing key `a`, in a draft that was read at revision 50. The
 //! transaction compares the revisions of the session's record and of `a`, and requires that no other record
@@ -9,7 +9,8 @@
 //! meanwhile, a comparison fails, and the request starts again with a new draft.
 //!
 //! Invariants:
-//! 1. Its comparisons fail if a record on which the outcome depends has been written, created or deleted since the draft was read.
+//! 1. Its comparisons fail if a record on which the outcome depends has been written, created or deleted
+//!    since the draft was read.
 //! 2. It writes the value of every key that it changes, so the value's revision is the key's `ModifyIndex`.
 //! 3. It never puts and deletes the same record, which the collection would refuse.
 

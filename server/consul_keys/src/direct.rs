@@ -1,6 +1,8 @@
-//! Sets or deletes a key that nobody holds in one transaction, without reading it first. Such writes never conflict.
+//! Sets or deletes a key that nobody holds in one transaction, without reading it first. Such writes never
+//! conflict.
 //!
-//! Invariant: the transaction has the effect that a draft of the operation would have, or it has none and says so.
+//! Invariant: the transaction has the effect that a draft of the operation would have, or it has none and
+//! says so.
 
 #[cfg(test)]
 mod tests;

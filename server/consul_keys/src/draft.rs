@@ -1,6 +1,7 @@
 //! The effect of Consul's operations on keys, computed on a copy of their records. There is no IO here.
 //!
-//! Each operation sees the effects of those before it, and one that fails has none. The texts of refusals are Consul's, which clients match.
+//! Each operation sees the effects of those before it, and one that fails has none. The texts of refusals are
+//! Consul's, which clients match.
 
 use crate::layout::{self, Entry, Holder, LockRecord, Records, Session};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,9 @@
-//! The records in which keys and sessions are stored. This is a stored format: `docs/design/consul-layout.md` describes it, and
-//! `golden/layout.txt` pins it.
+//! The records in which keys and sessions are stored. This is a stored format: `docs/design/consul-layout.md`
+//! describes it, and `golden/layout.txt` pins it.
 //!
-//! A key's value is stored under the key itself, where every other API finds it. What only Consul has is in records named `KEY\0KIND`.
-//! They sort directly after the key, so one range holds a key or a prefix with all its records.
+//! A key's value is stored under the key itself, where every other API finds it. What only Consul has is in
+//! records named `KEY\0KIND`. They sort directly after the key, so one range holds a key or a prefix with all
+//! its records.
 //!
 //! Invariant: any client of the collection can write these records. One that is not valid counts as absent.
 

@@ -1,7 +1,9 @@
-//! The lock delay: after a session has ended, nobody can lock its keys for a while, so that the old holder has time to notice.
+//! The lock delay: after a session has ended, nobody can lock its keys for a while, so that the old holder
+//! has time to notice.
 //!
-//! No clock is compared and no task waits for a session's end. A session has a second lease, which is renewed with it and lasts longer by the
-//! delay. Each of its locks has a delay record on that lease, and the delay runs while that record exists without the lock.
+//! No clock is compared and no task waits for a session's end. A session has a second lease, which is renewed
+//! with it and lasts longer by the delay. Each of its locks has a delay record on that lease, and the delay
+//! runs while that record exists without the lock.
 //!
 //! Invariant: a delay ends when its lease does, so neither a failover nor an outage shortens it.
 
