@@ -1,10 +1,12 @@
-//! Continues a chain of backups: a *base*, which is a full backup, and the *deltas* that follow it.
+//! Continues a chain of backups with deltas.
 //!
-//! A delta starts from the position in the link before it. A position from another copy of the ring would give wrong data without
-//! any error, so the newest link in the destination is never taken on trust. The ring records each link's [`LinkId`] instead.
+//! A delta starts from the position in the link before it. A position from another copy of the ring would
+//! give wrong data without any error, so the newest link in the destination is never taken on trust. The ring
+//! records each link's [`LinkId`] instead.
 //!
 //! Invariants:
-//! 1. The caller records a link in the ring before it appends to it, and continues only from [`LinkId::to_continue`].
+//! 1. The caller records a link in the ring before it appends to it, and continues only from
+//!    [`LinkId::to_continue`].
 //! 2. Appending lists nothing, and overwrites nothing.
 //! 3. Either all links of a chain are encrypted, or none.
 

@@ -1,7 +1,8 @@
 //! Decides with which keys a backup is read, and whether it may be unencrypted.
 //!
-//! Invariant: with a secret, an unencrypted backup is read only if the user named it. Otherwise, write access to the destination would
-//! be enough to add an administrator to the restored ring. The same holds for a file that returns to a retired key.
+//! Invariant: with a secret, an unencrypted backup is read only if the user named it. Otherwise, write access
+//! to the destination would be enough to add an administrator to the restored ring. The same holds for a file
+//! that returns to a retired key.
 
 use crate::encryption::{self, BackupKeys};
 use crate::listing::StoredBackup;

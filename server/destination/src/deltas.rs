@@ -1,7 +1,8 @@
-//! The deltas in a destination, as their names show them. They are listed by chain, because a write-once bucket holds millions.
+//! The deltas in a destination, as their names show them. They are listed by chain, because a write-once
+//! bucket holds millions.
 //!
-//! Each name has the tag of the link before it, so the deltas of a base form a tree. A ring continues only the link that it has
-//! recorded. The tree of one ring is therefore a single path, and *dead ends* beside it that were published but never recorded:
+//! Each name has the tag of the link before it, so the deltas of a base form a tree. A ring continues only
+//! the link that it has recorded. The tree of one ring is therefore a single path, with dead ends beside it:
 //!
 //! ```text
 //! base ── 1 ── 2 ── 3 (term 2) ── 4 (term 2)

@@ -1,4 +1,5 @@
-//! A directory as a destination. A full backup is written as `NAME.partial`, and published by renaming it, so it needs no receipt.
+//! A directory as a destination. A full backup is written as `NAME.partial`, and published by renaming it, so
+//! it needs no receipt.
 //!
 //! The directory is never created, because a missing one usually means that a file system is not mounted.
 

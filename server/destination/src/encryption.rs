@@ -1,4 +1,5 @@
-//! Encrypts and decrypts backups in the `age` format, with X25519 keys, which every release of that tool reads.
+//! Encrypts and decrypts backups in the `age` format, with X25519 keys, which every release of that tool
+//! reads.
 
 use age::stream::StreamWriter;
 use age::x25519::Identity;

@@ -1,7 +1,8 @@
 //! Records that two copies of a ring save to one destination.
 //!
-//! A ring that was started from a copy of its disks has the id of the original, and neither can tell which of the two it is. The
-//! one that finds a backup or deltas which it has not written records a *fork* in the destination.
+//! A ring that was started from a copy of its disks has the id of the original, and neither can tell which of
+//! the two it is. The one that finds a backup or deltas which it has not written records a fork in the
+//! destination.
 
 use crate::listing::Listing;
 use crate::name::ForkMark;

@@ -7,8 +7,10 @@
 //! 2. The backups of a ring are ordered by their sequence numbers, never by a clock.
 //! 3. A ring deletes only its own files.
 //! 4. Only retention deletes a file that verifies.
-//! 5. A backup is listed even if the destination refuses, forgets or undoes every deletion, and no backup is overwritten.
-//! 6. A delta follows only a link that its own ring has recorded, and no file of a chain is deleted before those that need it.
+//! 5. A backup is listed even if the destination refuses, forgets or undoes every deletion, and no backup is
+//!    overwritten.
+//! 6. A delta follows only a link that its own ring has recorded, and no file of a chain is deleted before
+//!    those that need it.
 //! 7. A full backup counts as saved only if the listing that a restore makes has it.
 //!
 //! Source: `docs/design/backup-format.md`.

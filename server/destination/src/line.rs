@@ -1,7 +1,8 @@
-//! Which ring came after which. A ring marks in its destination where each of its tenures begins, and where a demotion ends one.
+//! Which ring came after which. A ring marks in its destination where each of its tenures begins, and where a
+//! demotion ends one.
 //!
-//! For example, the ring A is demoted, its standby B is promoted, and later they swap back. The first tenure of a line needs no
-//! mark of its beginning, so the files of earlier releases count as first tenures.
+//! For example, the ring A is demoted, its standby B is promoted, and later they swap back. The first tenure
+//! of a line needs no mark of its beginning, so the files of earlier releases count as first tenures.
 //!
 //! | destination | marks |
 //! |---|---|
@@ -11,7 +12,8 @@
 //! Invariants:
 //! 1. A tenure begins later than the one that it continues, whatever the clocks say.
 //! 2. A ring marks the beginning of a tenure before its first scheduled backup in it, and no mark is deleted.
-//! 3. A ring that has gone on after its successor began is not passed over, unless it was demoted in favour of that one.
+//! 3. A ring that has gone on after its successor began is not passed over, unless it was demoted in favour
+//!    of that one.
 //!
 //! Source: `docs/design/standby.md`, "Lines".
 

@@ -7,7 +7,8 @@
 //! backup 1 has the retired key, backup 2 the current one, and backup 3 the retired one again. Backup 1 is
 //! accepted, because it may predate the rotation. Backup 3 is refused.
 //!
-//! Of a chain, only the last link is checked. It names the SHA-256 of the link before it, and so vouches for all of them.
+//! Of a chain, only the last link is checked. It names the SHA-256 of the link before it, and so vouches for
+//! all of them.
 
 use crate::encryption::BackupKeys;
 use crate::listing::StoredBackup;

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Only listings are read.
-//! 2. A delta after a missing link is still a point. So a restore of it fails and names that link, and never takes an earlier one.
+//! 2. A delta after a missing link is still a point. So a restore of it fails and names that link, and never
+//!    takes an earlier one.
 
 use crate::deltas::{self, Delta, ListedChain};
 use crate::listing::{Listing, StoredBackup};

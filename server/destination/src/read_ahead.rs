@@ -1,8 +1,10 @@
-//! Reads the links of a chain ahead of their use, so that thousands of small deltas do not cost a round trip each.
+//! Reads the links of a chain ahead of their use, so that thousands of small deltas do not cost a round trip
+//! each.
 //!
 //! Invariants:
 //! 1. It holds at most `KEPT_BYTES_MAX` and one batch, as the files are stored. So nothing decrypted is kept.
-//! 2. A link that could not be read ahead is opened when it is needed, so every error belongs to the link that was asked for.
+//! 2. A link that could not be read ahead is opened when it is needed, so every error belongs to the link
+//!    that was asked for.
 
 use crate::points::StoredLink;
 use crate::storage::Storage;

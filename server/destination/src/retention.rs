@@ -1,10 +1,10 @@
 //! Decides which of a ring's backups stay.
 //!
-//! Only periods that have a backup are counted, and the current time is not used. So neither a long pause nor a clock that jumps
-//! ahead makes the earlier backups expire.
+//! Only periods that have a backup are counted, and the current time is not used. So neither a long pause nor
+//! a clock that jumps ahead makes the earlier backups expire.
 //!
-//! The rules for full backups ignore deltas. Deltas stay for a day, and those of a chain in which the ring shrank stay for as long
-//! as the last full backup before a loss would.
+//! The rules for full backups ignore deltas. Deltas stay for a day, and those of a chain in which the ring
+//! shrank stay for as long as the last full backup before a loss would.
 
 use crate::name::{BackupName, LossMark};
 use core::cmp::Reverse;

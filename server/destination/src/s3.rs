@@ -1,6 +1,7 @@
 //! A path in an S3 bucket as a destination.
 //!
-//! The object `NAME.partial` also names the key of an interrupted upload, which MinIO lists only by its exact key.
+//! The object `NAME.partial` also names the key of an interrupted upload, which MinIO lists only by its exact
+//! key.
 //!
 //! Source: Amazon S3 API Reference, and "Amazon S3 multipart upload limits" in the User Guide.
 

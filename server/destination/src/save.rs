@@ -1,7 +1,9 @@
-//! One attempt of a ring to save itself: it settles what earlier attempts left, stores the file, and thins out the older ones.
+//! One attempt of a ring to save itself: it settles what earlier attempts left, stores the file, and thins
+//! out the older ones.
 //!
 //! Invariants:
-//! 1. An attempt touches no upload with a higher sequence number, so a superseded node cannot harm its successor.
+//! 1. An attempt touches no upload with a higher sequence number, so a superseded node cannot harm its
+//!    successor.
 //! 2. An unencrypted backup never follows an encrypted one of the same ring.
 //! 3. During a fork, backups go on, and none is deleted.
 

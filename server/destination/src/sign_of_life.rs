@@ -1,10 +1,12 @@
-//! The small file by which a ring tells its standbys which link is the newest, and that it has nothing else to save.
+//! The small file by which a ring tells its standbys which link is the newest, and that it has nothing else
+//! to save.
 //!
-//! It is the only file that is overwritten, and nothing depends on it: where that is refused, a standby lists the
-//! destination instead. Its name has a prefix of its own, so no listing of links passes its old versions.
+//! It is the only file that is overwritten, and nothing depends on it: where that is refused, a standby lists
+//! the destination instead. Its name has a prefix of its own, so no listing of links passes its old versions.
 //!
-//! Versioned buckets get slow, and then fail, if one object has thousands of versions. So each hour has a file of its
-//! own. A standby of release 0.9 knows only one name, which a ring therefore keeps until its upgrade is finished.
+//! Versioned buckets get slow, and then fail, if one object has thousands of versions. So each hour has a
+//! file of its own. A standby of release 0.9 knows only one name, which a ring therefore keeps until its
+//! upgrade is finished.
 
 use crate::storage::Storage;
 use core::time::Duration;

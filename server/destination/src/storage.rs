@@ -1,9 +1,10 @@
 //! What a bucket and a directory have in common.
 //!
-//! A bucket cannot rename, so a file is uploaded under its final name. The empty object `NAME.verified`, its *receipt*, publishes it.
+//! A bucket cannot rename, so a file is uploaded under its final name. Its receipt, the empty object
+//! `NAME.verified`, publishes it.
 //!
-//! Invariant: from its first stored byte until it is published or discarded, a full backup `NAME` has an entry `NAME.partial`.
-//! A delta needs none, because it counts only with its receipt, also in a directory.
+//! Invariant: from its first stored byte until it is published or discarded, a full backup `NAME` has an
+//! entry `NAME.partial`. A delta needs none, because it counts only with its receipt, also in a directory.
 
 use config::backup::Location;
 use core::ops::Range;

@@ -1,7 +1,8 @@
 //! Deletes what a ring no longer needs in its destination.
 //!
 //! Invariants:
-//! 1. A published backup is deleted only after a newer one was verified, and only if it can be decrypted and holds this ring.
+//! 1. A published backup is deleted only after a newer one was verified, and only if it can be decrypted and
+//!    holds this ring.
 //! 2. A backup that has deltas is never deleted.
 
 mod chains;

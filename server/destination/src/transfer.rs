@@ -1,7 +1,7 @@
 //! Writes a backup into a destination, and reads it back.
 //!
-//! An upload that was not published may still be a good backup. Its writer may have died at the last step, and a bucket of 0.6 that
-//! was replicated or undeleted has the `.partial` objects of all its backups.
+//! An upload that was not published may still be a good backup. Its writer may have died at the last step,
+//! and a bucket of 0.6 that was replicated or undeleted has the `.partial` objects of all its backups.
 //!
 //! Invariants:
 //! 1. A file is published only after it was read and verified.

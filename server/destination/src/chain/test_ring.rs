@@ -1,6 +1,7 @@
 //! A ring in memory that saves itself in chains, and a restore, for tests.
 //!
-//! A position is an index into one copy's history. As in a real ring, that of another copy gives a wrong delta and no error.
+//! A position is an index into one copy's history. As in a real ring, that of another copy gives a wrong
+//! delta and no error.
 
 use super::{ChainJob, LinkId, Opened, Tip};
 use crate::encryption::BackupKeys;

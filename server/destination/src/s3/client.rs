@@ -4,7 +4,8 @@
 //! 1. Every wait has a timeout, and every buffered response a size limit.
 //! 2. A signed URL appears in no error, and no redirect is followed.
 //! 3. Requests are signed with the server's time once it is known, so a wrong clock costs one attempt.
-//! 4. An object is written on the condition that it is new, unless the server has said that it lacks conditions.
+//! 4. An object is written on the condition that it is new, unless the server has said that it lacks
+//!    conditions.
 
 use super::account;
 use super::connector::within;

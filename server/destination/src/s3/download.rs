@@ -1,4 +1,5 @@
-//! Reads an object, and resumes where a connection broke. A backup's checksum detects an object that was replaced meanwhile.
+//! Reads an object, and resumes where a connection broke. A backup's checksum detects an object that was
+//! replaced meanwhile.
 
 use super::client::{ATTEMPTS_MAX, Call, S3Client, SILENCE_MAX, header};
 use super::server::Response;

@@ -1,8 +1,10 @@
 //! Keeps an issuer's temporary key for the whole process, so that backups outlast an outage of the issuer.
 //!
 //! Invariants:
-//! 1. A key is renewed after half of its lifetime. Until that succeeds, it is used until it expires or S3 rejects it.
-//! 2. While there is a valid key, the issuer is asked at most once in each pause, and delays a request only briefly.
+//! 1. A key is renewed after half of its lifetime. Until that succeeds, it is used until it expires or S3
+//!    rejects it.
+//! 2. While there is a valid key, the issuer is asked at most once in each pause, and delays a request only
+//!    briefly.
 
 use super::failure::S3Failure;
 use core::time::Duration;

@@ -1,11 +1,15 @@
-//! Access keys that expire: from STS in exchange for a web identity token, or from a container's credentials endpoint.
+//! Access keys that expire: from STS in exchange for a web identity token, or from a container's credentials
+//! endpoint.
 //!
 //! Invariants:
-//! 1. An issuer is asked only if its variables are set. There is no fallback to an instance's metadata service.
+//! 1. An issuer is asked only if its variables are set. There is no fallback to an instance's metadata
+//!    service.
 //! 2. A token's file is read for each request, because the platform replaces it.
-//! 3. No error quotes more of a response than its status, its code and its message, and never a part of a token.
+//! 3. No error quotes more of a response than its status, its code and its message, and never a part of a
+//!    token.
 //!
-//! Source: AWS STS API Reference, "AssumeRoleWithWebIdentity", and AWS SDKs and Tools Reference Guide, "Container credential provider".
+//! Source: AWS STS API Reference, "AssumeRoleWithWebIdentity", and AWS SDKs and Tools Reference Guide,
+//! "Container credential provider".
 
 use super::account::{self, Env};
 use super::failure::{S3Failure, TEXT_CHARS_MAX};

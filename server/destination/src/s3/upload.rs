@@ -1,4 +1,5 @@
-//! Writes an object of unknown size, with one part in memory. An object that fits into one part takes a single request.
+//! Writes an object of unknown size, with one part in memory. An object that fits into one part takes a
+//! single request.
 
 use super::client::{Call, S3Client};
 use super::download;

@@ -1,4 +1,5 @@
-//! Drives a bucket through crashes at every request, refused deletions, undeleted objects, two writers and clock jumps.
+//! Drives a bucket through crashes at every request, refused deletions, undeleted objects, two writers and
+//! clock jumps.
 
 mod chains;
 

@@ -1,7 +1,8 @@
 //! Deletes the deltas of old chains, and those whose base is gone.
 //!
 //! Invariants:
-//! 1. The deltas of a chain are deleted with the newest first, so an interruption leaves a shorter chain that is whole.
+//! 1. The deltas of a chain are deleted with the newest first, so an interruption leaves a shorter chain that
+//!    is whole.
 //! 2. Before the first of them is deleted, their names are searched for a loss of data.
 
 use super::{is_own, try_each};
