@@ -4,7 +4,8 @@
 //! 1. A response is never answered, so two servers cannot form a loop.
 //! 2. A name in the zone is never sent to a recursor.
 //!
-//! `query` and `response` are functions without IO. `responder` decides who answers, and `udp` and `tcp` are the transports.
+//! `query` and `response` are functions without IO. `responder` decides who answers, and `udp` and `tcp` are
+//! the transports.
 
 pub mod over_http;
 pub mod query;

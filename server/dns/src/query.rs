@@ -1,8 +1,9 @@
 //! Parses and validates a DNS query (RFC 1035, section 4.1; RFC 6891).
 //!
-//! This reads the sections with hickory's primitives instead of `Message::from_vec`, for three reasons. An error response
-//! needs the question and the OPT record of a message that is otherwise invalid. Options that we do not implement must be
-//! ignored whatever they contain. And record data is skipped, not decoded, so a query allocates nothing but its names.
+//! This reads the sections with hickory's primitives instead of `Message::from_vec`, for three reasons. An
+//! error response needs the question and the OPT record of a message that is otherwise invalid. Options that
+//! we do not implement must be ignored whatever they contain. And record data is skipped, not decoded, so a
+//! query allocates nothing but its names.
 
 use hickory_proto::op::{self, EdnsFlags, Header, HeaderCounts, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RecordType};

@@ -1,7 +1,7 @@
 //! Asks recursive resolvers about the names outside the zone. It keeps no answers.
 //!
-//! Invariant: equal questions share one lookup, and one that has failed is not repeated for a while (RFC 9520). So a question
-//! that a recursor sends back to this server goes no further.
+//! Invariant: equal questions share one lookup, and one that has failed is not repeated for a while (RFC
+//! 9520). So a question that a recursor sends back to this server goes no further.
 
 use crate::query::Query;
 use crate::response::{Answer, UDP_BYTES_MAX};

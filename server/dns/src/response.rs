@@ -1,9 +1,11 @@
 //! Encodes a response within the size that its transport allows.
 //!
 //! Invariants:
-//! 1. Additional records are dropped first. TC is set only if the answer or authority section is incomplete (RFC 2181,
-//!    section 9). A truncated response keeps the records that fit, for clients that do not retry over TCP.
-//! 2. A response has an OPT record if and only if the query has one (RFC 6891), and it repeats the DO bit (RFC 3225).
+//! 1. Additional records are dropped first. TC is set only if the answer or authority section is incomplete
+//!    (RFC 2181, section 9). A truncated response keeps the records that fit, for clients that do not retry
+//!    over TCP.
+//! 2. A response has an OPT record if and only if the query has one (RFC 6891), and it repeats the DO bit
+//!    (RFC 3225).
 
 use super::query::Query;
 use hickory_proto::ProtoError;

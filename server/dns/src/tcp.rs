@@ -1,7 +1,7 @@
 //! DNS over TCP (RFC 7766).
 //!
-//! Pipelined queries are processed concurrently and answered as they complete, so one that waits for a quorum does not
-//! delay the others. A client that half-closes still gets every response.
+//! Pipelined queries are processed concurrently and answered as they complete, so one that waits for a quorum
+//! does not delay the others. A client that half-closes still gets every response.
 
 use super::query::Query;
 use super::responder::{Request, Responder};

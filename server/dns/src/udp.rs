@@ -1,7 +1,7 @@
 //! DNS over UDP.
 //!
-//! A response leaves from the address to which the query was sent (RFC 2181, section 4.1). On a wildcard socket the kernel
-//! would choose the source by route, and clients discard a response from another address.
+//! A response leaves from the address to which the query was sent (RFC 2181, section 4.1). On a wildcard
+//! socket the kernel would choose the source by route, and clients discard a response from another address.
 
 use super::query::Query;
 use super::responder::{Request, Responder};
