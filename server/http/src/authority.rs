@@ -1,12 +1,12 @@
 //! Accepts requests whose `:authority` is not a valid URI authority.
 //!
-//! gRPC clients put their whole target there: `a:8000,b:8000` (grpcio's `ipv4:` targets) or `#initially=[a:8000;b:8000]` (etcd's
-//! Go client 3.5.0). etcd ignores the value. `h2` resets such a stream and has no setting for it, so the value is replaced before
-//! `h2` reads it.
+//! gRPC clients put their whole target there: `a:8000,b:8000` (grpcio's `ipv4:` targets) or
+//! `#initially=[a:8000;b:8000]` (etcd's Go client 3.5.0). etcd ignores the value. `h2` resets such a stream
+//! and has no setting for it, so the value is replaced before `h2` reads it.
 //!
 //! Invariants:
-//! 1. The replacement has the decoded length of the original, so the HPACK dynamic tables of both sides evict the same entries.
-//!    No table is kept here: a later reference to the entry finds the replacement.
+//! 1. The replacement has the decoded length of the original, so the HPACK dynamic tables of both sides evict
+//!    the same entries. No table is kept here: a later reference to the entry finds the replacement.
 //! 2. A connection whose first request has a valid authority is not inspected again.
 //! 3. Whatever cannot be parsed is passed on unchanged, for `h2` to judge.
 //!

@@ -1,7 +1,7 @@
 //! Request bodies of both HTTP versions.
 //!
-//! Invariant: a protocol gets the bytes of a body only through [`ClientBody::read_to_end`] or as a `GrpcRequestBody`, and both charge
-//! them to the call's account.
+//! Invariant: a protocol gets the bytes of a body only through [`ClientBody::read_to_end`] or as a
+//! `GrpcRequestBody`, and both charge them to the call's account.
 
 mod discard;
 

@@ -1,11 +1,12 @@
 //! `kvnode.v1.Calls/Exchange`: a client's unary calls, packed into one stream.
 //!
-//! Each call gets an account of its own, and is then served by the code that serves a single call: its protocol's fast path, or
-//! the [`Router`].
+//! Each call gets an account of its own, and is then served by the code that serves a single call: its
+//! protocol's fast path, or the [`Router`].
 //!
 //! Invariants:
 //! 1. No call waits for another. A stream that cannot take a call ends instead.
-//! 2. Calls are taken in their order, and none after the count was sent. So the end of a stream leaves no outcome unknown.
+//! 2. Calls are taken in their order, and none after the count was sent. So the end of a stream leaves no
+//!    outcome unknown.
 //! 3. The credentials are checked again for each message.
 //!
 //! Source: `proto/kvnode/v1/calls.proto`.

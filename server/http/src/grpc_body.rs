@@ -1,4 +1,5 @@
-//! The body of a gRPC request on the slow path, which reserves memory for each message before tonic decodes it.
+//! The body of a gRPC request on the slow path, which reserves memory for each message before tonic decodes
+//! it.
 
 use crate::body::ClientBody;
 use bytes::Bytes;

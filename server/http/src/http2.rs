@@ -5,8 +5,8 @@
 //! compressed messages, other services and anything irregular go to [`Router`] on another runtime.
 //!
 //! Invariants:
-//! 1. `h2` holds at most one batch of received frames (`inbound`). Calls are accepted, and bodies copied out (`request_stream`),
-//!    before it reads the next.
+//! 1. `h2` holds at most one batch of received frames (`inbound`). Calls are accepted, and bodies copied out
+//!    (`request_stream`), before it reads the next.
 //! 2. Every call has an account until its response is sent.
 
 use super::body::{BodyError, ClientBody, Source};

@@ -1,7 +1,8 @@
 //! The socket of an HTTP/2 connection, as `h2` sees it.
 //!
-//! Left alone, `h2` reads all available bytes before it yields a request, and drops every open stream at end of file. Here the
-//! connection's loop decides when it may read on, and when it sees the end. The loop can also send a frame of its own.
+//! Left alone, `h2` reads all available bytes before it yields a request, and drops every open stream at end
+//! of file. Here the connection's loop decides when it may read on, and when it sees the end. The loop can
+//! also send a frame of its own.
 
 use super::authority::AuthorityFilter;
 use super::frames::FrameScanner;

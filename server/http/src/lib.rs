@@ -1,8 +1,11 @@
-//! The client port: one listener for HTTP/1.1 and HTTP/2, shared by all protocols that implement [`protocol::Protocol`].
+//! The client port: one listener for HTTP/1.1 and HTTP/2, shared by all protocols that implement
+//! [`protocol::Protocol`].
 //!
-//! A connection's first byte shows whether it uses TLS, and the next bytes identify the HTTP version. HTTP/2 connections stay on their
-//! client thread (`runtime::event_loop::ClientThreads`), where a protocol may answer a call on its fast path. So do HTTP/1 connections that a protocol claims. `Router`
-//! serves everything else on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small writes.
+//! A connection's first byte shows whether it uses TLS, and the next bytes identify the HTTP version. HTTP/2
+//! connections stay on their client thread (`runtime::event_loop::ClientThreads`), where a protocol may
+//! answer a call on its fast path. So do HTTP/1 connections that a protocol claims. `Router` serves
+//! everything else on the runtime in which [`ClientServer::new`] was called, so that it cannot delay small
+//! writes.
 
 mod accounted_body;
 mod admission;

@@ -1,5 +1,5 @@
-//! The ways in which an HTTP/2 connection ends: a graceful shutdown, a client that has gone, and a half-close, after which the
-//! client still gets the responses that it awaits.
+//! The ways in which an HTTP/2 connection ends: a graceful shutdown, a client that has gone, and a
+//! half-close, after which the client still gets the responses that it awaits.
 
 use super::HALF_CLOSED_MAX;
 use super::frames::GOAWAY_NOTICE;

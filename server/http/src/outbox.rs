@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. Each call gets exactly one result.
-//! 2. A call stays open, and its response charged, while its result is here. So a client that does not read meets the limits
-//!    that its single calls would meet.
+//! 2. A call stays open, and its response charged, while its result is here. So a client that does not read
+//!    meets the limits that its single calls would meet.
 //! 3. A message has at most one part of a large response, so that no other result waits for the rest.
 
 use bytes::{Buf, Bytes};

@@ -1,7 +1,8 @@
 //! What a client protocol implements in order to be served on the client port.
 //!
-//! A protocol claims paths with [`Protocol::route`] and answers them with [`Protocol::call`], off the connection's thread. That is all
-//! that it needs. It may also serve its most frequent calls on the connection's thread, where nothing may block.
+//! A protocol claims paths with [`Protocol::route`] and answers them with [`Protocol::call`], off the
+//! connection's thread. That is all that it needs. It may also serve its most frequent calls on the
+//! connection's thread, where nothing may block.
 
 use crate::body::ClientBody;
 use crate::client_identity::{ClientAddress, ClientIdentity};

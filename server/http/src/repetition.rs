@@ -1,6 +1,8 @@
-//! Requests that a proxy may repeat: how a client learns that there is no proxy, and the ticket of a call that must run only once.
+//! Requests that a proxy may repeat: how a client learns that there is no proxy, and the ticket of a call
+//! that must run only once.
 //!
-//! Invariant: of the sendings with one ticket, at most one reaches its protocol, and only its response is marked.
+//! Invariant: of the sendings with one ticket, at most one reaches its protocol, and only its response is
+//! marked.
 //!
 //! Source: `docs/design/commits.md`.
 

@@ -1,4 +1,5 @@
-//! The JSON text of a response. A long one is kept in pieces, because a buffer that grows is copied and so takes twice its size.
+//! The JSON text of a response. A long one is kept in pieces, because a buffer that grows is copied and so
+//! takes twice its size.
 
 use bytes::Bytes;
 use core::pin::Pin;

@@ -1,11 +1,12 @@
-//! Converts gRPC calls to and from JSON, using their descriptors. etcd's gateway and the JSON form of `kvnode.v1` share it.
+//! Converts gRPC calls to and from JSON, using their descriptors. etcd's gateway and the JSON form of
+//! `kvnode.v1` share it.
 //!
 //! Invariants:
 //! 1. A response is converted in place, without a tree, and its text is reserved before it grows.
 //! 2. A stream is converted only as fast as its client reads it.
 //!
-//! Source: protobuf's "ProtoJSON Format", with the field names of the `.proto` files. The exception is `kvnode.v1.Value`, which is
-//! the JSON of `formats::json`.
+//! Source: protobuf's "ProtoJSON Format", with the field names of the `.proto` files. The exception is
+//! `kvnode.v1.Value`, which is the JSON of `formats::json`.
 
 mod parse;
 mod read;

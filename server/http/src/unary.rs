@@ -1,4 +1,5 @@
-//! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream or in the outbox of a shared one.
+//! gRPC calls that are answered on the connection's thread, directly on their HTTP/2 stream or in the outbox
+//! of a shared one.
 
 use crate::BoxError;
 use crate::deadline::with_deadline;

@@ -1,4 +1,5 @@
-//! Parses the text of a request. Its values are encoded on the way, so only the messages around them become a tree.
+//! Parses the text of a request. Its values are encoded on the way, so only the messages around them become a
+//! tree.
 
 use crate::transcoder::VALUE;
 use core::fmt;
