@@ -1,6 +1,8 @@
-//! Makes mimalloc return freed memory: at once when the process is near its limit, and otherwise every few seconds.
+//! Makes mimalloc return freed memory: at once when the process is near its limit, and otherwise every few
+//! seconds.
 //!
-//! By itself it does that only when it frees further pages, so a node would keep the memory of a mass deletion.
+//! By itself it does that only when it frees further pages, so a node would keep the memory of a mass
+//! deletion.
 
 use core::cell::Cell;
 use core::hint::black_box;

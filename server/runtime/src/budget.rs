@@ -1,10 +1,11 @@
 //! The one budget for the memory and the work that clients cause, in every protocol.
 //!
-//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. Slots wait in order, and bytes only
-//! for what gives way. `classes` has the table of both.
+//! Each call has an [`Account`], from which it takes a [`Grant`] of bytes or a [`Slot`] for work. Slots wait
+//! in order, and bytes only for what gives way. `classes` has the table of both.
 //!
 //! Invariants:
-//! 1. Grants and stored data together stay within `--max-memory`, apart from the overdraft for small holders and from what is forced.
+//! 1. Grants and stored data together stay within `--max-memory`, apart from the overdraft for small holders
+//!    and from what is forced.
 //! 2. Reads are still served when data fills the memory, because data may not use the reserve.
 //! 3. No connection, tenant or user can take all that the others leave, except with a single message.
 //! 4. The node's own work is counted, but never refused or delayed.

@@ -1,11 +1,13 @@
 //! One pass that moves the core's data out of the half-empty pages of mimalloc.
 //!
-//! A page has blocks of one size, and returns to the system only when all are free. The values of all partitions share pages. So when
-//! half of the partitions move away, every page stays, and its free half is of no use to values of another size.
+//! A page has blocks of one size, and returns to the system only when all are free. The values of all
+//! partitions share pages. So when half of the partitions move away, every page stays, and its free half is
+//! of no use to values of another size.
 //!
-//! The allocator fills one page before it takes the next. So the pass copies each block, and *keeps* the page that gets the copy: it
-//! moves no block out of that page any more. In the end the kept pages are full, and all others are empty. A heap that is dense
-//! already costs few copies, because the gap that one copy leaves is filled by one of the next.
+//! The allocator fills one page before it takes the next. So the pass copies each block, and *keeps* the page
+//! that gets the copy: it moves no block out of that page any more. In the end the kept pages are full, and
+//! all others are empty. A heap that is dense already costs few copies, because the gap that one copy leaves
+//! is filled by one of the next.
 
 use dht::{Core, DefragmentCursor};
 use rustc_hash::FxHashSet;

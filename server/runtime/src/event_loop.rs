@@ -1,5 +1,5 @@
-//! The event loop: owns a node's core. Its thread also serves all sockets, unless there are IO threads for the clients
-//! (`client_threads`), and with them one for the peers (`crate::peer`).
+//! The event loop: owns a node's core. Its thread also serves all sockets, unless there are IO threads for
+//! the clients (`client_threads`), and with them one for the peers (`crate::peer`).
 //!
 //! A task on that thread passes its input straight to the core, without a channel or a thread hop.
 //! After all runnable tasks have run, the loop runs one iteration and executes every pending effect. Inputs

@@ -1,8 +1,8 @@
 //! Measures a JSON text before it is parsed.
 //!
-//! `[0,0,0]` takes two bytes per element as text and over sixty as a tree; an object takes a whole B-tree node. The scan looks
-//! only at brackets, commas, colons and quotation marks, and builds nothing. It does not validate: a parser stops at the first
-//! error, and up to there both see the same structure.
+//! `[0,0,0]` takes two bytes per element as text and over sixty as a tree; an object takes a whole B-tree
+//! node. The scan looks only at brackets, commas, colons and quotation marks, and builds nothing. It does not
+//! validate: a parser stops at the first error, and up to there both see the same structure.
 
 /// The deepest nesting of arrays and objects that any parser of requests accepts: the deepest value, and an envelope around it.
 pub const DEPTH_MAX: usize = 128 + 8;

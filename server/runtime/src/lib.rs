@@ -1,5 +1,5 @@
-//! The IO shell around the core: the event loop that owns it, the transport to other nodes, the WAL's threads, and the
-//! budget for memory and work.
+//! The IO shell around the core: the event loop that owns it, the transport to other nodes, the WAL's
+//! threads, and the budget for memory and work.
 //!
 //! Nothing here knows a client protocol. The tasks of client connections reach the core through
 //! [`event_loop::CoreHandle`], and all other tasks through [`handle::NodeHandle`].

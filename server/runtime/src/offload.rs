@@ -1,11 +1,13 @@
 //! Offloads CPU-heavy encoding and decoding of large values.
 //!
-//! Parsing or serializing a value with millions of elements takes seconds and never yields. So each call counts the bytes that it has
-//! to convert, and above a threshold it is polled on a blocking thread. The event loop and the IO threads have a lower threshold.
+//! Parsing or serializing a value with millions of elements takes seconds and never yields. So each call
+//! counts the bytes that it has to convert, and above a threshold it is polled on a blocking thread. The
+//! event loop and the IO threads have a lower threshold.
 //!
 //! Invariants:
 //! 1. A small call pays for an addition, not for a thread switch.
-//! 2. A call has a thread only while it has a slot of [`Work::Conversion`], and never while it waits for something else.
+//! 2. A call has a thread only while it has a slot of [`Work::Conversion`], and never while it waits for
+//!    something else.
 
 use crate::allocator::trim_soon;
 use crate::budget::{Account, Work};

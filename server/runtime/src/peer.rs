@@ -4,19 +4,20 @@
 //! opens. The messages of one lane (`messages::link`) arrive in order while the connection lasts.
 //! The small messages of an iteration go out in one write.
 //!
-//! The transport runs on the event loop's thread or, in a node with IO threads, on one of its own (`thread`). The encoding and
-//! decoding of large messages is offloaded from either.
+//! The transport runs on the event loop's thread or, in a node with IO threads, on one of its own (`thread`).
+//! The encoding and decoding of large messages is offloaded from either.
 //!
 //! Invariants:
 //! 1. A message for a node id is written only to a process that claimed that id in the handshake.
-//! 2. Each send queue is bounded in bytes. The core learns its backlog, and the protocols above tolerate loss.
+//! 2. Each send queue is bounded in bytes. The core learns its backlog, and the protocols above tolerate
+//!    loss.
 //! 3. Sending never blocks: what the socket does not accept immediately is queued in the link.
 //! 4. Large frames use a bounded share of the node's memory (`frame_budget`).
 //! 5. A message is written only to a connection whose protocol version has it.
 //! 6. No address excludes a durable id for good: such a node can return at any address.
 //! 7. Nodes with different ring names exchange no message.
-//! 8. A node with a login exchanges messages only with peers that prove its token (`token`). One without a login exchanges
-//!    none with a public address, unless that has a certificate or is trusted.
+//! 8. A node with a login exchanges messages only with peers that prove its token (`token`). One without a
+//!    login exchanges none with a public address, unless that has a certificate or is trusted.
 
 mod accept;
 mod checksum;

@@ -1,11 +1,12 @@
 //! Compares the resident size of the process with what the budget counts, and acts on the difference.
 //!
-//! When memory that nothing counts has grown, a pass of the [`Defragmenter`] returns it. What remains makes the budget admit
-//! fewer large calls at once. If the process exceeds its limit all the same, the core delays the writes that add data.
-//! Each reading also applies the machine's [supply](crate::supply).
+//! When memory that nothing counts has grown, a pass of the [`Defragmenter`] returns it. What remains makes
+//! the budget admit fewer large calls at once. If the process exceeds its limit all the same, the core delays
+//! the writes that add data. Each reading also applies the machine's [supply](crate::supply).
 //!
 //! Invariants:
-//! 1. The resident size never reduces the memory for data, and costs no history. A pause of growth ends before a write's deadline.
+//! 1. The resident size never reduces the memory for data, and costs no history. A pause of growth ends
+//!    before a write's deadline.
 //! 2. A process that does not grow is not slowed, however large it is.
 
 use crate::allocator;

@@ -1,12 +1,16 @@
-//! Lowers the memory limit to what the machine can supply, so that nodes which share it refuse writes before the kernel kills one.
+//! Lowers the memory limit to what the machine can supply, so that nodes which share it refuse writes before
+//! the kernel kills one.
 //!
-//! For example, three nodes run on a machine of 4 GiB, and each has a limit of 2.8 GiB. When each holds 1 GiB and 600 MiB are
-//! available, 88 MiB are *spare* above the floor of 512 MiB. Each node then allows its data 1 GiB and 88 MiB. They all use up the same
-//! spare memory, so they become full together, without knowing of each other.
+//! For example, three nodes run on a machine of 4 GiB, and each has a limit of 2.8 GiB. When each holds 1 GiB
+//! and 600 MiB are available, 88 MiB are *spare* above the floor of 512 MiB. Each node then allows its data 1
+//! GiB and 88 MiB. They all use up the same spare memory, so they become full together, without knowing of
+//! each other.
 //!
 //! Invariants:
-//! 1. The limit stays as it is while the node could double its size. So other processes move no replicas on a machine with room.
-//! 2. Data may always use [`DATA_BYTES_MIN`]. Refusing the writes of a smaller node would not save the machine.
+//! 1. The limit stays as it is while the node could double its size. So other processes move no replicas on a
+//!    machine with room.
+//! 2. Data may always use [`DATA_BYTES_MIN`]. Refusing the writes of a smaller node would not save the
+//!    machine.
 //!
 //! Source: `docs/design/memory.md`, "A shared machine".
 

@@ -1,4 +1,5 @@
-//! Spawns tasks, and threads that run them. Tasks are boxed, so that tokio's task machinery is compiled once instead of once per future type.
+//! Spawns tasks, and threads that run them. Tasks are boxed, so that tokio's task machinery is compiled once
+//! instead of once per future type.
 
 mod wake_filter;
 

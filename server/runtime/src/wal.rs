@@ -1,12 +1,14 @@
 //! The threads that write a durable node's write-ahead log (WAL).
 //!
-//! The event loop hands one batch at a time to the writer thread, which encodes, writes and syncs it. A second thread
-//! deletes obsolete segments and preallocates the next, so that neither delays a commit. A third one looks for damage (`scrub`).
+//! The event loop hands one batch at a time to the writer thread, which encodes, writes and syncs it. A
+//! second thread deletes obsolete segments and preallocates the next, so that neither delays a commit. A
+//! third one looks for damage (`scrub`).
 //!
 //! Invariants:
 //! 1. The event loop never waits for the disk.
 //! 2. After a failed write or sync, no batch is reported as synced.
-//! 3. Neither is one after a file of the log has vanished. The process then goes on, because its memory may hold the only copy.
+//! 3. Neither is one after a file of the log has vanished. The process then goes on, because its memory may
+//!    hold the only copy.
 
 mod diagnosis;
 mod presence;

@@ -1,4 +1,5 @@
-//! The table of everything that the budget bounds. A test generates its part of `docs/reference/limits.md` from it.
+//! The table of everything that the budget bounds. A test generates its part of `docs/reference/limits.md`
+//! from it.
 
 use errors::{Code, Diagnostic, REQUEST_MEMORY_EXHAUSTED, RESPONSE_MEMORY_EXHAUSTED};
 use std::sync::LazyLock;

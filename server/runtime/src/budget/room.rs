@@ -1,13 +1,13 @@
 //! Makes room for a call that lacks memory only because history or watches hold it.
 //!
-//! Such a refusal starts a *shortage*, in which the core trims its history and [stalled watches](super::stall) end. A call that can
-//! wait tries again meanwhile, and any other finds the room when its client retries.
+//! Such a refusal starts a shortage, in which the core trims its history and [stalled watches](super::stall)
+//! end. A call that can wait tries again meanwhile, and any other finds the room when its client retries.
 //!
 //! Invariants:
 //! 1. Nothing gives way to a call that would not fit anyway.
-//! 2. History gives way only to a request that has arrived whole, from a caller that may write. Until that request
-//!    is urgent, it displaces only what it would if it were alone. Watches give way first, because they resume
-//!    without loss.
+//! 2. History gives way only to a request that has arrived whole, from a caller that may write. Until that
+//!    request is urgent, it displaces only what it would if it were alone. Watches give way first, because
+//!    they resume without loss.
 
 use super::{Budget, Claim, Class, Demand, Freed, Holdings};
 use core::sync::atomic::Ordering;

@@ -1,4 +1,5 @@
-//! Lets a call that was refused memory wait and try again, while history or watches [make room](super::room) for it.
+//! Lets a call that was refused memory wait and try again, while history or watches [make room](super::room)
+//! for it.
 
 use super::room::{Awaited, Prospect};
 use super::stall::STALL_TIME;

@@ -1,9 +1,10 @@
 //! The queues in which calls wait for a slot.
 //!
 //! Invariants:
-//! 1. Half of a node's slots go only to tenants that have none of that half. So tenants that are noisy, or whose collections lack a
-//!    quorum, leave a slot for the others.
-//! 2. Stale reads have slots of their own, because linearizable ones keep theirs until their deadline if a quorum is missing.
+//! 1. Half of a node's slots go only to tenants that have none of that half. So tenants that are noisy, or
+//!    whose collections lack a quorum, leave a slot for the others.
+//! 2. Stale reads have slots of their own, because linearizable ones keep theirs until their deadline if a
+//!    quorum is missing.
 
 use super::classes::WorkRow;
 use super::{Tenant, Work};

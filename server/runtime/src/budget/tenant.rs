@@ -1,7 +1,6 @@
-//! Tenants: the units between which a node shares its time and its memory.
+//! Identifies the tenants, between which a node shares its time and its memory.
 //!
-//! A tenant is one user in one collection, or one user's plain keys. Without a users file all clients are one user, so the collections
-//! are the tenants.
+//! Without a users file all clients are one user, so the collections are the tenants.
 
 use core::hash::BuildHasher;
 use messages::Request;

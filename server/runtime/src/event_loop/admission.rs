@@ -1,10 +1,11 @@
-//! Admission control: each iteration of the event loop, or of an IO thread, has a request budget, and clients beyond it wait in FIFO order.
+//! Admission control: each iteration of the event loop, or of an IO thread, has a request budget, and clients
+//! beyond it wait in FIFO order.
 //!
 //! Invariants:
 //! 1. While any connection waits, new arrivals queue behind it. Clients that were just answered cannot take
 //!    the whole budget again.
-//! 2. An iteration wakes not many more connections than the next one can admit. Otherwise a slow node would poll all waiting
-//!    connections for each request, and get slower with their number.
+//! 2. An iteration wakes not many more connections than the next one can admit. Otherwise a slow node would
+//!    poll all waiting connections for each request, and get slower with their number.
 
 use core::task::{Poll, Waker};
 use core::time::Duration;

@@ -1,7 +1,7 @@
 //! The threads on which client connections are served: IO threads, or the event loop's own if there are none.
 //!
-//! An IO thread does everything for its connections but the core's work: TLS, HTTP, decoding, permission checks, encoding and sending
-//! watch events. A connection stays on its thread.
+//! An IO thread does everything for its connections but the core's work: TLS, HTTP, decoding, permission
+//! checks, encoding and sending watch events. A connection stays on its thread.
 
 use super::io_loop::{IoLoop, ReplyBatch, ReplySender, RequestBatch};
 use super::waiter::ReplyHandler;

@@ -1,7 +1,7 @@
 //! How the tasks that serve client connections submit requests to the core.
 //!
-//! A connection is served either on the event loop's thread or on an IO thread. A [`CoreHandle`] hides which, so each protocol is
-//! written once.
+//! A connection is served either on the event loop's thread or on an IO thread. A [`CoreHandle`] hides which,
+//! so each protocol is written once.
 
 use super::admission::RequestAdmission;
 use super::clock::CachedClock;

@@ -1,14 +1,16 @@
-//! Fairness between tenants: while several use the node, each has a window of operations in flight, and the rest wait in its own queue.
+//! Fairness between tenants: while several use the node, each has a window of operations in flight, and the
+//! rest wait in its own queue.
 //!
-//! The queues behind the event loop, in the peer connections, the logs and the WAL, are FIFO. Keeping them short is what protects a
-//! tenant with one client from a tenant with a thousand.
+//! The queues behind the event loop, in the peer connections, the logs and the WAL, are FIFO. Keeping them
+//! short is what protects a tenant with one client from a tenant with a thousand.
 //!
 //! Invariants:
 //! 1. A tenant that is alone is never delayed.
 //! 2. A tenant's operations start in the order of their arrival, and tenants that wait take turns.
-//! 3. A tenant that shares the node starts operations only while it has less than half of the places in the core that the others
-//!    leave. The same rule bounds its queue, whose bytes count to the calls' accounts.
-//! 4. Operations that are stuck, as in a partition without a quorum, stop counting towards the window after two periods.
+//! 3. A tenant that shares the node starts operations only while it has less than half of the places in the
+//!    core that the others leave. The same rule bounds its queue, whose bytes count to the calls' accounts.
+//! 4. Operations that are stuck, as in a partition without a quorum, stop counting towards the window after
+//!    two periods.
 
 use super::window::Window;
 use crate::budget::Tenant;

@@ -1,9 +1,10 @@
-//! An IO thread's side of its link to the event loop: requests go there in batches, and replies return in batches.
+//! An IO thread's side of its link to the event loop: requests go there in batches, and replies return in
+//! batches.
 //!
 //! Invariants:
 //! 1. The requests of a thread reach the core in the order in which they were submitted.
-//! 2. The requests on their way to the core are bounded in count and in bytes. While the event loop is behind, the thread's iteration
-//!    does not end, so admission control stops its connections from reading.
+//! 2. The requests on their way to the core are bounded in count and in bytes. While the event loop is
+//!    behind, the thread's iteration does not end, so admission control stops its connections from reading.
 //! 3. While a thread is behind with its replies, the event loop starts none of its requests.
 //! 4. A callback never leaves its thread.
 

@@ -1,6 +1,7 @@
 //! Measures the longest iteration of the event loop in CPU time, which a busy machine hardly changes.
 //!
-//! Inputs reach the core between iterations, so an iteration counts all that the thread has done since the previous one.
+//! Inputs reach the core between iterations, so an iteration counts all that the thread has done since the
+//! previous one.
 
 use core::time::Duration;
 use ring::Time;

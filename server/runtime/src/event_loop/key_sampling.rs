@@ -1,6 +1,7 @@
 //! Passes the keys of requests to the statistics of hot keys.
 //!
-//! Only single keys count, and each once for an operation: a range is no key, and a commit does not repeat its reads.
+//! Only single keys count, and each once for an operation: a range is no key, and a commit does not repeat
+//! its reads.
 
 use messages::collections::Query;
 use messages::keys::KeyQuery;

@@ -1,7 +1,8 @@
 //! How many operations a tenant may have in flight while it shares the node.
 //!
-//! The window follows TCP Vegas (Brakmo and Peterson, 1995): it grows while that does not make the tenant's operations slower. A slow
-//! disk or network therefore gets enough operations to be used fully, but no queue builds up in front of other tenants' operations.
+//! The window follows TCP Vegas (Brakmo and Peterson, 1995): it grows while that does not make the tenant's
+//! operations slower. A slow disk or network therefore gets enough operations to be used fully, but no queue
+//! builds up in front of other tenants' operations.
 
 use core::time::Duration;
 

@@ -1,6 +1,7 @@
 //! The sources of a node's certificates: its files, the files of its public certificate, and its secret.
 //!
-//! Invariant: each source is renewed on its own. One that has become invalid keeps its last valid version, and delays no other.
+//! Invariant: each source is renewed on its own. One that has become invalid keeps its last valid version,
+//! and delays no other.
 
 use config::security::TlsSettings;
 use secret::{Holder, LoadedSecrets, SecretFile};

@@ -1,4 +1,5 @@
-//! The checksums of frames. TCP's own has only 16 bits, and a proxy computes it again over whatever its memory holds.
+//! The checksums of frames. TCP's own has only 16 bits, and a proxy computes it again over whatever its
+//! memory holds.
 //!
 //! Each frame of a connection without TLS ends with the CRC-32 of its other bytes after the length,
 //! in little endian. A frame is checked after it is reassembled and decompressed.

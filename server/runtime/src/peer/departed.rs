@@ -1,5 +1,5 @@
-//! The nodes that a handshake did not find at an address. Messages for them are dropped without another handshake, which
-//! would interrupt the connection to the node that is there.
+//! The nodes that a handshake did not find at an address. Messages for them are dropped without another
+//! handshake, which would interrupt the connection to the node that is there.
 
 use core::time::Duration;
 use ring::NodeId;

@@ -1,4 +1,4 @@
-//! Finds *duplicates*: other processes with this node's id, which come from a copied data directory.
+//! Finds other processes with this node's id. Such duplicates come from a copied data directory.
 //!
 //! Either side of a handshake recognises a duplicate by this node's id with another advertised address.
 

@@ -1,8 +1,9 @@
-//! The large writes that this node has forwarded to a leader, and that may return in an `Accept` (`proto::peer::echo`).
+//! The large writes that this node has forwarded to a leader, and that may return in an `Accept`
+//! (`proto::peer::echo`).
 //!
 //! Invariants:
-//! 1. Each iteration of the event loop drops the writes whose operations have ended, so that no value outlives
-//!    its place in the memory budget.
+//! 1. Each iteration of the event loop drops the writes whose operations have ended, so that no value
+//!    outlives its place in the memory budget.
 
 use messages::Message;
 use parking_lot::Mutex;

@@ -1,7 +1,7 @@
 //! Fragments, in which frames of different classes share a connection.
 //!
-//! A fragment is a frame whose length has the bit [`FRAGMENT_BIT`] set. It has this header, in little endian, and then the
-//! next bytes of an ordinary frame without its length:
+//! A fragment is a frame whose length has the bit [`FRAGMENT_BIT`] set. It has this header, in little endian,
+//! and then the next bytes of an ordinary frame without its length:
 //!
 //! | bytes | content |
 //! |---|---|

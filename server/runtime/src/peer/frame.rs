@@ -1,6 +1,7 @@
 //! Framing.
 //!
-//! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`, and perhaps a checksum.
+//! A frame is a four-byte length followed by a batch of messages in the encoding of `proto::peer`, and
+//! perhaps a checksum.
 
 use super::Peers;
 use super::checksum::{self, CHECKSUM_BYTES};

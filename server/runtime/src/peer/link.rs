@@ -1,7 +1,8 @@
 //! The outbound link to one address: its connection, and the task that reconnects.
 //!
-//! An iteration writes its messages directly. The task writes what the socket did not accept then, and reports to the core.
-//! The send queue ends with its connection, since the protocols have to find out anyway what that has lost.
+//! An iteration writes its messages directly. The task writes what the socket did not accept then, and
+//! reports to the core. The send queue ends with its connection, since the protocols have to find out anyway
+//! what that has lost.
 
 use super::connect::{PeerConnection, connect, wait_for_full_mtu};
 use super::departed::Departed;

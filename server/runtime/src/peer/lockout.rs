@@ -1,10 +1,14 @@
-//! Detects a node whose release or security settings have kept it apart from other nodes ever since it started.
+//! Detects that a node is locked out: ever since it started, its handshakes have failed because its release
+//! or its security settings do not match those of other nodes.
 //!
-//! A memory-only node does not know its former ring. If that ring cannot reclaim it, it must neither create another nor be ready,
-//! because a rolling restart that went on would lose all data.
-//! An inbound handshake therefore counts only if it may come from a member of a ring.
+//! For example, a rolling restart gives a memory-only node the wrong certificate. The node does not remember
+//! its ring, and the ring cannot connect to reclaim it. If the node created a new ring and became ready, the
+//! restart would go on to the other nodes, and all data would be lost. So a node that is locked out does
+//! neither. For this purpose, an inbound handshake counts only if it may come from a member of a ring.
 //!
-//! Invariant: a failed handshake proves nothing about the other side, so one that begins after the node's start has no effect.
+//! Invariant: a lockout begins only within `QUIET_AFTER` of the node's start, and ends for good once no
+//! handshake has failed for that long. A failed handshake does not prove who the other side is, so later
+//! failures must not affect a running node.
 
 use core::time::Duration;
 use tokio::time::Instant;

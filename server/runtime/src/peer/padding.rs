@@ -1,7 +1,8 @@
-//! Decides which writes are padded to a full-size packet, which detects a path that has started to drop those.
+//! Decides which writes are padded to a full-size packet, which detects a path that has started to drop
+//! those.
 //!
-//! A link that carries clients' calls is tested every second. On an idle link, that would cost as much as all other traffic,
-//! so padding is also limited to a share of the writes.
+//! A link that carries clients' calls is tested every second. On an idle link, that would cost as much as all
+//! other traffic, so padding is also limited to a share of the writes.
 
 use core::time::Duration;
 use tokio::time::Instant;

@@ -1,4 +1,5 @@
-//! The receiving side of an established connection: reassembles and decodes frames, and passes their messages on.
+//! The receiving side of an established connection: reassembles and decodes frames, and passes their messages
+//! on.
 
 use super::fragment::{CHANNELS, FragmentHeader};
 use super::frame_budget::FramePermit;

@@ -1,7 +1,8 @@
-//! The sending side of an established connection: moves messages from its queue to its socket while that has room.
+//! The sending side of an established connection: moves messages from its queue to its socket while that has
+//! room.
 //!
-//! While nothing waits, small messages are encoded straight into the write buffer. Large or compressed ones are encoded on another
-//! thread, and the other classes keep the socket busy meanwhile.
+//! While nothing waits, small messages are encoded straight into the write buffer. Large or compressed ones
+//! are encoded on another thread, and the other classes keep the socket busy meanwhile.
 
 use super::Peers;
 use super::checksum;

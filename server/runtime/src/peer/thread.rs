@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Messages and changes of the ring take effect in the core's order, and inputs reach the core in theirs.
 //! 2. A flush wakes the thread at most once.
-//! 3. While the thread is behind, the event loop starts no iteration. While the loop is behind, no peer socket is read.
+//! 3. While the thread is behind, the event loop starts no iteration. While the loop is behind, no peer
+//!    socket is read.
 
 use super::{PeerInput, PeerInputHandler, Peers, Transport, serve_peers};
 use crate::task;

@@ -1,7 +1,8 @@
 //! Nodes that require a login prove to each other that they know a token, by challenge and response.
 //!
-//! The `Hello` and the `Welcome` each have a challenge. The `Welcome` also has the accepting side's proofs, and the connecting side
-//! sends its own in a third message, which needs no answer. Both sides then decide in the same way whether the connection stays.
+//! The `Hello` and the `Welcome` each have a challenge. The `Welcome` also has the accepting side's proofs,
+//! and the connecting side sends its own in a third message, which needs no answer. Both sides then decide in
+//! the same way whether the connection stays.
 //!
 //! Invariants:
 //! 1. A proof holds for one direction of one handshake, so it can be neither replayed nor reflected.

@@ -1,7 +1,8 @@
 //! How many unsent bytes a socket may hold (`TCP_NOTSENT_LOWAT`).
 //!
-//! TCP decides what is in flight. Whatever waits in the socket beyond that delays every later message, so it should be
-//! just enough to keep the link busy until this thread writes again. The kernel wakes the writer at half the limit.
+//! TCP decides what is in flight. Whatever waits in the socket beyond that delays every later message, so it
+//! should be just enough to keep the link busy until this thread writes again. The kernel wakes the writer at
+//! half the limit.
 
 use core::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Notices that the files of a running node were deleted, moved, truncated or replaced.
 //!
-//! Writes to an open file succeed even after it has lost its name, but a restart finds only what the path leads to.
+//! Writes to an open file succeed even after it has lost its name, but a restart finds only what the path
+//! leads to.
 //!
 //! Invariant: a check fails only if a restart would not find a file that it needs, as this process wrote it.
 

@@ -1,5 +1,5 @@
-//! The thread that reads the WAL and reports damage: slowly in the background, and fast for `kvnode verify`. The writer
-//! then has it repaired.
+//! The thread that reads the WAL and reports damage: slowly in the background, and fast for `kvnode verify`.
+//! The writer then has it repaired.
 
 use super::WalInput;
 use core::time::Duration;

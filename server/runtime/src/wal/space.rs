@@ -1,7 +1,8 @@
 //! How a WAL shares its volume: the size of its segments, and the free space that it reserves.
 //!
-//! Space is freed only by writing more: deletes are logged, and checkpoints make old segments obsolete. So the disk counts
-//! as full while there is still space for the WAL to reach the largest size that its current data can take.
+//! Space is freed only by writing more: deletes are logged, and checkpoints make old segments obsolete. So
+//! the disk counts as full while there is still space for the WAL to reach the largest size that its current
+//! data can take.
 
 use storage::SEGMENT_BYTES_DEFAULT;
 
