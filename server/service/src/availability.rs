@@ -1,4 +1,5 @@
-//! What `status` reports about lasting faults, and whether the other members have room for a leaving node's replicas.
+//! What `status` reports about lasting faults, and whether the other members have room for a leaving node's
+//! replicas.
 
 use crate::convert::{node, to_u32};
 use crate::finding_kind::{Finding, FindingKind};

@@ -1,6 +1,7 @@
 //! Commits with a point, the points themselves, and the tickets of single calls.
 //!
-//! Invariant: both halves of a commit are authorized as its caller before anything is read or submitted as the node.
+//! Invariant: both halves of a commit are authorized as its caller before anything is read or submitted as
+//! the node.
 
 use crate::Api;
 use crate::collections::CollectionError;

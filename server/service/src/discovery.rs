@@ -1,4 +1,5 @@
-//! Service discovery: each node answers lookups from its [`Catalog`], a copy of the instances that [`formats::discovery`] describes.
+//! Service discovery: each node answers lookups from its [`Catalog`], a copy of the instances that
+//! [`formats::discovery`] describes.
 
 pub mod access;
 pub mod admission;

@@ -1,10 +1,12 @@
 //! Moves clients to other nodes before this one leaves its ring.
 //!
-//! The core serves requests until it has handed its replicas over, and refuses them from then on. Draining starts before the
-//! handover: the node reports itself as not ready, HTTP/2 connections get GOAWAY, and HTTP/1 responses say `Connection: close`.
+//! The core serves requests until it has handed its replicas over, and refuses them from then on. Draining
+//! starts before the handover: the node reports itself as not ready, HTTP/2 connections get GOAWAY, and
+//! HTTP/1 responses say `Connection: close`.
 //!
 //! Invariants:
-//! 1. The listener stays open until the process exits, for probes, `kvnode status` and clients that have no other endpoint.
+//! 1. The listener stays open until the process exits, for probes, `kvnode status` and clients that have no
+//!    other endpoint.
 //! 2. A node that has started draining also starts leaving, even if the client that asked for it disconnects.
 //! 3. Draining ends only if the core has given up leaving, and the process is not about to exit.
 

@@ -1,4 +1,5 @@
-//! The kinds of findings. Their names are labels of the metric `kvnode_findings`, so a released name never changes.
+//! The kinds of findings. Their names are labels of the metric `kvnode_findings`, so a released name never
+//! changes.
 
 use formats::health::Severity;
 

@@ -1,14 +1,18 @@
 //! Keeps this node's copy of one collection up to date.
 //!
-//! One task loads the collection and then follows its changes. Another makes a linearizable read of the collection's revision at short
-//! intervals. Once the copy has reached that revision, it is known to have been current when the read began, which gives its *age*.
-//! If there is no quorum to load from, the first copy and its age come from a stale read of any replica. That age is unknown if the
-//! replica was read from disk and has not reached a quorum since.
+//! One task loads the collection and then follows its changes. Another makes a linearizable read of the
+//! collection's revision at short intervals. Once the copy has reached that revision, it is known to have
+//! been current when the read began, which gives its age. If there is no quorum to load from, the first copy
+//! and its age come from a stale read of any replica. That age is unknown if the replica was read from disk
+//! and has not reached a quorum since.
 //!
 //! Invariants:
-//! 1. The copy is the collection at one revision, and has every change that was acknowledged more than its age ago.
-//! 2. The copy that [`Follower::sync`] returns has every change that was acknowledged before the call (as with Raft's ReadIndex).
-//! 3. The copy is kept through any loss of the quorum. A node that has left its ring, or is closed to the collection, offers none.
+//! 1. The copy is the collection at one revision, and has every change that was acknowledged more than its
+//!    age ago.
+//! 2. The copy that [`Follower::sync`] returns has every change that was acknowledged before the call (as
+//!    with Raft's ReadIndex).
+//! 3. The copy is kept through any loss of the quorum. A node that has left its ring, or is closed to the
+//!    collection, offers none.
 
 use crate::collections::{CollectionError, Collections, Stale, WatchBatch};
 use crate::error::collection_error;

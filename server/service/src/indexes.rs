@@ -1,4 +1,5 @@
-//! The definitions of indexes. They are records in the ring's own collection, and each node passes them on to its core.
+//! The definitions of indexes. They are records in the ring's own collection, and each node passes them on to
+//! its core.
 //!
 //! A record has no value. Its key is `index/`, the collection, the prefix and the fields, with the byte 0xff
 //! between the last three. Data directories and backups contain it, so this is a stored format. Release 0.9

@@ -1,6 +1,8 @@
-//! The operations of plain keys on the keys of a collection: singly, as a call of a transaction, and in a commit.
+//! The operations of plain keys on the keys of a collection: singly, as a call of a transaction, and in a
+//! commit.
 //!
-//! `step` computes what an operation does to a key, and `plan` leaves it to the partition instead. For example:
+//! `step` computes what an operation does to a key, and `plan` leaves it to the partition instead. For
+//! example:
 //!
 //! | call | the node | the key's log entry |
 //! |---|---|---|

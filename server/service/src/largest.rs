@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. A caller learns only of those that it may read whole.
-//! 2. Each is a notable share of all data, so a measurement that runs out of time omits some, but blames none.
+//! 2. Each is a notable share of all data, so a measurement that runs out of time omits some, but blames
+//!    none.
 
 use crate::Api;
 use crate::memory::is_nearly_full;

@@ -1,4 +1,5 @@
-//! Changes the number of copies or the placement rule. The core checks quorums and memory, and this module the disks.
+//! Changes the number of copies or the placement rule. The core checks quorums and memory, and this module
+//! the disks.
 
 use crate::Api;
 use crate::convert::{node, to_u32};

@@ -1,9 +1,11 @@
 //! The API of a node. Every client protocol calls it, and it serves none itself.
 //!
-//! [`Api`] submits requests to the core with a caller's permissions. [`collections`] adds paging, leases and watches,
-//! [`cluster`] the administrative calls, and [`error`] turns the core's failures into errors for clients.
+//! [`Api`] submits requests to the core with a caller's permissions. [`collections`] adds paging, leases and
+//! watches, [`cluster`] the administrative calls, and [`error`] turns the core's failures into errors for
+//! clients.
 //!
-//! Administrative calls return the messages of `kvnode.v1` as plain data, so that a report has one definition.
+//! Administrative calls return the messages of `kvnode.v1` as plain data, so that a report has one
+//! definition.
 
 mod activity;
 mod availability;

@@ -1,8 +1,10 @@
 //! Lists the keys in this process's local replicas, without a quorum.
 //!
 //! Invariants:
-//! 1. Each call scans a bounded number of keys and returns a response of bounded size, with a cursor for the next call.
-//! 2. A position is the hash of a key, so a cursor is never the position of a key that the caller may not read.
+//! 1. Each call scans a bounded number of keys and returns a response of bounded size, with a cursor for the
+//!    next call.
+//! 2. A position is the hash of a key, so a cursor is never the position of a key that the caller may not
+//!    read.
 
 use super::Api;
 use super::error::{closed, explain};

@@ -1,4 +1,5 @@
-//! The findings about the users files, root tokens, secrets, audit logs, certificates and backups of this node and of the others, which the sampler polls.
+//! The findings about the users files, root tokens, secrets, audit logs, certificates and backups of this
+//! node and of the others, which the sampler polls.
 
 use crate::availability::named;
 use crate::finding_kind::{Finding, FindingKind};

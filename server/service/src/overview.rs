@@ -1,4 +1,5 @@
-//! The state of the ring for a display that is refreshed continually: the nodes that are missing, and the findings by cause.
+//! The state of the ring for a display that is refreshed continually: the nodes that are missing, and the
+//! findings by cause.
 //!
 //! Invariant: however often it is read, the other members are asked at most once per [`QUOTAS_GRACE`].
 

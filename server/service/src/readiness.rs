@@ -2,10 +2,12 @@
 //!
 //! Invariants:
 //! 1. Ready implies that the last self-probe succeeded and is at most a few probe intervals old.
-//! 2. A member is unready only if it serves nothing, or if another node serves partitions that it cannot. A fault that all nodes
-//!    share does not matter, and neither do its own disk and memory, because it can serve through other members.
-//! 3. The exception is a node that has just started, so that a rolling restart can wait on readiness: it must first have received
-//!    its replicas, or caught up in them. [`NodeStatus::is_excused_from_filling`] says which it does not wait for.
+//! 2. A member is unready only if it serves nothing, or if another node serves partitions that it cannot. A
+//!    fault that all nodes share does not matter, and neither do its own disk and memory, because it can
+//!    serve through other members.
+//! 3. The exception is a node that has just started, so that a rolling restart can wait on readiness: it must
+//!    first have received its replicas, or caught up in them. [`NodeStatus::is_excused_from_filling`] says
+//!    which it does not wait for.
 //! 4. A node probes every fifth interval while the ring is healthy, otherwise every interval, and ten times a
 //!    second while it is not ready. It also probes immediately after a ring event.
 

@@ -1,9 +1,11 @@
-//! The ring's own collection, which holds users, roles, index definitions, the rules of the history, the state of the backups and the layout.
+//! The ring's own collection, which holds users, roles, index definitions, the rules of the history, the
+//! state of the backups and the layout.
 //!
 //! The node reads, writes and follows it with its own permissions. The caller has authorized the client.
 //!
 //! Invariants:
-//! 1. Its records, except the layout, count as data when two rings meet, so nothing may write to it unasked in an empty ring.
+//! 1. Its records, except the layout, count as data when two rings meet, so nothing may write to it unasked
+//!    in an empty ring.
 //! 2. It is bounded, so that it fits into the header of a backup and can be written when memory is full.
 
 use crate::collections::Collections;

@@ -1,7 +1,7 @@
 //! Fills the metrics history with this node's samples and those of the other members.
 //!
-//! Invariant: polling costs at most five calls per second, whatever the size of the ring, and fewer than two while this
-//! node's dashboard is closed.
+//! Invariant: polling costs at most five calls per second, whatever the size of the ring, and fewer than two
+//! while this node's dashboard is closed.
 
 use crate::Api;
 use crate::info::ServerInfo;

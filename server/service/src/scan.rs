@@ -1,12 +1,13 @@
 //! Reads one page of many keys, of either kind. Every call that lists, finds or counts is an adapter of this.
 //!
-//! A page is filled in rounds. Each round reads the first unread matches of all partitions (`rounds`), and the
-//! keys that their replicas have left unresolved are then read one by one (`resolve`).
+//! A page is filled in rounds. Each round reads the first unread matches of all partitions (`rounds`), and
+//! the keys that their replicas have left unresolved are then read one by one (`resolve`).
 //!
 //! Invariants:
 //! 1. Consecutive pages have each key that matches throughout exactly once, or its folder, and no key that
 //!    never does. A partial scan may instead name its partition as missing, or the key as undecided.
-//! 2. The ring is asked only for keys that the caller may read, so neither a token nor a plan reveals another.
+//! 2. The ring is asked only for keys that the caller may read, so neither a token nor a plan reveals
+//!    another.
 //! 3. The memory of a page does not depend on the number of keys in the ring.
 //!
 //! Source: `docs/design/reads.md`, "Scans".

@@ -1,6 +1,7 @@
 //! Transactions on plain keys.
 //!
-//! Invariant: a retried commit is reported as not applied only if its first attempt cannot have been applied either.
+//! Invariant: a retried commit is reported as not applied only if its first attempt cannot have been applied
+//! either.
 
 use crate::Api;
 use crate::error::{closed, explain, failure};

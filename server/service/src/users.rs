@@ -1,7 +1,8 @@
 //! The users and roles that the ring stores: how a node follows them, and the calls of `kvnode.v1.Users`.
 //!
 //! Invariants:
-//! 1. Only a user who may administer the ring and write all keys reads or changes them, because a user who can grant a permission has it.
+//! 1. Only a user who may administer the ring and write all keys reads or changes them, because a user who
+//!    can grant a permission has it.
 //! 2. A node authenticates from its own copy, which it keeps through any outage.
 
 mod change;

@@ -1,15 +1,16 @@
-//! Virtual nodes: additional ring members in this process, each with its own overlay port.
+//! The virtual nodes of this process, each with its own overlay port.
 //!
 //! The process's first node serves the clients and is not one of them. A virtual node joins through the first
 //! node, owns positions and replicas like any other, and differs only in its id. All of them stop with the
-//! process, so they get several replicas of a key only while the ring has fewer than R processes. In a process with a data directory
-//! they are gateways instead, which hold no replicas: a restart of the process must not cost the ring a quorum.
+//! process, so they get several replicas of a key only while the ring has fewer than R processes. In a
+//! process with a data directory they are gateways instead, which hold no replicas: a restart of the process
+//! must not cost the ring a quorum.
 //!
 //! Invariants:
 //! 1. A node is listed only after it has joined, and until it is told to stop.
 //! 2. There are at most `NODES_MAX` nodes, and only one addition or removal runs at a time.
-//! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes cannot
-//!    cost the ring a quorum.
+//! 3. A node hands over its replicas before it stops, even on a kill request, so removing virtual nodes
+//!    cannot cost the ring a quorum.
 
 use core::time::Duration;
 use dht::{Config, DhtNode};

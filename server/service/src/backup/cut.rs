@@ -1,6 +1,13 @@
-//! The instant that a backup reads, and the header that describes it.
+//! Pins the cut that a backup reads, and builds the header that describes it.
 //!
-//! Invariant: however a backup ends, the core drops its state.
+//! A link of a chain may need several cuts or requests, for two separate reasons:
+//! - The core may find no cut, as during the pause after another cut. `wait_for_cut` then repeats the
+//!   request, up to `REQUESTS_MAX` requests in all.
+//! - The header has the records of the ring's own collection, such as users and indexes, which are not part
+//!   of a cut. `begin_link` reads them before and after the cut, and takes a new cut if they differ. After
+//!   `CUTS_MAX` cuts, it uses the records from just after the last one.
+//!
+//! Invariant: however a backup ends, the core drops the backup's state, and so releases its pins.
 
 use super::mismatch;
 use crate::Api;

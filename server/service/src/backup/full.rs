@@ -1,4 +1,5 @@
-//! Produces the file of a full backup: of the ring, of its partitions that have a quorum, or of one collection.
+//! Produces the file of a full backup: of the ring, of its partitions that have a quorum, or of one
+//! collection.
 
 use super::cut::{PinnedCut, expiry_times};
 use super::stream::{BackupStream, Sender};

@@ -1,4 +1,5 @@
-//! What backups have to do with the ring's own collection: its records in their header, and the time of the last one.
+//! What backups have to do with the ring's own collection: its records in their header, and the time of the
+//! last one.
 
 use crate::Api;
 use crate::ring_collection::{HISTORY_PREFIX, INDEX_PREFIX, RecordWrite, RingRecords};

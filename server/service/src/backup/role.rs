@@ -1,4 +1,5 @@
-//! The ring's role as a standby, a promoted or a demoted ring, which it keeps in its own collection. It is not backed up.
+//! The ring's role as a standby, a promoted or a demoted ring, which it keeps in its own collection. It is
+//! not backed up.
 //!
 //! The standby writes this record. The schedule reads it to learn whether the ring takes backups.
 

@@ -1,6 +1,8 @@
-//! Takes the backups of `--backup-to`. The nodes agree on whose turn it is through a record of the ring's own collection.
+//! Takes the backups of `--backup-to`. The nodes agree on whose turn it is through a record of the ring's own
+//! collection.
 //!
-//! This module takes the full backups, `deltas` the changes in between, and `proof` checks that they can be restored.
+//! This module takes the full backups, `deltas` the changes in between, and `proof` checks that they can be
+//! restored.
 //!
 //! Invariants:
 //! 1. Nothing is written, to the ring or the destination, until the ring has held client data.

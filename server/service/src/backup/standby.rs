@@ -1,10 +1,12 @@
-//! A standby: a closed ring that follows the backups of another one, until it is promoted. A demotion makes it one again.
+//! A standby: a closed ring that follows the backups of another one, until it is promoted. A demotion makes
+//! it one again.
 //!
-//! One node has the turn to follow. It stages each link in the partitions, commits it with one record of the ring's own collection, and
-//! has the partitions apply it.
+//! One node has the turn to follow. It stages each link in the partitions, commits it with one record of the
+//! ring's own collection, and has the partitions apply it.
 //!
 //! Invariants:
-//! 1. Only that record decides which point the standby holds. The turn merely keeps two nodes from doing the same work.
+//! 1. Only that record decides which point the standby holds. The turn merely keeps two nodes from doing the
+//!    same work.
 //! 2. A stage begins only when the point before it is applied in every partition.
 //! 3. Nothing is written to the source's destination.
 //!

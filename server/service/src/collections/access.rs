@@ -1,10 +1,12 @@
 //! What a caller may do that has permissions for only a part of a collection, or for only some collections.
 //!
-//! The handle checks what a request itself shows. Which keys a lease holds, and which collections exist, is known only to the
-//! ring. So this module reads that with the node's permissions, and then checks or filters it.
+//! The handle checks what a request itself shows. Which keys a lease holds, and which collections exist, is
+//! known only to the ring. So this module reads that with the node's permissions, and then checks or filters
+//! it.
 //!
 //! Invariants:
-//! 1. Revoking or renewing a lease, and attaching a key to it, needs write permission for all keys that it holds when the call begins.
+//! 1. Revoking or renewing a lease, and attaching a key to it, needs write permission for all keys that it
+//!    holds when the call begins.
 //! 2. No key or collection that the caller may not read is returned, or named in an error.
 //! 3. A caller with permission for the whole collection causes no additional read, except in the registry.
 

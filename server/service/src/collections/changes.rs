@@ -1,7 +1,8 @@
 //! Reads a collection's changes from its leader, for the hub and for watchers that catch up.
 //!
-//! One revision must fit into one peer message. Deleting a large prefix can exceed that because of the previous values, so the
-//! leader omits them, and they are fetched here with paged reads at the revision before.
+//! One revision must fit into one peer message. Deleting a large prefix can exceed that because of the
+//! previous values, so the leader omits them, and they are fetched here with paged reads at the revision
+//! before.
 
 use super::{CollectionError, Collections};
 use auth::Caller;

@@ -1,12 +1,13 @@
 //! A watcher's position in a collection's history. Every protocol's watch is built on it.
 //!
-//! A cursor is either *live*, and the hub delivers new revisions to its listener, or *behind*, and its owner reads them with
-//! `Collections::history`. It starts behind, goes live when it has caught up with the hub, and falls behind again when its
-//! listener has no space for a revision.
+//! A cursor is either *live*, and the hub delivers new revisions to its listener, or *behind*, and its owner
+//! reads them with `Collections::history`. It starts behind, goes live when it has caught up with the hub,
+//! and falls behind again when its listener has no space for a revision.
 //!
 //! Invariants:
 //! 1. The position never moves back.
-//! 2. A cursor goes live only if the hub is not past its position, so no revision is missed in the change-over.
+//! 2. A cursor goes live only if the hub is not past its position, so no revision is missed in the
+//!    change-over.
 
 use super::hub::{WatchHub, WatchListener};
 use crate::watcher_count::CountedWatcher;

@@ -1,7 +1,8 @@
 //! The list of a collection's leases and that of a lease's keys, assembled from pages.
 //!
-//! Invariant: a list shows one instant, normally that of its first page. If the replica can no longer reconstruct that instant,
-//! the pages fall short of the length that the first one announced, and the list is read again in one step.
+//! Invariant: a list shows one instant, normally that of its first page. If the replica can no longer
+//! reconstruct that instant, the pages fall short of the length that the first one announced, and the list is
+//! read again in one step.
 
 use super::{CollectionError, Collections, RANGE_BYTES_MAX};
 use futures_util::future::try_join_all;

@@ -1,5 +1,6 @@
-//! The queue behind locks and elections: of the keys under a name, the one with the lowest create revision is the owner.
-//! The clients of etcd and of kvnode use the same recipe, so they share a queue with the calls that are served from here.
+//! The queue behind locks and elections: of the keys under a name, the one with the lowest create revision is
+//! the owner. The clients of etcd and of kvnode use the same recipe, so they share a queue with the calls
+//! that are served from here.
 //!
 //! Source: etcd's `client/v3/concurrency`.
 

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! 1. All pages of one response are read at the same revision.
-//! 2. A range with a limit is never refused for its size. It returns a prefix of the full result, at least one key long,
-//!    with `has_more` set and the full count.
+//! 2. A range with a limit is never refused for its size. It returns a prefix of the full result, at least
+//!    one key long, with `has_more` set and the full count.
 //! 3. A range without a limit is complete or refused, because its client does not look at `has_more`.
 
 use super::{ATTEMPTS_MAX, CollectionError, Collections, RANGE_BYTES_MAX, first_page, page_of};

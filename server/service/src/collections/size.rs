@@ -1,7 +1,8 @@
 //! A collection's size in the measure that nodes use for their data.
 //!
-//! A summary has only the size that a quota counts, which charges a fixed amount for each key so that all releases agree on it. The
-//! constants here follow the store's layout, and a test of the dashboard compares the estimate with a node's own figure.
+//! A summary has only the size that a quota counts, which charges a fixed amount for each key so that all
+//! releases agree on it. The constants here follow the store's layout, and a test of the dashboard compares
+//! the estimate with a node's own figure.
 
 use messages::collections::CollectionSummary;
 

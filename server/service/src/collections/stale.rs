@@ -1,6 +1,7 @@
 //! Stale reads of collections, which any reachable replica answers without a quorum.
 //!
-//! Invariant: the pages of one read may come from different replicas, but have one revision. Its age is that of the oldest.
+//! Invariant: the pages of one read may come from different replicas, but have one revision. Its age is that
+//! of the oldest.
 
 use super::{CollectionError, Collections, KeyListing};
 use core::sync::atomic::{AtomicU64, Ordering};

@@ -1,4 +1,5 @@
-//! A user's permissions for the service `NAME` are those for the prefix `NAME/` in the collection `services`, wherever it is stored.
+//! A user's permissions for the service `NAME` are those for the prefix `NAME/` in the collection `services`,
+//! wherever it is stored.
 
 use super::view::View;
 use auth::denial::may_not;

@@ -1,4 +1,5 @@
-//! Admits growth of the registry. Its leader cannot tell a registration from a change of health, so its quota is enforced here too.
+//! Admits growth of the registry. Its leader cannot tell a registration from a change of health, so its quota
+//! is enforced here too.
 //!
 //! Invariants:
 //! 1. A deletion or a change of health is never refused.

@@ -1,4 +1,5 @@
-//! The catalog: this node's copy of the collection `services` and of the registry, from which DNS and Consul's API answer.
+//! The catalog: this node's copy of the collection `services` and of the registry, from which DNS and
+//! Consul's API answer.
 //!
 //! It reads with the node's own permissions. Protocols authorize their callers.
 

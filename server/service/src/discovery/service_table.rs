@@ -1,8 +1,9 @@
 //! The collection `services` at one revision, indexed by name.
 //!
 //! Invariants:
-//! 1. Its size is bounded. An instance that does not fit is left out, and its service is then marked as incomplete. Beyond
-//!    `bytes_max` there is a reserve of half as much, which a service uses only while it is smaller than what is left.
+//! 1. Its size is bounded. An instance that does not fit is left out, and its service is then marked as
+//!    incomplete. Beyond `bytes_max` there is a reserve of half as much, which a service uses only while it
+//!    is smaller than what is left.
 //! 2. [`ServiceTable::index_of`] rises whenever the instances of that service change.
 //! 3. Copies of the registry's instances are kept apart: they belong to no service, and move no index.
 //!

@@ -1,9 +1,12 @@
-//! A watch of every change of plain keys or of many collections. The core reads the history, and this filters and meters it.
+//! A watch of every change of plain keys or of many collections. The core reads the history, and this filters
+//! and meters it.
 //!
 //! Invariants:
-//! 1. Each batch has the position after exactly its events, so a client that resumes from it gets every change once.
+//! 1. Each batch has the position after exactly its events, so a client that resumes from it gets every
+//!    change once.
 //! 2. The position moves only when a batch is returned. After an error, the same changes are asked for again.
-//! 3. Each request is checked against the caller's current permissions. If they cover other keys, the watch ends.
+//! 3. Each request is checked against the caller's current permissions. If they cover other keys, the watch
+//!    ends.
 
 use super::DocumentFilter;
 use super::key_watch::{BUSY_PAUSE, BUSY_PAUSES_MAX};

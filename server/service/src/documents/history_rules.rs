@@ -1,10 +1,13 @@
-//! The rules of the history. They are records in the ring's own collection, and each node passes them on to its core.
+//! The rules of the history. They are records in the ring's own collection, and each node passes them on to
+//! its core.
 //!
-//! A record's key is `history/keys/` or `history/collections/`, and the prefix. Its value starts with the retention in milliseconds
-//! and the limit in bytes, each as eight bytes in big-endian order. Data directories and backups contain it, so this is a stored format.
+//! A record's key is `history/keys/` or `history/collections/`, and the prefix. Its value starts with the
+//! retention in milliseconds and the limit in bytes, each as eight bytes in big-endian order. Data
+//! directories and backups contain it, so this is a stored format.
 //!
 //! Invariants:
-//! 1. No rule covers another. Every change rewrites one further record, so concurrent changes cannot pass that check together.
+//! 1. No rule covers another. Every change rewrites one further record, so concurrent changes cannot pass
+//!    that check together.
 //! 2. A change succeeds only when every partition has logged it.
 //!
 //! Source: `docs/design/history.md`.

@@ -1,12 +1,14 @@
 //! How watchers of plain keys advance: a step asks the core which keys have changed, and reads them.
 //!
-//! Watchers with the same prefixes and the same position have one cursor. The first that needs the step after it takes that step
-//! for all of them, so a crowd costs one poll and one read. One change brings watchers to the same position, because the core
-//! answers their polls together. A watcher that has fallen behind takes steps of its own, and delays nobody.
+//! Watchers with the same prefixes and the same position have one cursor. The first that needs the step after
+//! it takes that step for all of them, so a crowd costs one poll and one read. One change brings watchers to
+//! the same position, because the core answers their polls together. A watcher that has fallen behind takes
+//! steps of its own, and delays nobody.
 //!
 //! Invariants:
 //! 1. A cursor's position moves only after the keys that changed up to there have been read.
-//! 2. A watcher gets only reads that began after its own last read had ended, and each is linearizable. So no key goes back in time.
+//! 2. A watcher gets only reads that began after its own last read had ended, and each is linearizable. So no
+//!    key goes back in time.
 //! 3. A partition that cannot be read keeps its position, and does not end the watch for the others.
 //! 4. Only the watcher that has taken a step gets its error.
 

@@ -1,7 +1,8 @@
 //! A watch of plain keys: it lists them, follows a cursor, applies its filter, and hands out positions.
 //!
 //! Invariants:
-//! 1. A position is handed out only after the keys that changed up to it have been read, and it covers all events before it.
+//! 1. A position is handed out only after the keys that changed up to it have been read, and it covers all
+//!    events before it.
 //! 2. No key goes back in time, not even behind the listing.
 //! 3. Every watch has asked the leaders before it first says how many partitions are unreachable.
 

@@ -1,7 +1,7 @@
 //! Renames the keys with a prefix in a collection.
 //!
-//! The gateway reads them, and commits their new names on the condition that both prefixes are as it has read them. The entry has
-//! all values, so memory, quotas and history treat it as they do any edit.
+//! The gateway reads them, and commits their new names on the condition that both prefixes are as it has read
+//! them. The entry has all values, so memory, quotas and history treat it as they do any edit.
 //!
 //! Invariants:
 //! 1. All keys of a move, or of one of its parts, move in one revision, or none does. No key is overwritten.

@@ -1,16 +1,21 @@
-//! Undoes revisions of a collection: with one conditional edit if that can hold it, and otherwise with several.
+//! Undoes revisions of a collection: with one conditional edit if that can hold it, and otherwise with
+//! several.
 //!
-//! Several revisions are first merged into one change, and "the revision" then stands for that change. Undoing them in turn would
-//! not do, because the first steps could push the earlier values of the others out of the history.
+//! Several revisions are first merged into one change, and "the revision" then stands for that change.
+//! Undoing them in turn would not do, because the first steps could push the earlier values of the others out
+//! of the history.
 //!
 //! Invariants:
-//! 1. A key is written only if it has the value and the lease that the revision gave it, or has stayed deleted.
-//! 2. Locks, Consul's sessions and the keys of ended leases are neither revived nor removed. A lease that only gave keys
-//!    a TTL is the exception, because it also ends when they are deleted or written again.
+//! 1. A key is written only if it has the value and the lease that the revision gave it, or has stayed
+//!    deleted.
+//! 2. Locks, Consul's sessions and the keys of ended leases are neither revived nor removed. A lease that
+//!    only gave keys a TTL is the exception, because it also ends when they are deleted or written again.
 //! 3. The caller needs permission to write every key of the revision, and learns none of them otherwise.
 //! 4. All keys are checked before the first edit, and no error after that edit says that nothing was applied.
-//! 5. After its first edit, an undo skips keys that change and waits out refusals, because it may hold the last copy of the values.
-//! 6. A revision whose transaction also wrote plain keys is undone only at the caller's request, because those have no undo.
+//! 5. After its first edit, an undo skips keys that change and waits out refusals, because it may hold the
+//!    last copy of the values.
+//! 6. A revision whose transaction also wrote plain keys is undone only at the caller's request, because
+//!    those have no undo.
 
 mod net_change;
 mod plan;

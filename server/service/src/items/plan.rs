@@ -1,6 +1,7 @@
 //! Turns the operations on a collection's keys into one edit, and the edit's result into their replies.
 //!
-//! Invariant: an edit writes each key once, so a requirement sees the same state before the edit as just before its operation.
+//! Invariant: an edit writes each key once, so a requirement sees the same state before the edit as just
+//! before its operation.
 
 use super::step::{Action, ItemStep, Requirement};
 use crate::collections::TtlLeases;

@@ -1,6 +1,8 @@
-//! Lists and counts the keys of a collection as a transaction sees them: the stored keys, with its own writes in their places.
+//! Lists and counts the keys of a collection as a transaction sees them: the stored keys, with its own writes
+//! in their places.
 //!
-//! Invariant: the guard that a read leaves in the log, with the reads of the written keys, determines the read's result.
+//! Invariant: the guard that a read leaves in the log, with the reads of the written keys, determines the
+//! read's result.
 
 use super::read_keys;
 use crate::collections::{CollectionError, Collections};

@@ -1,7 +1,7 @@
 //! One operation on a key of a collection, and what it does to that key.
 //!
-//! It differs from the operation on a plain key in three ways. A TTL is a lease, the version 0 means that the key is absent, and a
-//! string equals the same bytes.
+//! It differs from the operation on a plain key in three ways. A TTL is a lease, the version 0 means that the
+//! key is absent, and a string equals the same bytes.
 
 use messages::Reply;
 use messages::item_log::{ItemExpiry, ItemWrite, KeyEntry};

@@ -1,6 +1,7 @@
 //! Groups findings by cause, so that one fault is one entry.
 //!
-//! Invariant: a finding whose cause is not reported stands alone, and a cause is as severe as its worst consequence.
+//! Invariant: a finding whose cause is not reported stands alone, and a cause is as severe as its worst
+//! consequence.
 
 use crate::availability::named;
 use crate::finding_kind::FindingKind::{

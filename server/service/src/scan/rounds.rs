@@ -1,4 +1,5 @@
-//! Reads the first matches of all partitions once: with a sweep, and then those that it has missed one by one.
+//! Reads the first matches of all partitions once: with a sweep, and then those that it has missed one by
+//! one.
 //!
 //! Invariant: a partition that was not read is an error, unless the scan is partial and names it.
 

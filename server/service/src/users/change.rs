@@ -1,10 +1,11 @@
 //! Changes of the ring's users and roles.
 //!
-//! Every change rewrites one guard record, on the condition that no other change has done so since it read the users. Changes are
-//! thereby serial, and keep these invariants:
+//! Every change rewrites one guard record, on the condition that no other change has done so since it read
+//! the users. Changes are thereby serial, and keep these invariants:
 //! 1. A credential belongs to one user.
 //! 2. The roles of a user exist.
-//! 3. No change is stored after the one that takes the permission from its author, however long it has waited.
+//! 3. No change is stored after the one that takes the permission from its author, however long it has
+//!    waited.
 //! 4. Every member can read and change every record.
 
 use super::not_found;

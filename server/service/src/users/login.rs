@@ -1,10 +1,14 @@
-//! Logins by password. Hashing one is slow and takes memory, and clients can ask for it before they have logged in.
+//! Logins by password. Hashing one is slow and takes memory, and clients can ask for it before they have
+//! logged in.
 //!
 //! Invariants:
-//! 1. At most [`HASHES_MAX`] passwords are hashed at once, and never on the thread of the core or of a connection.
+//! 1. At most [`HASHES_MAX`] passwords are hashed at once, and never on the thread of the core or of a
+//!    connection.
 //! 2. After a burst, a user's password can be guessed once a second at each node.
-//! 3. A user has one place in the queue for hashing, and its concurrent logins share one hash. So its clients cannot lock others out.
-//! 4. Repeating a wrong password is no new guess, and costs no hash. So clients with an old password do not lock out the others.
+//! 3. A user has one place in the queue for hashing, and its concurrent logins share one hash. So its clients
+//!    cannot lock others out.
+//! 4. Repeating a wrong password is no new guess, and costs no hash. So clients with an old password do not
+//!    lock out the others.
 
 use crate::Api;
 use auth::password::Password;

@@ -1,10 +1,12 @@
-//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it. `chain.json` pins its form, and
-//! `chain-damaged.json` the fields that 0.8 drops.
+//! The state of a continuous backup, as the ring stores it, and the full backups that follow from it.
+//! `chain.json` pins its form, and `chain-damaged.json` the fields that 0.8 drops.
 //!
-//! The holder of the turn rewrites this record after every delta or probe. That keeps its claim, and tells all nodes how much is saved.
+//! The holder of the turn rewrites this record after every delta or probe. That keeps its claim, and tells
+//! all nodes how much is saved.
 //!
 //! Invariants:
-//! 1. A chain is continued only from a link that the ring has recorded. A copy of the ring may have written any other.
+//! 1. A chain is continued only from a link that the ring has recorded. A copy of the ring may have written
+//!    any other.
 //! 2. A chain that was found broken is never continued.
 //! 3. Nothing of a chain that was found damaged counts as saved.
 

@@ -1,6 +1,7 @@
 //! What a node knows about the continuous backup, from the writes of its record.
 //!
-//! The record says how old the saved state was when it was written, so a node that sees the write arrive needs no clock of another.
+//! The record says how old the saved state was when it was written, so a node that sees the write arrive
+//! needs no clock of another.
 
 use super::chain_record::ChainRecord;
 use super::claim::Claim;

@@ -1,7 +1,12 @@
-//! How a node takes a turn, keeps it and records its result, by conditional writes of one record of the ring's own collection.
+//! Lets one node at a time have the turn for a backup job, such as taking the deltas.
 //!
-//! The node rewrites the record while it works. Another node takes over when the record stops changing. Each node measures these
-//! times itself, so no two clocks are compared.
+//! Each job has one record in the ring's own collection, which is a [`Claim`]. A node takes the turn by a
+//! conditional write of that record (`take`). It rewrites the record while it works (`renew`), and finally
+//! stores its result (`record`). Another node takes over when the record stops changing. Each node measures
+//! that time itself, so no two clocks are compared.
+//!
+//! A node that is less likely to succeed waits longer before it claims a free turn (`deference`). The
+//! constant `TURN` is the unit of that delay, and does not limit how long a node keeps the turn.
 //!
 //! Invariant: only the node with the latest claim can write the record.
 

@@ -1,9 +1,11 @@
 //! Takes the deltas of a continuous backup. One node holds the turn, and keeps it until it stops or fails.
 //!
-//! This turn is separate from that of the full backups, so deltas go on while a base is written, at this node or at another.
+//! This turn is separate from that of the full backups, so deltas go on while a base is written, at this node
+//! or at another.
 //!
 //! Invariants:
-//! 1. A delta is recorded in the ring before another follows it. One that was not recorded stays in the destination as a dead end.
+//! 1. A delta is recorded in the ring before another follows it. One that was not recorded stays in the
+//!    destination as a dead end.
 //! 2. While nothing changes, no cut is taken and no file is written.
 
 use super::chain_record::ChainRecord;

@@ -1,8 +1,10 @@
 //! Keeps a new ring from serving as empty while its destination has the backups of a former one.
 //!
-//! A node looks into the destination when it starts, because the core must know at once whether a ring that it creates is closed.
+//! A node looks into the destination when it starts, because the core must know at once whether a ring that
+//! it creates is closed.
 //!
-//! Invariant: without an operator, a new ring is opened only after a listing of the destination has shown no backup.
+//! Invariant: without an operator, a new ring is opened only after a listing of the destination has shown no
+//! backup.
 
 use super::record::sentence;
 use super::worker::Worker;

@@ -1,7 +1,7 @@
 //! Checks, at the node that saves the deltas, that the chain can still be restored.
 //!
-//! The checks have their own threads, so a slow one delays neither a delta nor the other check. They leave their results for the holder
-//! of the turn, which alone writes the chain's record.
+//! The checks have their own threads, so a slow one delays neither a delta nor the other check. They leave
+//! their results for the holder of the turn, which alone writes the chain's record.
 //!
 //! Invariant: a result counts only for the term and the chain that were checked.
 

@@ -1,6 +1,7 @@
 //! The state of the schedule, as the ring stores it.
 //!
-//! `record.json` pins its form, `record-keys.json` the fields that 0.6 drops, and `record-base.json` the one that 0.7 drops.
+//! `record.json` pins its form, `record-keys.json` the fields that 0.6 drops, and `record-base.json` the one
+//! that 0.7 drops.
 
 use super::claim::{Claim, deference};
 use config::backup::{BackupSettings, Location};

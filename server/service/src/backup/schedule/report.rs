@@ -1,6 +1,7 @@
 //! What a node knows about the scheduled backups, and the findings and metrics that follow from it.
 //!
-//! A node measures the age of a write that it has seen arrive. Only after its start does it rely on the writer's clock.
+//! A node measures the age of a write that it has seen arrive. Only after its start does it rely on the
+//! writer's clock.
 
 use super::UNSAVED_MAX;
 use super::chain_record::{BASE_INTERVAL_MAX, FAILURES_PER_TURN};

@@ -1,6 +1,8 @@
-//! `kvnode backup --now`: the node that is asked claims the schedule's next attempt as soon as none is running.
+//! `kvnode backup --now`: the node that is asked claims the schedule's next attempt as soon as none is
+//! running.
 //!
-//! Invariant: a request is answered by an attempt that began after it, so the backup has every write that was acknowledged before.
+//! Invariant: a request is answered by an attempt that began after it, so the backup has every write that was
+//! acknowledged before.
 
 use crate::Api;
 use crate::error::closed;

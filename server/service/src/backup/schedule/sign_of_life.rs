@@ -1,7 +1,7 @@
 //! Writes the [sign of life](destination::sign_of_life) after each delta, and renews that of an idle ring.
 //!
-//! It has its own thread and connection, so a write that hangs delays neither a delta nor the renewal of the turn. Of the
-//! signs that become due meanwhile, only the latest is written.
+//! It has its own thread and connection, so a write that hangs delays neither a delta nor the renewal of the
+//! turn. Of the signs that become due meanwhile, only the latest is written.
 
 use super::Schedule;
 use super::chain_record::ChainRecord;

@@ -1,10 +1,10 @@
 //! Saves the last writes before a node stops.
 //!
-//! A node cannot tell whether the others are about to stop too, and a cut needs them. So each stopping node writes a *request* to the
-//! ring, and stays until the holder of the turn for deltas has answered it.
+//! A node cannot tell whether the others are about to stop too, and a cut needs them. So each stopping node
+//! writes a *request* to the ring, and stays until the holder of the turn for deltas has answered it.
 //!
-//! A memory-only node also writes a *mark*, which says that it stops. When all members have one, the ring's data is about to end.
-//! They then close to clients, and keep trying until `--stop-timeout`.
+//! A memory-only node also writes a *mark*, which says that it stops. When all members have one, the ring's
+//! data is about to end. They then close to clients, and keep trying until `--stop-timeout`.
 //!
 //! Invariants:
 //! 1. An answer means that every write that was acknowledged before the request is saved.

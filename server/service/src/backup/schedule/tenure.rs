@@ -1,4 +1,5 @@
-//! The ring's present [tenure](destination::line), which it keeps in its own collection and marks in its destination.
+//! The ring's present [tenure](destination::line), which it keeps in its own collection and marks in its
+//! destination.
 
 use super::next_sequence;
 use super::worker::Worker;

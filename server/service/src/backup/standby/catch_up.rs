@@ -1,7 +1,8 @@
-//! Brings a standby to the point at which it is to be promoted: the newest in the destination, or the one that was named.
+//! Brings a standby to the point at which it is to be promoted: the newest in the destination, or the one
+//! that was named.
 //!
-//! The promoting node looks into the destination itself, so it can tell a silent destination from a long load. It leaves the
-//! loading to the node that has the turn, which it wakes by a record.
+//! The promoting node looks into the destination itself, so it can tell a silent destination from a long
+//! load. It leaves the loading to the node that has the turn, which it wakes by a record.
 //!
 //! Invariant: a point is given up only if it was neither named nor the end of a demoted source.
 

@@ -1,7 +1,8 @@
-//! Runs a promotion or a demotion, which may take longer than one call. The caller repeats its call until it has the result.
+//! Runs a promotion or a demotion, which may take longer than one call. The caller repeats its call until it
+//! has the result.
 //!
-//! Invariant: the work is dropped soon after its last caller has left. It therefore never begins to open or close a ring long
-//! after the operator has given up. The nodes finish what has begun.
+//! Invariant: the work is dropped soon after its last caller has left. It therefore never begins to open or
+//! close a ring long after the operator has given up. The nodes finish what has begun.
 
 use core::time::Duration;
 use errors::Diagnostic;

@@ -1,7 +1,8 @@
-//! A set that takes 12 bytes for an entry of any size, so that a standby can be compared with a backup in little memory.
+//! A set that takes 12 bytes for an entry of any size, so that a standby can be compared with a backup in
+//! little memory.
 //!
-//! A fingerprint has 32 bits of a hash of the entry's name, and 63 of a hash of its name and content. The hashes have random keys,
-//! so a client cannot choose entries that collide.
+//! A fingerprint has 32 bits of a hash of the entry's name, and 63 of a hash of its name and content. The
+//! hashes have random keys, so a client cannot choose entries that collide.
 
 use core::hash::BuildHasher;
 use errors::Diagnostic;

@@ -1,7 +1,8 @@
 //! Keeps a site from following a source that is behind the site's own backups.
 //!
-//! A memory-only ring that was promoted has the same settings after a restart as before, so it would become a standby of the lost
-//! site again. And a ring that was demoted must keep its data until its successor has saved.
+//! A memory-only ring that was promoted has the same settings after a restart as before, so it would become a
+//! standby of the lost site again. And a ring that was demoted must keep its data until its successor has
+//! saved.
 
 use super::source::{Newest, Source};
 use crate::Api;

@@ -1,8 +1,9 @@
 //! Chooses how a standby gets from its point towards the newest one in the destination.
 //!
-//! A delta from cut A to cut B is right for any state between A and B, because it restates or deletes everything that was touched
-//! in that time. A chain goes on while the next base is written, so a standby is usually past that base's cut when it appears.
-//! It then goes on with the new chain's deltas, and skips the base.
+//! A delta from cut A to cut B is right for any state between A and B, because it restates or deletes
+//! everything that was touched in that time. A chain goes on while the next base is written, so a standby is
+//! usually past that base's cut when it appears. It then goes on with the new chain's deltas, and skips the
+//! base.
 
 use crate::backup::role::Point;
 use backup::{FileError, Header};

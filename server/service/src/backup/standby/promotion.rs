@@ -1,4 +1,5 @@
-//! Opens a standby at the last point that it has committed, after it has caught up. It can do without the destination.
+//! Opens a standby at the last point that it has committed, after it has caught up. It can do without the
+//! destination.
 //!
 //! Each step is recorded before the next begins, so any node can finish a promotion that was interrupted.
 //!

@@ -1,4 +1,5 @@
-//! The records by which the nodes of a standby share the work of following, in the ring's own collection. None is backed up.
+//! The records by which the nodes of a standby share the work of following, in the ring's own collection.
+//! None is backed up.
 
 use crate::backup::schedule::claim::Claim;
 use crate::ring_collection::{RecordWrite, RingRecords};

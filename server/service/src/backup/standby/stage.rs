@@ -1,7 +1,8 @@
-//! Turns a delta or a full backup into the changes of a stage, and sends those to the partitions. All calls block.
+//! Turns a delta or a full backup into the changes of a stage, and sends those to the partitions. All calls
+//! block.
 //!
-//! Invariant: a deletion that follows from what the standby holds is sent only after all puts are staged. The first change of an entry
-//! counts, so such a deletion never undoes a put.
+//! Invariant: a deletion that follows from what the standby holds is sent only after all puts are staged. The
+//! first change of an entry counts, so such a deletion never undoes a put.
 
 use super::fingerprints::Fingerprints;
 use super::{now_ms, unexpected_reply};

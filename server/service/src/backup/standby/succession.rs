@@ -1,11 +1,11 @@
 //! Closes a ring when its `--standby-of` shows that another ring has replaced it.
 //!
-//! Every node looks for itself, so it needs no quorum to close. The first that finds a successor also has the partitions fenced,
-//! which lasts when the destination cannot be read.
+//! Every node looks for itself, so it needs no quorum to close. The first that finds a successor also has the
+//! partitions fenced, which lasts when the destination cannot be read.
 //!
 //! Invariants:
-//! 1. A member that restarts serves no client until it has listed that destination. One that cannot be read keeps it closed only if the
-//!    setting is new, because a ring must survive the loss of the other site.
+//! 1. A member that restarts serves no client until it has listed that destination. One that cannot be read
+//!    keeps it closed only if the setting is new, because a ring must survive the loss of the other site.
 //! 2. A ring is closed as replaced only after a linearizable read of its own tenure.
 //!
 //! Source: `docs/design/standby.md`, "An old site".

@@ -1,7 +1,8 @@
 //! Merges the events of the revisions to undo into one event for each key.
 //!
-//! For example, revision 5 changes `a` from 1 to 2 and creates `b`, and revision 8 deletes both. Together they delete `a`, whose
-//! previous value is 1, and do nothing to `b`. If a revision 6 that is not to be undone has written `a`, that key has changed.
+//! For example, revision 5 changes `a` from 1 to 2 and creates `b`, and revision 8 deletes both. Together
+//! they delete `a`, whose previous value is 1, and do nothing to `b`. If a revision 6 that is not to be
+//! undone has written `a`, that key has changed.
 
 use super::plan::{owner, records_beside, value_bytes};
 use std::collections::BTreeMap;
