@@ -1,6 +1,7 @@
 //! How a batch is laid out in sectors.
 //!
-//! A frame is a header followed by the encoded batch, spread over whole sectors. Each sector starts with a stamp.
+//! A frame is a header followed by the encoded batch, spread over whole sectors. Each sector starts with a
+//! stamp.
 //!
 //! Invariants:
 //! 1. A frame is written only over sectors that are durably zero, and shares no sector with another frame.

@@ -1,6 +1,7 @@
 //! The header that makes up the identity file and starts every segment.
 //!
-//! Every future format keeps this layout, so that an older release can tell a newer directory from a damaged one.
+//! Every future format keeps this layout, so that an older release can tell a newer directory from a damaged
+//! one.
 
 use crate::error::{Damage, DamageKind, Error};
 use crate::file::OpenFile;

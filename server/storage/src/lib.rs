@@ -7,13 +7,13 @@
 //! Invariants:
 //! 1. A batch is atomic, and durable after one sync.
 //! 2. A batch is cut off only if it can be the torn last write. Any other bad batch is damage.
-//! 3. A directory that is foreign, newer, read-only or damaged is not modified unless the caller asks for that.
-//!    A damaged one may get its empty lock file.
+//! 3. A directory that is foreign, newer, read-only or damaged is not modified unless the caller asks for
+//!    that. A damaged one may get its empty lock file.
 //! 4. A failed sync is never retried, and a failed write only if it found no space.
 //! 5. Bytes from the disk reach no assertion, and allocate at most in proportion to the size of their file.
 //!
-//! Source: `docs/design/storage-format.md`; Rebello et al. 2020, Can applications recover from fsync failures?;
-//! Alagappan et al. 2018, Protocol-aware recovery for consensus-based storage.
+//! Source: `docs/design/storage-format.md`; Rebello et al. 2020, Can applications recover from fsync
+//! failures?; Alagappan et al. 2018, Protocol-aware recovery for consensus-based storage.
 
 pub mod codec;
 mod directory;

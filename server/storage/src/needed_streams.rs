@@ -1,7 +1,7 @@
 //! The snapshot streams of a log that hold the data of its replicas.
 //!
-//! A log also has the streams of earlier checkpoints, of replicas that were dropped, and those that a crash has interrupted.
-//! Loading one of them beside the needed stream would take twice the replica's memory.
+//! A log also has the streams of earlier checkpoints, of replicas that were dropped, and those that a crash
+//! has interrupted. Loading one of them beside the needed stream would take twice the replica's memory.
 //!
 //! Invariants:
 //! 1. Only chunks are left out, so every promise and vote is still replayed.

@@ -1,8 +1,8 @@
 //! Creates, deletes and moves whole logs.
 //!
 //! Invariants:
-//! 1. Each operation commits with one durable name. After a crash, the directory holds the old log, or a state
-//!    from which the operation is finished. It never holds a part of a log under an identity file.
+//! 1. Each operation commits with one durable name. After a crash, the directory holds the old log, or a
+//!    state from which the operation is finished. It never holds a part of a log under an identity file.
 //! 2. A step that acts on such a name syncs the directory first, because a killed process may not have.
 
 use crate::error::{Error, IoContext};

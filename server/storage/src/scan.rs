@@ -1,10 +1,10 @@
 //! Reads a log, and tells a torn tail from damage.
 //!
 //! Invariants:
-//! 1. A frame is written only after all earlier frames are synced, so any later frame proves that a bad one is
-//!    damaged.
-//! 2. A segment is durable before its predecessor is sealed, and gets batches only after that seal is synced. So
-//!    a seal proves that a segment is missing, and a batch proves that a seal is.
+//! 1. A frame is written only after all earlier frames are synced, so any later frame proves that a bad one
+//!    is damaged.
+//! 2. A segment is durable before its predecessor is sealed, and gets batches only after that seal is synced.
+//!    So a seal proves that a segment is missing, and a batch proves that a seal is.
 
 use crate::codec::{DecodeError, DecodedBatch};
 use crate::disk::Access;

@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. Only synced frames are checked. They never change, so a concurrent append is not mistaken for damage.
 //! 2. No frame is held in memory, however large it is.
-//! 3. The scrubber writes nothing. [`Wal::abandon_damaged`](crate::Wal::abandon_damaged) acts on what it has found.
+//! 3. The scrubber writes nothing. [`Wal::abandon_damaged`](crate::Wal::abandon_damaged) acts on what it has
+//!    found.
 //!
 //! Source: `docs/design/storage-format.md`, "Scrubbing".
 

@@ -4,7 +4,8 @@
 //! 1. At most one frame is unsynced.
 //! 2. The active segment is durably zero after its last frame, whole or torn, and has space for a seal.
 //! 3. A segment gets its name only when its header and size are durable.
-//! 4. A frame that found no space may be written in part, which is a torn tail. Only the same frame is written over it.
+//! 4. A frame that found no space may be written in part, which is a torn tail. Only the same frame is
+//!    written over it.
 
 use crate::codec;
 use crate::disk::{Access, DiskLock};

@@ -1,4 +1,5 @@
-//! Encoded bytes whose large payloads are not buffered, but encoded again whenever they are read. So writing a value needs no copy of it.
+//! Encoded bytes whose large payloads are not buffered, but encoded again whenever they are read. So writing
+//! a value needs no copy of it.
 
 use postcard::ser_flavors::Flavor;
 use serde::Serialize;

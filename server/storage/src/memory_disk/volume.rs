@@ -1,7 +1,7 @@
 //! The model of a file system behind [`MemoryDisk`](super::MemoryDisk): what is cached, and what is durable.
 //!
-//! It promises no more than POSIX does. Unsynced sectors, sizes and directory operations reach the disk in any
-//! subset, and syncing a file does not sync its name. Only a sector and a rename are atomic.
+//! It promises no more than POSIX does. Unsynced sectors, sizes and directory operations reach the disk in
+//! any subset, and syncing a file does not sync its name. Only a sector and a rename are atomic.
 
 use crate::SECTOR_BYTES;
 use rand_chacha::ChaCha8Rng;
