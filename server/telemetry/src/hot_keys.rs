@@ -1,4 +1,5 @@
-//! Tracks the keys that this node's clients use most, and those on which writes conflict, plain or in a collection.
+//! Tracks the keys that this node's clients use most, and those on which writes conflict, plain or in a
+//! collection.
 //!
 //! The first operations of an interval are all counted. Later ones are sampled and weighted, so the cost on a
 //! busy node is negligible. Counts decay exponentially, so keys that are no longer hot disappear.
@@ -7,8 +8,8 @@
 //! 1. At most `KEYS_MAX` keys are tracked, however many are used.
 //! 2. An operation that is not sampled takes no lock and allocates nothing.
 //!
-//! Source: Metwally, Agrawal, El Abbadi: "Efficient Computation of Frequent and Top-k Elements in Data Streams"
-//! (2005), the algorithm Space-Saving.
+//! Source: Metwally, Agrawal, El Abbadi: "Efficient Computation of Frequent and Top-k Elements in Data
+//! Streams" (2005), the algorithm Space-Saving.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

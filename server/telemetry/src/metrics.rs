@@ -1,7 +1,8 @@
 //! The node's metrics: counters, their registry, and the Prometheus exposition.
 //!
 //! Invariants:
-//! 1. Every metric is in [`METRICS`], and each scrape of a node writes all of them, except those with the label `collection`.
+//! 1. Every metric is in [`METRICS`], and each scrape of a node writes all of them, except those with the
+//!    label `collection`.
 //! 2. No name or other label contains a key, a value or anything else that a client chose.
 
 mod collections;

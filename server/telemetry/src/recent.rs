@@ -1,8 +1,10 @@
-//! Recently finished transactions, hot keys and watchers: this node's own, and those polled from the other members.
+//! Recently finished transactions, hot keys and watchers: this node's own, and those polled from the other
+//! members.
 //!
 //! Invariants:
 //! 1. The numbers of retained local and remote transactions are bounded, whatever clients do.
-//! 2. A reader gets no name of a key or collection, and no transaction with one, for which its `may_see` is false.
+//! 2. A reader gets no name of a key or collection, and no transaction with one, for which its `may_see` is
+//!    false.
 
 mod names;
 mod transaction;

@@ -4,7 +4,8 @@
 //! members, whose event loops add their spans. Finished spans pass through a bounded queue to the exporter.
 //!
 //! Invariants:
-//! 1. Tracing is off unless a collector is configured. While off, nothing is inspected, stored or sent for it.
+//! 1. Tracing is off unless a collector is configured. While off, nothing is inspected, stored or sent for
+//!    it.
 //! 2. The event loop never waits for the collector: spans that overflow the queue are dropped and counted.
 //! 3. No span contains a key or a value.
 //!

@@ -1,8 +1,8 @@
 //! The samples of one scrape, encoded by `prometheus-client`.
 //!
-//! The library writes OpenMetrics, while `/metrics` serves Prometheus' text format 0.0.4, which `promtool` and
-//! older scrapers expect. The output is adapted in three places: there is no `# EOF` line, a counter is declared
-//! under its name with `_total`, and a whole bucket bound has no fraction.
+//! The library writes OpenMetrics, while `/metrics` serves Prometheus' text format 0.0.4, which `promtool`
+//! and older scrapers expect. The output is adapted in three places: there is no `# EOF` line, a counter is
+//! declared under its name with `_total`, and a whole bucket bound has no fraction.
 
 use super::registry::{METRICS, Metric, MetricKind, find};
 use crate::latency::{LATENCY_BOUNDS_SECONDS, Latency};
