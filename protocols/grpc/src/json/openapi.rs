@@ -218,13 +218,17 @@ impl Schemas {
     }
 
     fn field(&mut self, field: &FieldDescriptor) -> Json {
-        let mut schema = match field.kind() {
-            Kind::Message(entry) if field.is_map() => {
-                json!({ "type": "object", "additionalProperties": self.single(&entry.map_entry_value_field().kind()) })
-            }
-            Kind::Bytes if OPTIONS.uuid_fields.contains(&field.full_name()) => json!({ "type": "string" }),
-            kind if field.is_list() => json!({ "type": "array", "items": self.single(&kind) }),
-            kind => self.single(&kind),
+        let kind = field.kind();
+        let mut schema = if let Kind::Message(entry) = &kind
+            && field.is_map()
+        {
+            json!({ "type": "object", "additionalProperties": self.single(&entry.map_entry_value_field().kind()) })
+        } else if matches!(kind, Kind::Bytes) && OPTIONS.uuid_fields.contains(&field.full_name()) {
+            json!({ "type": "string" })
+        } else if field.is_list() {
+            json!({ "type": "array", "items": self.single(&kind) })
+        } else {
+            self.single(&kind)
         };
         schema["description"] = self.comment(&field.parent_file(), field.path()).into();
         schema

@@ -30,7 +30,7 @@ fn index_needed(query: &ScanQuery, field: &Selector) -> Diagnostic {
     };
     let mut command = "kvnode index add".to_owned();
     for field in fields.selectors() {
-        command = format!("{command} {}", shell_word(&field.to_string()));
+        command = format!("{command} {}", shell_word(field.to_string()));
     }
     let collection = query.collection.as_ref().map(|name| String::from_utf8_lossy(name.as_bytes()));
     for (flag, text) in

@@ -183,7 +183,7 @@ fn the_leader_may_lose_its_power_at_any_step_of_a_chain_of_entries() {
             requests.push(submit(&mut h, gateway, one_call(transfer())));
             (0..=step % 3).for_each(|_| h.step());
         }
-        h.cut_power(leader.into());
+        h.cut_power(leader);
         let replies = replies(&mut h, requests);
         assert!(replies.iter().all(|reply| reply.as_ref().is_some_and(is_committed)), "{replies:?}");
         moved += i64::try_from(replies.len()).unwrap();
