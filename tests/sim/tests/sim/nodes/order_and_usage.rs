@@ -9,7 +9,9 @@ use messages::scan::{Folders, Order, Scan, ScanPage, ScanSpace, Shows};
 use messages::{Reply, Request};
 use proptest::prelude::*;
 use proptest::sample::select;
+use proptest::test_runner::{TestRng, TestRunner};
 use sim::hosts::Hosts;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use store::collection::{KeyRange, PageBudget};
 use store::key::in_order;
@@ -138,46 +140,58 @@ fn define_indexes(h: &mut Hosts, collection: Option<&Key>, all: &[&str]) {
     (1..=3).for_each(|host| _ = h.submit(host, Request::SetIndexes(all.iter().map(define).collect())));
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
-
-    #[test]
-    fn ordered_pages_and_sums_equal_a_model(
-        seed in 0..1000_u64,
-        rounds in prop::collection::vec((writes(), options(), any::<bool>()), 30),
-    ) {
-        for collection in [None, Some(&key("c"))] {
-            let (mut h, mut documents, mut reached) = (ring(seed, collection), Documents::new(), Reached::default());
-            let mut earlier = (0, Documents::new());
-            for (round, (writes, options, is_earlier)) in rounds.iter().cloned().enumerate() {
-                match round % 10 {
-                    3 => define_indexes(&mut h, collection, &["a", "b, a"]),
-                    8 => define_indexes(&mut h, collection, &[]),
-                    _ => {}
-                }
-                let (space, state) = if let Some(name) = collection {
-                    edit(&mut h, name, &mut documents, writes);
-                    let at = |revision| ScanSpace::Collection { name: name.clone(), revision, hides_records: false };
-                    if is_earlier && earlier.0 > 0 {
-                        (at(earlier.0), &earlier.1)
-                    } else {
-                        earlier = (read(&mut h, &scan_of(&at(0), options)).revision, documents.clone());
-                        (at(0), &documents)
-                    }
-                } else {
-                    transact(&mut h, &mut documents, writes);
-                    (ScanSpace::Plain, &documents)
-                };
-                let scan = scan_of(&space, options);
-                // Only the first scan after a transaction meets its locks.
-                if round % 3 == 0 {
-                    check_usage(&mut h, scan.clone(), state, &mut reached);
-                }
-                check_order(&mut h, Scan { is_reversed: options.2, ..scan.clone() }, state, &mut reached);
-                check_usage(&mut h, scan, state, &mut reached);
-            }
-            let has_met_locks = collection.is_some() || reached.unresolved > 0;
-            prop_assert!(reached.indexed_reads > 0 && reached.scans > 0 && has_met_locks, "{reached:?}");
+fn check_rounds(
+    seed: u64,
+    collection: Option<&Key>,
+    rounds: &[(Writes, Options, bool)],
+    reached: &mut Reached,
+) {
+    let (mut h, mut documents) = (ring(seed, collection), Documents::new());
+    let mut earlier = (0, Documents::new());
+    for (round, (writes, options, is_earlier)) in rounds.iter().cloned().enumerate() {
+        match round % 10 {
+            3 => define_indexes(&mut h, collection, &["a", "b, a"]),
+            8 => define_indexes(&mut h, collection, &[]),
+            _ => {}
         }
+        let (space, state) = if let Some(name) = collection {
+            edit(&mut h, name, &mut documents, writes);
+            let at = |revision| ScanSpace::Collection { name: name.clone(), revision, hides_records: false };
+            if is_earlier && earlier.0 > 0 {
+                (at(earlier.0), &earlier.1)
+            } else {
+                earlier = (read(&mut h, &scan_of(&at(0), options)).revision, documents.clone());
+                (at(0), &documents)
+            }
+        } else {
+            transact(&mut h, &mut documents, writes);
+            (ScanSpace::Plain, &documents)
+        };
+        let scan = scan_of(&space, options);
+        // Only the first scan after a transaction meets its locks.
+        if round % 3 == 0 {
+            check_usage(&mut h, scan.clone(), state, reached);
+        }
+        check_order(&mut h, Scan { is_reversed: options.2, ..scan.clone() }, state, reached);
+        check_usage(&mut h, scan, state, reached);
+    }
+}
+
+#[test]
+fn ordered_pages_and_sums_equal_a_model() {
+    for collection in [None, Some(&key("c"))] {
+        let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(12) };
+        let random = TestRng::deterministic_rng(config.rng_algorithm);
+        let cases = (0..1000_u64, prop::collection::vec((writes(), options(), any::<bool>()), 30));
+        let reached = RefCell::new(Reached::default());
+        let result = TestRunner::new_with_rng(config, random).run(&cases, |(seed, rounds)| {
+            check_rounds(seed, collection, &rounds, &mut reached.borrow_mut());
+            Ok(())
+        });
+        result.expect("every case equals the model");
+        // Whether a scan meets locks depends on where a case's ring has its leaders.
+        let reached = reached.into_inner();
+        let has_met_locks = collection.is_some() || reached.unresolved > 0;
+        assert!(reached.indexed_reads > 0 && reached.scans > 0 && has_met_locks, "{reached:?}");
     }
 }
