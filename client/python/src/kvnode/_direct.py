@@ -24,7 +24,8 @@ BODY_BYTES_MAX = 8 << 10
 # The head of a node's usual response. Any other header, such as `Connection: close`, needs the general parser.
 USUAL_HEAD = re.compile(
     rb"HTTP/1\.1 200 OK\r\nContent-Type: (.*)\r\nCache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
-    rb"(?:X-Kvnode-Key-Version: \d+\r\n)?Content-Length: (\d{1,9})\r\nDate: .*\r\n\r\n"
+    rb"(?:X-Kvnode-Key-Version: \d+\r\nCross-Origin-Resource-Policy: same-origin\r\n)?"
+    rb"Content-Length: (\d{1,9})\r\nDate: .*\r\n\r\n"
 )
 
 
