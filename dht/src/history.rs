@@ -11,7 +11,7 @@
 //! 1. A node without rules has no timer here.
 //! 2. One pass starts a bounded number of steps, however many partitions are due.
 //!
-//! Source: `docs/design/history.md`.
+//! Source: `docs/design/watches.md`.
 
 use crate::context::Context;
 use crate::gateway::Gateway;

@@ -19,7 +19,7 @@
 //! 3. A floor never falls. A trim raises it only to the last event that it discards.
 //! 4. The rules are replaced only by those of a higher revision, and none covers another.
 //!
-//! Source: `docs/design/history.md`.
+//! Source: `docs/design/watches.md`.
 
 mod ages;
 mod digest;

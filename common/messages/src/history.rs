@@ -1,6 +1,6 @@
 //! Reads and trims of a partition's history.
 //!
-//! Source: `docs/design/history.md`.
+//! Source: `docs/design/watches.md`.
 
 use paxos::Index;
 use ring::PartitionId;

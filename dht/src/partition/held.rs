@@ -5,7 +5,7 @@
 //! 1. A collection's history counts towards a rule only while it exceeds the collection's own limits.
 //! 2. A rule never makes a collection keep less than those limits allow.
 //!
-//! Source: `docs/design/history.md`, "The revisions of collections".
+//! Source: `docs/design/watches.md`, "The revisions of collections".
 
 use super::Partition;
 use crate::config::Config;

@@ -1,7 +1,7 @@
 //! Maintains and reads a partition's history. Every replica tracks how old its events are. The leader also
 //! proposes to discard the old ones, and answers reads.
 //!
-//! See `docs/design/history.md`.
+//! See `docs/design/watches.md`.
 //!
 //! Events have no timestamps. Instead, each replica notes in `event_ages` when it had applied which log
 //! index.
