@@ -44,9 +44,9 @@ pub fn runtime() -> Res<tokio::runtime::Runtime> {
     tokio::runtime::Runtime::new().map_err(|e| format!("cannot make a runtime: {e}"))
 }
 
-/// Three nodes with these variables and their data below `parent`. Their addresses leave room for a memory-only ring.
+/// Three settled nodes with these variables and their data below `parent`. Their addresses leave room for a memory-only ring.
 pub fn durable_ring(parent: &Path, env: &[(&str, &str)]) -> Res<Ring> {
-    Ring::processes_from(12, 3).env(env).start_durable(parent)
+    Ring::processes_from(12, 3).env(env).start_durable(parent).and_then(metrics::settled)
 }
 
 /// Three members of the [installed etcd](installed_etcd) with their data below `parent`. It does not wait for them.

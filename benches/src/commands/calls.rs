@@ -7,7 +7,7 @@ mod lone;
 
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers};
 use benches::etcd_load::{self, EtcdWorkload};
-use benches::metrics::{Metrics, SETTLE_TIMEOUT, wait_settled};
+use benches::metrics::Metrics;
 use benches::report::{Figures, Report, measure, rounded};
 use benches::{KEY_BYTES, VALUE_BYTES, durable_ring, etcd_cluster, routed, runtime};
 use clap::{ValueEnum, value_parser};
@@ -148,7 +148,6 @@ fn measure_rates(settings: &Settings) -> Res<Report> {
     let etcd = (!settings.no_etcd).then(|| etcd_cluster(&disk)).transpose()?;
     let etcd_loads = etcd.as_ref().map_or(Ok(Vec::new()), |etcd| prepare_etcd(settings, &runtime, etcd))?;
     let ring = durable_ring(&disk, &[])?;
-    wait_settled(&ring.client_addrs(), SETTLE_TIMEOUT)?;
     let (pids, mut report) = (ring.pids(), Report::default());
     runtime.block_on(async {
         let servers = Servers::connect(ring.client_addrs(), shape.connections, None).await?;

@@ -4,6 +4,7 @@
 //! Starts a ring of processes on this machine. Each hot-key run is repeated with AddOnNumber, which needs no
 //! transaction, as a baseline.
 
+use benches::metrics::settled;
 use client::{Client, Condition, Data, Error, Operation, Transaction, Value};
 use harness::process::Node;
 use harness::{Res, Ring};
@@ -253,7 +254,7 @@ async fn measure(settings: &Settings, endpoints: &[String]) -> Res<()> {
 }
 
 pub(crate) fn run(settings: &Settings) -> Res<()> {
-    let nodes = Ring::processes(settings.nodes.into()).start_nodes()?;
+    let nodes = settled(Ring::processes(settings.nodes.into()).start()?)?.into_nodes();
     nodes.iter().try_for_each(Node::wait_fully_replicated)?;
     let endpoints: Vec<String> = nodes.iter().map(Node::endpoint).collect();
     benches::runtime()?.block_on(measure(settings, &endpoints))

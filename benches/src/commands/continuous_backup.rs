@@ -5,6 +5,7 @@
 
 use benches::closed_loop::LoadResult;
 use benches::keys::Keys;
+use benches::metrics::{SETTLE_TIMEOUT, wait_settled};
 use benches::usage::{CpuClock, megabytes};
 use benches::{key_text, random_bytes};
 use client::{Client, Condition, Operation, Value};
@@ -188,6 +189,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     let nodes = plan.flags(&["--backup-to", &directory.to_string_lossy()]).start_nodes()?;
     // The destination is created later, so the ring cannot see that it has nothing to restore.
     cli::json(&["open", "--endpoint", &nodes[0].endpoint()])?;
+    wait_settled(&Vec::from_iter(nodes.iter().map(Node::client_addr)), SETTLE_TIMEOUT)?;
     let client = Client::builder(nodes.iter().map(Node::endpoint)).deadline(TIMEOUT);
     let kv = runtime.block_on(client.connect()).map_err(text)?;
     let mut bench = Bench { runtime, kv, directory, keys: Keys::new(1, count) };

@@ -5,6 +5,7 @@
 use benches::closed_loop::{LoadResult, Servers, gather, repeat};
 use benches::etcd_calls::preload;
 use benches::keys::Keys;
+use benches::metrics::settled;
 use benches::report::{measure, median, rounded};
 use benches::{etcd_cluster, key_text, runtime};
 use clap::value_parser;
@@ -184,8 +185,8 @@ async fn other_p99_ms(ring: &Ring, time: Duration) -> Res<f64> {
 }
 
 async fn compare_finds(settings: &Settings) -> Res<()> {
-    let (ring, cluster) = (Ring::processes(3).start()?, etcd_cluster(&scratch("documents")?)?);
-    ring.wait_healthy().and(cluster.wait_healthy())?;
+    let (ring, cluster) = (settled(Ring::processes(3).start()?)?, etcd_cluster(&scratch("documents")?)?);
+    cluster.wait_healthy()?;
     let own = Servers::connect(ring.client_addrs(), 8, None).await?;
     let etcd = Servers::connect(cluster.client_addrs(), 8, None).await?;
     let (kv, time) =
@@ -250,9 +251,8 @@ async fn write_documents(servers: &Servers, seed: u64, time: Duration) -> LoadRe
 /// Loads a ring with an index and one without at once, so that they share the machine's noise.
 async fn compare_writes(settings: &Settings) -> Res<()> {
     let (rings, mut servers) =
-        ([Ring::processes(3).start()?, Ring::processes_from(12, 3).start()?], Vec::new());
+        ([settled(Ring::processes(3).start()?)?, settled(Ring::processes_from(12, 3).start()?)?], Vec::new());
     for ring in &rings {
-        ring.wait_healthy()?;
         let connected = Servers::connect(ring.client_addrs(), 63, None).await?;
         preload_plain(&connected, 0..BLOCK).await?;
         servers.push(connected);

@@ -3,6 +3,7 @@
 //! Two rings of three durable nodes are loaded at once, so that they share the machine's noise.
 
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers, preload};
+use benches::metrics::settled;
 use benches::report::{measure, median, side_by_side};
 use benches::runtime;
 use clap::value_parser;
@@ -50,8 +51,7 @@ impl Side {
     async fn start(first_address: u8, program: Option<&Path>) -> Res<Side> {
         let plan = Ring::processes_from(first_address, 3);
         let plan = if let Some(program) = program { plan.program(program) } else { plan };
-        let ring = plan.start_durable(&scratch("history-writes")?)?;
-        ring.wait_healthy()?;
+        let ring = settled(plan.start_durable(&scratch("history-writes")?)?)?;
         let servers = Servers::connect(ring.client_addrs(), SHAPE.connections, None).await?;
         preload(SHAPE.keys, SHAPE, &servers).await?;
         Ok(Side { ring, servers, written: AtomicU64::new(0) })

@@ -1,6 +1,7 @@
 //! The CPU time of an ordered find, relative to an indexed one, and of `usage` with many keys, relative to few.
 
 use benches::closed_loop::LoadResult;
+use benches::metrics::settled;
 use benches::report::{measure, median, rounded};
 use benches::runtime;
 use clap::value_parser;
@@ -122,8 +123,7 @@ async fn compare(
 }
 
 async fn compare_all(settings: &Settings) -> Res<()> {
-    let ring = Ring::processes(3).start_durable(&scratch("order-and-usage")?)?;
-    ring.wait_healthy()?;
+    let ring = settled(Ring::processes(3).start_durable(&scratch("order-and-usage")?)?)?;
     let kv = Client::connect(ring.endpoints()).await.map_err(text)?;
     println!("| CPU time of three durable nodes | µs | baseline, µs | ratio |\n|---|--:|--:|--:|");
     let spaces = [("plain keys", None), ("a collection", Some(COLLECTION))];

@@ -83,8 +83,7 @@ struct Side {
 impl Side {
     async fn start(program: &Path, first_host: u8, size: u8) -> Res<Side> {
         let plan = Ring::processes_from(first_host, size.into()).program(program).timeout(SETTLE_TIMEOUT);
-        let ring = block_in_place(|| plan.start_durable(&scratch("regressions")?))?;
-        block_in_place(|| metrics::wait_settled(&ring.client_addrs(), SETTLE_TIMEOUT))?;
+        let ring = metrics::settled(block_in_place(|| plan.start_durable(&scratch("regressions")?))?)?;
         let servers = Servers::connect(ring.client_addrs(), SHAPE.connections, None).await?;
         closed_loop::preload(SHAPE.keys, SHAPE, &servers).await?;
         let teller = Teller::new(BankApi::Commit, servers.channels()[0].clone(), "bank");
@@ -218,7 +217,7 @@ impl Settings {
             for (side, times_ms) in sides.iter_mut().zip(&mut times_ms) {
                 if round > 0 {
                     block_in_place(|| side.ring.start_missing())?;
-                    block_in_place(|| metrics::wait_settled(&side.ring.client_addrs(), SETTLE_TIMEOUT))?;
+                    metrics::wait_settled(&side.ring.client_addrs(), SETTLE_TIMEOUT)?;
                 }
                 times_ms.push(side.fail_over().await?);
             }

@@ -6,6 +6,7 @@
 use benches::closed_loop::{LoadResult, repeat};
 use benches::key_text;
 use benches::keys::Keys;
+use benches::metrics::{SETTLE_TIMEOUT, wait_settled};
 use client::{Client, Condition, Operation, Value};
 use harness::address::loopback;
 use harness::binary::empty_scratch;
@@ -129,6 +130,7 @@ pub(crate) fn run(settings: &Settings) -> Res<()> {
     })?;
     // The destination is created later, so the ring cannot see that it has nothing to restore.
     kvnode(&["open", "--endpoint", &nodes[0].endpoint()])?;
+    wait_settled(&Vec::from_iter(nodes.iter().map(Node::client_addr)), SETTLE_TIMEOUT)?;
     runtime.block_on(preload(&kv, keys))?;
 
     println!(

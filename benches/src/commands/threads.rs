@@ -6,6 +6,7 @@
 use crate::commands::echo;
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers};
 use benches::etcd_load::{self, EtcdWorkload};
+use benches::metrics::settled;
 use benches::report::{Figures, Report, measure, rounded};
 use benches::{etcd_cluster, key_text, runtime, secure};
 use clap::value_parser;
@@ -155,7 +156,11 @@ async fn start_rings(settings: &Settings, loads: &[Load], data: &Path) -> Res<(V
             env.push(("KVNODE_IO_THREADS", io_threads.to_string()));
             let env: Vec<(&str, &str)> = env.iter().map(|(name, value)| (*name, value.as_str())).collect();
             let ring = block_in_place(|| {
-                Ring::processes_from(first, 3).program(program).env(&env).start_durable(data)
+                Ring::processes_from(first, 3)
+                    .program(program)
+                    .env(&env)
+                    .start_durable(data)
+                    .and_then(settled)
             })?;
             systems.push(System::of_ring(name, &ring, tls).await?);
             rings.push(ring);

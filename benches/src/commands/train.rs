@@ -9,6 +9,7 @@ mod calls;
 use super::churn::clients::Clients;
 use super::churn::gateway::Step;
 use super::churn::ring_of_all_protocols;
+use benches::metrics::settled;
 use benches::secure;
 use calls::{Connections, MIX, TrainingClient};
 use harness::binary::empty_scratch;
@@ -37,7 +38,7 @@ pub(crate) fn run() -> Res<()> {
         for (name, value) in files.iter().flat_map(secure::environment) {
             plan = plan.env(&[(name, &value)]);
         }
-        let mut ring = if is_durable { plan.start_durable(&folder) } else { plan.start() }?;
+        let mut ring = settled(if is_durable { plan.start_durable(&folder) } else { plan.start() }?)?;
         let calls = benches::runtime()?.block_on(load(&ring, files.as_ref())).map_err(|e| e.to_string())?;
         if io_threads == "0" {
             maintain(&mut ring, &folder)?;

@@ -11,7 +11,7 @@ mod round;
 
 use bank::BankApi;
 use benches::closed_loop::Servers;
-use benches::metrics::{SETTLE_TIMEOUT, wait_settled};
+use benches::metrics::settled;
 use benches::report::{median, rounded};
 use benches::{durable_ring, etcd_cluster_with, runtime};
 use clap::{ValueEnum, value_parser};
@@ -214,10 +214,10 @@ async fn compare(settings: &Settings, ring: &Ring, other: impl Future<Output = R
 pub(crate) fn run(settings: &Settings) -> Res<()> {
     let disk = scratch("transactions")?;
     let ring = durable_ring(&disk, &[])?;
-    wait_settled(&ring.client_addrs(), SETTLE_TIMEOUT)?;
     if let Some(program) = &settings.baseline {
         let other =
             Ring::processes_from(22, 3).program(program).start_durable(&scratch("transactions-baseline")?)?;
+        let other = settled(other)?;
         return runtime()?.block_on(compare(settings, &ring, connect_to_ring("baseline", &other)));
     }
     let etcd = etcd_cluster_with(&disk, &["--max-txn-ops", &ACCOUNTS_MAX.to_string()])?;

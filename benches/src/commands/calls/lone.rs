@@ -1,5 +1,6 @@
 //! The latency of a lone call in two builds. Each build's own `kvnode bench` calls its own ring, so both clients count too.
 
+use benches::metrics::settled;
 use benches::report::{median, rounded};
 use harness::binary::{kvnode, scratch};
 use harness::daemon::output;
@@ -22,7 +23,7 @@ impl Build<'_> {
     /// Starts a durable ring, and writes keys through every node, which opens the nodes' client sessions.
     fn start(program: &Path, first_host: u8) -> Res<Build<'_>> {
         let ring = Ring::processes_from(first_host, 3).program(program).start_durable(&scratch("calls")?)?;
-        let build = Build { program, ring };
+        let build = Build { program, ring: settled(ring)? };
         output(build.bench(Duration::from_secs(1)).args(["--clients", "16"]))?;
         Ok(build)
     }

@@ -4,6 +4,7 @@ use super::scenarios::Setup;
 use super::{BASELINE, KVNODE, Settings};
 use crate::commands::echo;
 use benches::closed_loop::{self, BenchWorkload, LoadShape, Servers, preload};
+use benches::metrics::settled;
 use benches::report::{Figures, measure};
 use benches::usage::resident_bytes;
 use benches::{erlang_rpc, etcd_cluster, etcd_load, routed, secure};
@@ -124,8 +125,8 @@ impl Systems {
                 let env = environment(system, files.as_ref());
                 let env: Vec<(&str, &str)> =
                     env.iter().map(|(name, value)| (*name, value.as_str())).collect();
-                let nodes =
-                    Ring::processes_from(first, size.into()).program(program).env(&env).start_nodes()?;
+                let plan = Ring::processes_from(first, size.into()).program(program).env(&env);
+                let nodes = settled(plan.start()?)?.into_nodes();
                 rings.push(runtime.block_on(FilledRing::fill(system, nodes, shape, files.as_ref()))?);
                 first += size;
             }

@@ -4,7 +4,7 @@
 //! a clock is a system call, so strace can replace the result. The program needs no support for this, and may be linked statically.
 
 use benches::costs::Cost;
-use benches::metrics::Metrics;
+use benches::metrics::{Metrics, wait_settled};
 use harness::binary::kvnode;
 use harness::daemon::{Daemon, output, signal};
 use harness::poll::{ensure, until};
@@ -90,8 +90,9 @@ impl CountedRing {
         self.ring.client_addrs()
     }
 
-    /// Stops the nodes' clocks once they share the leaderships.
+    /// Stops the nodes' clocks once the leaders have settled.
     pub(super) fn freeze(&mut self) -> Res<()> {
+        wait_settled(&self.client_addrs(), TIMEOUT)?;
         until("the leaders have settled", TIMEOUT, || check_settled(&self.ring))?;
         self.strace = Some(stop_clocks(&self.ring.pids())?);
         Ok(())
@@ -182,9 +183,9 @@ fn check_settled(ring: &Ring) -> Res<()> {
     let before = led()?;
     thread::sleep(QUIET_TIME);
     let (after, total) = (led()?, before.iter().sum::<f64>());
-    ensure(after == before && after.iter().all(|count| *count > total / 4.0), || {
-        format!("the nodes lead {after:?} partitions")
-    })
+    // With a shared log, one node leads all partitions.
+    let is_final = (total > 0.0 && after.contains(&total)) || after.iter().all(|count| *count > total / 4.0);
+    ensure(after == before && is_final, || format!("the nodes lead {after:?} partitions"))
 }
 
 /// Makes all clocks of these processes show the present monotonic time from now on, and disarms their event loops' alarms.

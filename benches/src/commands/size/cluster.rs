@@ -1,7 +1,7 @@
 //! The same operations on a ring and on a cluster of etcd. A size is that of the largest member.
 
 use benches::etcd_cluster;
-use benches::metrics::Metrics;
+use benches::metrics::{Metrics, settled};
 use benches::usage::{directory_bytes, peak_resident_bytes, reset_peak_resident_bytes};
 use harness::daemon::output;
 use harness::poll::{ensure, until};
@@ -41,7 +41,7 @@ impl Cluster {
             System::Etcd => Cluster::Etcd(etcd_cluster(disk)?),
             System::Collection | System::Plain => {
                 let plan = Ring::processes(NODES).flags(&["--max-memory", "8GiB"]).timeout(RECOVERS_WITHIN);
-                Cluster::Ring(plan.start_durable(disk)?)
+                Cluster::Ring(settled(plan.start_durable(disk)?)?)
             }
         };
         cluster.wait_for_keys(0).map(|()| cluster)

@@ -3,7 +3,7 @@
 use super::meter::{IDLE_TIME, Meter, Round};
 use super::rows::{Call, Interface, LOADED, RING_KEYS};
 use super::rust;
-use benches::metrics::wait_settled;
+use benches::metrics::settled;
 use client::Client;
 use harness::{Res, Ring};
 use std::collections::BTreeMap;
@@ -26,8 +26,7 @@ impl LoadedRing {
         } else {
             Ring::processes_from(40, 3)
         };
-        let ring = block_in_place(|| plan.timeout(SETTLES_WITHIN).start())?;
-        block_in_place(|| wait_settled(&ring.client_addrs(), SETTLES_WITHIN))?;
+        let ring = settled(block_in_place(|| plan.timeout(SETTLES_WITHIN).start())?)?;
         let client = ring.client(0..ring.size()).connect().await.map_err(|e| e.to_string())?;
         rust::fill(&client, LOADED, RING_KEYS).await.map_err(|e| e.to_string())?;
         sleep(IDLE_TIME).await;
