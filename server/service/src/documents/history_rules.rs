@@ -10,7 +10,7 @@
 //!    that check together.
 //! 2. A change succeeds only when every partition has logged it.
 //!
-//! Source: `docs/design/history.md`.
+//! Source: `docs/design/watches.md`.
 
 use crate::Api;
 use crate::convert::to_u32;
